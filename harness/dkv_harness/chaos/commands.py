@@ -5,6 +5,7 @@ Progress is shown as a few lines that update in place on a terminal, and as an o
 
 from __future__ import annotations
 
+import asyncio
 import json
 import logging
 import math
@@ -193,6 +194,8 @@ class Setting:
     fuse: bool = False
     writeback_s: float | None = None
     flood: str | None = None
+    within_s: float = math.inf
+    """The time after which a run is given up with TimeoutError."""
 
     @property
     def layout(self) -> Layout:
@@ -439,7 +442,8 @@ def _run(
             flood=setting.flood,
             controller=controller,
         )
-        return await run.run()
+        async with asyncio.timeout(setting.within_s if setting.within_s < math.inf else None):
+            return await run.run()
 
     return run_to_end(body())
 
@@ -479,36 +483,37 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
     if (smallest := out / "smallest").exists():
         raise UsageError(f"{out} holds a shrunk plan already: give --out another directory")
     say = _sayer(setting.as_json)
-    give_up = time.monotonic() + options["shrink_s"]
     trials = _Trials(out, replace(setting, as_json=True, keep_going=False, hold=False), names, say)
-    shrinker = Shrinker(trials.run, options["reruns"], say, lambda: time.monotonic() < give_up)
+    shrinker = Shrinker(trials.run, options["reruns"], say, options["shrink_s"])
     pair = _load_earlier_plan(original, setting)
     say(
         f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails as {original} did; a line a run"
     )
     try:
-        shrinker.shrink(pair)
+        shrinker.shrink(pair, known.statistics.get("violation_seen_s", math.inf) if known else math.inf)
     finally:
         if (best := shrinker.best) is not None:
             trials.keep_only(best.failures[-1], smallest)
-            say(_shrunk(shrinker, best))
+            say(_shrunk(pair[0], shrinker, best))
             say(shlex.join(["dkv-harness", "chaos", "--replay", str(smallest)]))
     if best is None:
-        say(f"the plan of {original} did not fail again in {counted(shrinker.trials, 'run')}: nothing was shrunk")
+        runs = counted(shrinker.trials, "run")
+        why = f"did not fail again in {runs}" if shrinker.trials else "takes longer than --shrink-time"
+        say(f"the plan of {original} {why}: nothing was shrunk")
         return VERDICTS[Validity.UNKNOWN]
     if setting.as_json:
         print(json.dumps({"ok": True, "run": str(smallest), "failed": len(best.failures), "of": best.runs}))
     return VERDICTS[Validity.INVALID]
 
 
-def _shrunk(shrinker: Shrinker, best: Candidate) -> str:
-    whole = shrinker.kept[0]
-    before, after, runs = whole.pair[0], best.pair[0], counted(shrinker.trials, "run")
-    if best is whole:
-        return f"no smaller plan was found that fails as often as the whole plan, which {whole.tally}; {runs}"
+def _shrunk(before: Plan, shrinker: Shrinker, best: Candidate) -> str:
+    first, after, runs = shrinker.kept[0], best.pair[0], counted(shrinker.trials, "run")
+    if after is before:
+        return f"no smaller plan was found that fails as often as the whole plan, which {best.tally}; {runs}"
+    whole = f"the whole plan {first.tally}; " if first.pair[0] is before else ""
     return (
         f"faults {len(before.faults)} → {len(after.faults)}, seconds {before.duration_s:g} → {after.duration_s:g}, "
-        f"clients {before.clients} → {after.clients}; {best.tally}; the whole plan {whole.tally}; {runs}"
+        f"clients {before.clients} → {after.clients}; {best.tally}; {whole}{runs}"
     )
 
 
@@ -523,11 +528,14 @@ class _Trials:
         self._count = 0
         self._failed: list[Path] = []
 
-    def run(self, pair: Pair) -> Outcome:
+    def run(self, pair: Pair, within_s: float) -> Outcome | None:
         self._count += 1
         path = self._out / f"trial-{self._count}"
         try:
-            verdict = execute(pair, path, self._setting)
+            verdict = execute(pair, path, replace(self._setting, within_s=within_s))
+        except TimeoutError:
+            shutil.rmtree(path, ignore_errors=True)
+            return None
         except (Refused, Undecided) as error:
             # A cluster that did not start says nothing about the plan, so the search goes on.
             self._say(f"a run could not be done, and counts as one that did not fail: {error}")

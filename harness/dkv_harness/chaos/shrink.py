@@ -1,11 +1,14 @@
 """``Shrinker`` searches for a smaller plan that still fails, for ``chaos --shrink``: delta debugging with real runs.
 
 Real processes do not repeat themselves exactly, so every plan is run several times, and its result is "failed k of n".
-Invariant: the plan that is returned failed at least as often as each plan that was kept before it.
+Invariants: the plan that is returned failed at least as often as each plan that was kept before it, and no run begins
+that is not expected to end in time.
 """
 
 from __future__ import annotations
 
+import math
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from fractions import Fraction
@@ -27,6 +30,8 @@ ROUNDS_MAX = 3
 """The most times that a fault's duration, or the number of clients, is halved."""
 CONFIRMATIONS = 3
 """The number of extra runs of the best plan. Among many candidates, one may have failed its few runs by mere chance."""
+CONFIRMING_SHARE_MAX = 1 / 3
+"""The greatest share of the time that the search leaves for those extra runs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,28 +67,31 @@ class Shrinker:
     """Shrinks a failing plan by truncating it, dropping and shortening faults, and dropping clients.
 
     ``trial`` runs a plan once, and ``reruns`` is the number of runs per candidate. ``say`` prints a progress line.
-    ``more`` returns whether there is time for another trial.
+    ``time_s`` is the time for all runs, by the clock ``now``. ``trial`` is told how much of it is left, and returns
+    None if it had to give up after that.
     """
 
-    trial: Callable[[Pair], Outcome]
+    trial: Callable[[Pair, float], Outcome | None]
     reruns: int
     say: Callable[[str], None]
-    more: Callable[[], bool] = lambda: True
+    time_s: float = math.inf
+    now: Callable[[], float] = time.monotonic
     trials: int = field(default=0, init=False)
     kept: list[Candidate] = field(default_factory=list, init=False)
-    """The whole plan, followed by each smaller one that replaced it."""
+    """The first plan that failed again, followed by each smaller one that replaced it."""
+    _end_s: float = field(default=math.inf, init=False)
+    _overhead_s: float = field(default=0.0, init=False)
+    """How much longer than its plan the last run took, for the start of the nodes and the final checks."""
 
     @property
     def best(self) -> Candidate | None:
-        """The smallest of the plans that failed most often; None if even the whole plan has not failed."""
+        """The smallest of the plans that failed most often; None if no plan has failed."""
         return max(reversed(self.kept), key=lambda candidate: candidate.rate, default=None)
 
-    def shrink(self, pair: Pair) -> Candidate | None:
-        """Search, and return ``best``."""
-        whole = Candidate("the whole plan", pair)
-        while whole.runs < (self.reruns if whole.failures else WHOLE * self.reruns) and self.more():
-            self._run(whole)
-            self.kept = [whole] if whole.failures else []
+    def shrink(self, pair: Pair, violation_s: float = math.inf) -> Candidate | None:
+        """Search, and return ``best``. ``violation_s`` is when the original run saw its violation."""
+        self._end_s = self.now() + self.time_s
+        self._fail_again(pair, violation_s)
         if self.kept:
             self._until_violation()
             self._fewer_faults()
@@ -97,13 +105,38 @@ class Shrinker:
     def _pair(self) -> Pair:
         return self.kept[-1].pair
 
-    def _run(self, candidate: Candidate) -> None:
-        outcome = self.trial(candidate.pair)
+    def _fail_again(self, pair: Pair, violation_s: float) -> None:
+        """Find the plan to begin with: the one cut off after the violation if that always fails, else the whole one."""
+        cut = None
+        if (end_s := violation_s + MARGIN_S) < pair[0].duration_s:
+            cut = Candidate(f"only {end_s:.1f} s", plan.until(pair, milli(end_s)))
+            while cut.runs < self.reruns and cut.runs == len(cut.failures) and self._run(cut):
+                self.kept = [cut] if cut.failures else []
+            if cut.failures and cut.rate == 1:
+                return
+        whole, shorter = Candidate("the whole plan", pair), self.kept
+        while whole.runs < (self.reruns if self.kept else WHOLE * self.reruns) and self._run(whole):
+            if whole.failures:
+                self.kept = [whole, *(each for each in shorter if each.rate >= whole.rate)]
+
+    def _needs_s(self, candidate: Candidate) -> float:
+        return candidate.pair[0].duration_s + self._overhead_s
+
+    def _run(self, candidate: Candidate, spare_s: float = 0.0) -> bool:
+        """Run the candidate once, if ``spare_s`` would be left after that. Return whether the run was done."""
+        began_s = self.now()
+        if began_s + self._needs_s(candidate) + spare_s > self._end_s:
+            return False
+        if (outcome := self.trial(candidate.pair, self._end_s - began_s)) is None:
+            return False
+        load_s = min(candidate.pair[0].duration_s, outcome.at_s if outcome.failed else math.inf)
+        self._overhead_s = max(0.0, self.now() - began_s - load_s)
         self.trials += 1
         candidate.runs += 1
         if outcome.failed:
             candidate.failures.append(outcome)
         self.say(f"{candidate.name}: {candidate.tally}")
+        return True
 
     def _try(self, name: str, pair: Pair) -> bool:
         """Run a candidate, and keep it if it fails at least as often as the last plan kept.
@@ -111,27 +144,22 @@ class Shrinker:
         Returns whether it was kept. Its runs stop as soon as it can no longer reach that rate.
         """
         candidate, passes_max = Candidate(name, pair), self.reruns * (1 - self.kept[-1].rate)
+        confirming_s = min(CONFIRMATIONS * self._needs_s(candidate), CONFIRMING_SHARE_MAX * self.time_s)
         while candidate.runs < self.reruns:
-            if not self.more():
+            if not self._run(candidate, confirming_s):
                 return False
-            self._run(candidate)
             if candidate.runs - len(candidate.failures) > passes_max:
                 return False
         self.kept.append(candidate)
         return True
 
     def _confirm(self) -> None:
-        """Run the best plan CONFIRMATIONS more times. If another plan then ranks best, confirm that one too, and so on.
-
-        The first plan is confirmed even if the time is up; the others are not.
-        """
-        while (best := self.best) and not best.is_confirmed:
-            self.say(f"running the best plan {CONFIRMATIONS} times more ({best.name})")
-            for _ in range(CONFIRMATIONS):
-                self._run(best)
-            best.is_confirmed = True
-            if not self.more():
+        """Run the best plan CONFIRMATIONS more times, as time allows, and then any other that ranks best by then."""
+        while (best := self.best) and not best.is_confirmed and self.now() + self._needs_s(best) <= self._end_s:
+            self.say(f"running the best plan up to {CONFIRMATIONS} times more ({best.name})")
+            if not all(self._run(best) for _ in range(CONFIRMATIONS)):
                 return
+            best.is_confirmed = True
 
     def _until_violation(self) -> None:
         """Try to end the plan soon after the latest violation seen.
@@ -140,7 +168,7 @@ class Shrinker:
         violation may come later, after the new end.
         """
         end_s = milli(max(failure.at_s for failure in self.kept[-1].failures) + MARGIN_S)
-        if end_s < self._pair[0].duration_s:
+        if end_s < self._pair[0].duration_s - SHORTEST_S:
             self._try(f"only {end_s:.1f} s", plan.until(self._pair, end_s))
 
     def _fewer_faults(self) -> None:

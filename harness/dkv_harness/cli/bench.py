@@ -12,8 +12,8 @@ from click.core import ParameterSource
 
 from dkv.errors import exit_codes
 from dkv.runtime import linux
-from dkv.runtime.command_line import Time
-from dkv_harness.cli.options import output_option, port_offset_option
+from dkv.runtime.command_line import Time, output_option
+from dkv_harness.cli.options import port_offset_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 

@@ -12,9 +12,9 @@ from click.core import ParameterSource
 
 from dkv.errors import exit_codes
 from dkv.notation import quoted
-from dkv.runtime.command_line import Time
+from dkv.runtime.command_line import Time, output_option
 from dkv_harness.checker.promises.ladder import ISOLATIONS
-from dkv_harness.cli.options import output_option, port_offset_option
+from dkv_harness.cli.options import port_offset_option
 from dkv_harness.cluster.layout import GROUPS_MAX, PER_NODE
 from dkv_harness.exits import ended, wants_json
 
@@ -216,7 +216,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     type=Time(1.0, math.inf),
     default="10m",
     show_default=True,
-    help="How long --shrink may search.",
+    help="How long --shrink may take, with all its runs.",
 )
 @click.option("--keep-going", is_flag=True, help="Continue the run after a violation.")
 @click.option("--hold", is_flag=True, help="After a violation leave the frozen processes there until Ctrl-C.")

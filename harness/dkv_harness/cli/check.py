@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from dkv.errors import exit_codes
-from dkv_harness.cli.options import output_option
+from dkv.runtime.command_line import output_option
 from dkv_harness.exits import Results, ended, wants_json
 
 if TYPE_CHECKING:

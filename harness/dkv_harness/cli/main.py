@@ -7,14 +7,18 @@ from __future__ import annotations
 
 import functools
 import inspect
+import os
 import random
 import shlex
+import shutil
 import signal
 import socket
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from importlib.util import find_spec
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -24,12 +28,11 @@ import dkv
 from dkv.errors import VerbExit, exit_codes
 from dkv.notation import counted
 from dkv.runtime import linux
-from dkv.runtime.command_line import CommandsByTask
+from dkv.runtime.command_line import HELP_OPTIONS, CommandsByTask, output_option
 from dkv_harness import terminal
 from dkv_harness.cli.bench import bench, compare, loadtests
 from dkv_harness.cli.chaos import chaos, doctor
 from dkv_harness.cli.check import check
-from dkv_harness.cli.options import output_option
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
@@ -45,6 +48,7 @@ from dkv_harness.cluster import (
     security,
     shards,
     startup,
+    succession,
 )
 from dkv_harness.cluster import view as view_module
 from dkv_harness.cluster.cluster import Cluster, Say
@@ -76,7 +80,7 @@ TASKS = {
     "Run a local cluster": "up status ui top logs down clean",
     "Test under faults": "chaos check report scenario sweep doctor",
     "Stop and start nodes": "kill start stop restart roll pause resume",
-    "Break links, disks and processors": "partition isolate heal cut slow slow-disk throttle corrupt",
+    "Break links, disks and processors": "partition isolate heal one-way slow-link slow-disk slow-cpu corrupt",
     "Change the cluster": "add remove leave transfer move",
     "Measure": "loadtests bench compare",
 }
@@ -108,9 +112,7 @@ class Verbs(CommandsByTask):
             sys.exit(VerbExit.INTERRUPTED)
 
 
-@click.group(
-    cls=Verbs, tasks=TASKS, epilog=exit_codes("dkv-harness"), context_settings={"help_option_names": ["-h", "--help"]}
-)
+@click.group(cls=Verbs, tasks=TASKS, epilog=exit_codes("dkv-harness"), context_settings=HELP_OPTIONS)
 @click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
 @output_option
 @click.version_option(dkv.__version__, prog_name="dkv-harness")
@@ -132,7 +134,7 @@ def _help(name: str, body: Body, example: str) -> str:
     paragraphs = [inspect.getdoc(body) or ""]
     if "selector" in inspect.signature(body).parameters or "SELECTOR" in paragraphs[0]:
         paragraphs.append(SELECTOR)
-    paragraphs += [f"`{fault}` is the same command." for fault, its in commands.FAULT_NAMES.items() if its == name]
+    paragraphs += [f"`{commands.FAULT_NAMES[name]}` is the same command."] if name in commands.FAULT_NAMES else []
     return "\n\n".join([*paragraphs, f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
 
 
@@ -199,7 +201,15 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 
 def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
     command = Command(" ".join([name, *map(str, words)]))
-    _act(view, run_dir, lambda cluster: commands.carry_out(cluster, command, name, *words))
+
+    def action(cluster: Cluster) -> list[str]:
+        if name not in commands.DEPOSING:
+            return commands.carry_out(cluster, command, name, *words)
+        with succession.following(cluster, meanwhile=name in commands.LASTING) as leaders:
+            sentences = commands.carry_out(cluster, command, name, *words)
+        return sentences + leaders.sentences(min((act.began_s for act in command.acts), default=command.given_s))
+
+    _act(view, run_dir, action)
 
 
 @verb("up", "5 --detach")
@@ -371,7 +381,7 @@ def _present(
         sentences.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
         sentences.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
     if exports := security.exports(run_dir, plan.roster):
-        sentences += ["the nodes want credentials; for `dkv` and your programs:", *exports]
+        sentences += ["the nodes want credentials; for your programs, and for `dkv` in other folders:", *exports]
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
         "all_voters_s": serving.all_voters_s,
@@ -379,19 +389,26 @@ def _present(
         "resumed": plan.resumed,
     }
     view.done(sentences, survey, **times)
-    if view.as_json:
-        return
-    leader = survey.leader or survey.members[0]
-    other = next((member for member in survey.members if member != leader), leader)
-    here = "" if run_dir.path == rundir.find(None).path else f" --dir {shlex.quote(str(run_dir.path))}"
-    stop = f"dkv-harness down{here}" if detach else f"Ctrl-C, or dkv-harness down{here}"
-    curl = security.curl(plan.roster)
-    view.say(f"""
-  write   {curl} {leader.url}/ -d '{{"cmd": "set", "key": "greeting", "val": "hello"}}'
-  read    {curl} {other.url}/ -d '{{"cmd": "get", "key": "greeting"}}'
-  gossip  serf members -rpc-addr={leader.gossip_rpc}
-  break   dkv-harness kill leader{here}
-  stop    {stop}""")
+    if not view.as_json:
+        view.say("\n" + "\n".join(f"  {task:<7} {line}" for task, line in _next_steps(run_dir, plan, survey, detach)))
+
+
+def _next_steps(run_dir: RunDir, plan: PreparedCluster, survey: Survey, detach: bool) -> Iterator[tuple[str, str]]:
+    """Yield commands to try, each with a word for its task. All work as printed, without the exports."""
+    roster, leader = plan.roster, survey.leader or survey.members[0]
+    is_here = run_dir.path == rundir.find(None).path
+    here = "" if is_here else f" --dir {shlex.quote(str(run_dir.path))}"
+    is_found = is_here and ports.DEFAULT_ADDRESS in (node.rest for node in roster.nodes)
+    reach = [] if is_found and not os.environ.get("DKV_NODES") else security.flags(run_dir, roster)
+    yield "write", shlex.join(["dkv", "set", "greeting", "hello", *reach])
+    yield "watch", f"dkv-harness ui{here}"
+    if find_spec("locust"):
+        users = "loadtests/" if Path("loadtests", "kv_mixed.py").is_file() else '"$(dkv-harness loadtests)"'
+        yield "load", f"locust -f {users}{here.replace('--dir', '--dkv-run-dir', 1)}"
+    if shutil.which("serf"):
+        yield "gossip", f"serf members -rpc-addr={leader.gossip_rpc}"
+    yield "break", f"dkv-harness kill leader{here}"
+    yield "stop", f"dkv-harness down{here}" if detach else f"Ctrl-C, or dkv-harness down{here}"
 
 
 @verb("down")
@@ -576,7 +593,7 @@ def isolate(view: View, run_dir: RunDir, selector: str) -> None:
     _command(view, run_dir, "isolate", selector)
 
 
-@verb("slow", "n1 n2 50ms")
+@verb("slow-link", "n1 n2 50ms")
 @click.argument("ends", metavar="SELECTOR [SELECTOR]", nargs=-1, required=True)
 @click.argument("delay", metavar="DELAY")
 def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None:
@@ -585,7 +602,7 @@ def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None
     The delay applies in each direction, so a round trip grows by twice the DELAY. 0ms removes it.
     """
     if len(ends) > 2:
-        raise UsageError("slow takes one SELECTOR or two, and a duration: slow n1 n2 50ms")
+        raise UsageError("slow-link takes one SELECTOR or two, and a duration: slow-link n1 n2 50ms")
     _command(view, run_dir, "slow", *ends, delay)
 
 
@@ -597,7 +614,7 @@ def slow_disk(view: View, run_dir: RunDir, selector: str, delay: str) -> None:
     _command(view, run_dir, "slow-disk", selector, delay)
 
 
-@verb("throttle", "leader 10%")
+@verb("slow-cpu", "leader 10%")
 @click.argument("selector")
 @click.argument("share", metavar="SHARE")
 def throttle(view: View, run_dir: RunDir, selector: str, share: str) -> None:
@@ -605,7 +622,7 @@ def throttle(view: View, run_dir: RunDir, selector: str, share: str) -> None:
     _command(view, run_dir, "throttle", selector, share)
 
 
-@verb("cut", "n1 n2")
+@verb("one-way", "n1 n2")
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO")
 def cut(view: View, run_dir: RunDir, source: str, target: str) -> None:
@@ -679,6 +696,6 @@ def clean(view: View, run_dir: RunDir) -> None:
 
 
 for _fault, _verb in commands.FAULT_NAMES.items():
-    verbs.add_command(verbs.commands[_verb], _fault)
+    verbs.add_command(verbs.commands[_fault], _verb)
 for _own in (bench, chaos, check, compare, doctor, loadtests, report, scenario, sweep):
     verbs.add_command(_own)

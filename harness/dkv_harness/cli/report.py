@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from dkv.errors import exit_codes
-from dkv_harness.cli.options import output_option
+from dkv.runtime.command_line import output_option
 from dkv_harness.errors import HarnessError, in_words
 from dkv_harness.exits import wants_json
 

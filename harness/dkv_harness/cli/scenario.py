@@ -8,7 +8,8 @@ from typing import Any
 import click
 
 from dkv.errors import exit_codes
-from dkv_harness.cli.options import output_option, port_offset_option
+from dkv.runtime.command_line import output_option
+from dkv_harness.cli.options import port_offset_option
 from dkv_harness.cluster.layout import GROUPS_MAX
 from dkv_harness.exits import ended, wants_json
 

@@ -41,6 +41,15 @@ VERBS: Mapping[str, Callable[..., list[str]]] = {
 """
 FAULT_NAMES = {"slow-cpu": "throttle", "slow-link": "slow", "one-way": "cut"}
 """Maps a fault's name, which ``chaos`` and the fixture use too, to its command's other name."""
+LASTING = frozenset({"stop", "restart", "roll", "leave", "remove"})
+"""The commands that may take a leader away, and go on for longer than the election."""
+DEPOSING = LASTING | {"kill", "pause", "isolate", "partition", "cut"}
+"""All commands that may take a leader away. A slow link, disk or processor does so later, if at all."""
+
+
+def first_name(verb: str) -> str:
+    """Return the name under which the help and the manual list this command."""
+    return next((fault for fault, its in FAULT_NAMES.items() if its == verb), verb)
 
 
 def carry_out(cluster: Cluster, command: Command, verb: str, *words: Any) -> list[str]:

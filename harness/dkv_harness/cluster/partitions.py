@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from dataclasses import replace
 from itertools import chain
 
-from dkv.notation import quoted, seconds_in
+from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 from dkv_harness.cluster import links
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.exchange import KeptConnections
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.rundir import RunDir
@@ -27,9 +29,11 @@ def current_faults(run_dir: RunDir) -> Broken:
     return replace(operator.ports.current(), cpu_shares=operator.throttled())
 
 
-def survey_with_faults(cluster: Cluster, *, detailed: bool = False) -> tuple[Survey, Broken]:
+def survey_with_faults(
+    cluster: Cluster, *, detailed: bool = False, kept: KeptConnections | None = None
+) -> tuple[Survey, Broken]:
     """Return a survey that takes the cut links into account, and the active faults."""
-    survey, broken = cluster.survey(detailed=detailed), current_faults(cluster.run_dir)
+    survey, broken = cluster.survey(detailed=detailed, kept=kept), current_faults(cluster.run_dir)
     return replace(survey, cuts=broken.cuts), broken
 
 
@@ -107,9 +111,9 @@ def parse_share(text: str) -> float:
 
 def parse_duration(text: str) -> float:
     """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError."""
-    seconds = seconds_in(text)
-    if not (seconds >= 0 and text[-1].isalpha()):  # A bare 50 is more likely meant as milliseconds than as seconds.
-        raise UsageError(f"{quoted(text)} is not a duration: write 50ms or 1.5s")
+    seconds = seconds_in(text, needs_unit=True)  # A bare 50 is more likely meant as milliseconds than as seconds.
+    if math.isnan(seconds):
+        raise UsageError(f"{quoted(text)} is not a duration, which is written as {TIMES_WITH_UNIT}")
     if seconds > DELAY_S_MAX:
         raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: `partition` cuts")
     return seconds

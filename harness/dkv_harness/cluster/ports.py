@@ -54,6 +54,8 @@ class Ports(NamedTuple):
 
 LOW = Ports(rest=30_000, raft=17_000, gossip=11_000, gossip_rpc=14_000, fault=20_000)
 HIGH = Ports(rest=30_000, raft=50_000, gossip=40_000, gossip_rpc=45_000, fault=20_000)
+DEFAULT_ADDRESS = f"{HOST}:{LOW.rest + 1}"
+"""The address that ``dkv`` tries if it is given none: that of n1 in the first block."""
 USUAL_EPHEMERAL = range(32_768, 65_536)
 """The range of source ports if the kernel does not report its own. It covers the defaults of Linux and of macOS."""
 

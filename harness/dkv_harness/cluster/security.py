@@ -86,13 +86,6 @@ def exports(run_dir: RunDir, roster: Roster) -> list[str]:
     return [f"export {name}={shlex.quote(str(path))}" for name, path, is_on in files if is_on]
 
 
-def curl(roster: Roster) -> str:
-    """Return the beginning of a ``curl`` command for this cluster. It uses the variables that ``exports`` sets."""
-    authority = ("--cacert", '"$DKV_TLS_CA"') if roster.tls else ()
-    token = ("-H", '"Authorization: Bearer $(cat "$DKV_TOKEN_FILE")"') if roster.tokens else ()
-    return " ".join(("curl", "-sS", *authority, *token))
-
-
 def renew(run_dir: RunDir, roster: Roster) -> None:
     """Give every node a new key and certificate from the same authority."""
     with _issuing(run_dir):

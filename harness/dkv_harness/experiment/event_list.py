@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from dkv.notation import seconds_in
+from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 from dkv.runtime.user_files import expand_home
 from dkv_harness.cluster import flood, partitions, selectors
-from dkv_harness.cluster.commands import FAULT_NAMES
+from dkv_harness.cluster.commands import FAULT_NAMES, first_name
 from dkv_harness.errors import UsageError
 from dkv_harness.history.text import NoText, decoded
 
@@ -54,7 +55,7 @@ _NAME = r"n[1-9]\d*"
 _TERM = f"({_NAME}|{'|'.join(selectors.ROLES)}|leader:[1-9]\\d*)"
 _PATTERNS = {"NAME": _NAME, "SELECTOR": f"{_TERM}(,{_TERM})*", "SIDES": f"{_TERM}([,/]{_TERM})*"}
 _PARSERS: Mapping[str, Callable[[str], float]] = {"DELAY": partitions.parse_duration, "SHARE": partitions.parse_share}
-_AT = re.compile(r"at (\d{1,9}(?:\.\d+)?(?:ms|s|m|h)) (.*)")
+_AT = re.compile(r"at (\S+) (.*)")
 
 
 class Event(NamedTuple):
@@ -121,11 +122,13 @@ def _read(name: str) -> str:
 
 def _event(text: str) -> Event:
     timed = _AT.fullmatch(text)
-    event = Event(timed[2], seconds_in(timed[1])) if timed else Event(text)
+    event = Event(timed[2], seconds_in(timed[1], needs_unit=True)) if timed else Event(text)
+    if timed and math.isnan(event.at_s or 0.0):
+        raise ValueError(f"{text!r} is no event: {quoted(timed[1])} is not a time, written as {TIMES_WITH_UNIT}")
     verb, words = event.verb, event.words
     if verb not in FORMS:
         raise ValueError(
-            f"{text!r} is no event: there are {', '.join([*FORMS, *FAULT_NAMES])}, each also behind 'at 20s'; "
+            f"{text!r} is no event: there are {', '.join(map(first_name, FORMS))}, each also behind 'at 20s'; "
             f"the lists {', '.join(NAMED)}; and @FILE"
         )
     forms = FORMS[verb]
@@ -137,7 +140,7 @@ def _event(text: str) -> Event:
             return event
     except UsageError as error:
         raise ValueError(f"{text!r}: {error}") from error
-    usage = " or ".join(f"{verb} {form}".strip() for form in forms)
+    usage = " or ".join(f"{event.command.split()[0]} {form}".strip() for form in forms)
     roles = ", ".join(selectors.ROLES)
     raise ValueError(f"{text!r}: expected {usage}. Nodes are n1, n2, …; roles {roles}")
 

@@ -23,7 +23,7 @@ from tests.harness.virtual_time import run
 def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Path) -> None:
     runs = 0
 
-    def trial(pair: Pair) -> Outcome:
+    def trial(pair: Pair, _: float) -> Outcome:
         nonlocal runs
         runs += 1
 
@@ -52,25 +52,57 @@ def test_a_bug_that_needs_one_kind_of_fault_is_left_with_that_fault(tmp_path: Pa
 
 
 def test_what_does_not_fail_again_is_not_shrunk() -> None:
-    shrinker = Shrinker(lambda _: Outcome(False), 3, lambda _: None)
+    shrinker = Shrinker(lambda *_: Outcome(False), 3, lambda _: None)
     assert shrinker.shrink(planned(1, "kill")) is None
     assert shrinker.trials == 3 * WHOLE
 
 
-def test_when_the_time_is_over_the_best_so_far_counts() -> None:
-    left = iter([True] * 4)
-    shrinker = Shrinker(lambda _: Outcome(True, 20.0), 1, lambda _: None, lambda: next(left, False))
-    pair = planned(4, "kill,partition", duration_s=25.0)
-    best = shrinker.shrink(pair)
+class Timed:
+    """Trials that take their plan's time and ``overhead_s``, on a clock of their own."""
+
+    def __init__(self, fails, overhead_s: float = 4.0) -> None:
+        self.now_s, self.durations_s, self._fails, self._overhead_s = 0.0, [], fails, overhead_s
+
+    def __call__(self, pair: Pair, left_s: float) -> Outcome | None:
+        self.durations_s.append(pair[0].duration_s)
+        outcome = Outcome(self._fails(pair[0]), min(8.0, pair[0].duration_s))
+        takes_s = self._overhead_s + (outcome.at_s if outcome.failed else pair[0].duration_s)
+        self.now_s += min(takes_s, left_s)
+        return outcome if takes_s <= left_s else None
+
+    def shrinker(self, time_s: float) -> Shrinker:
+        return Shrinker(self, 2, lambda _: None, time_s, lambda: self.now_s)
+
+
+@pytest.mark.parametrize("time_s", [30, 60, 90, 200])
+def test_the_search_and_its_confirmations_end_within_the_time(time_s: float) -> None:
+    trials = Timed(lambda plan: bool(plan.faults))
+    shrinker = trials.shrinker(time_s)
+    best = shrinker.shrink(planned(4, "kill,partition", duration_s=25.0), violation_s=8.0)
     assert best is not None
-    assert len(best.pair[0].faults) <= len(pair[0].faults)
-    assert shrinker.trials == 4 + CONFIRMATIONS
+    assert time_s - 30 < trials.now_s < time_s
+    assert shrinker.trials == len(trials.durations_s), "a run was begun that could not end in time"
+    assert time_s < 200 or best.runs == 2 + CONFIRMATIONS
+
+
+def test_a_run_that_had_to_give_up_does_not_count() -> None:
+    shrinker = Timed(lambda _: True, overhead_s=60.0).shrinker(30.0)
+    assert (shrinker.shrink(planned(4, "kill", duration_s=25.0)), shrinker.trials) == (None, 0)
+
+
+@pytest.mark.parametrize(("needs_s", "first_s"), [(0.0, [9.5, 9.5, 9.5]), (20.0, [9.5, 25.0, 25.0])])
+def test_the_plan_cut_off_after_the_violation_is_tried_first(needs_s: float, first_s: list[float]) -> None:
+    trials = Timed(lambda plan: plan.duration_s > needs_s)
+    best = trials.shrinker(10_000).shrink(planned(4, "kill,partition", duration_s=25.0), violation_s=8.0)
+    assert trials.durations_s[:3] == first_s
+    assert best is not None
+    assert best.pair[0].duration_s == first_s[-1]
 
 
 def test_one_failure_is_enough_where_the_whole_plan_fails_rarely() -> None:
     """The whole plan fails at its sixth run, the plan without faults at its second."""
     outcomes = iter([*[False] * 5, True, False, True])
-    shrinker = Shrinker(lambda _: Outcome(next(outcomes, False), 99.0), 2, lambda _: None)
+    shrinker = Shrinker(lambda *_: Outcome(next(outcomes, False), 99.0), 2, lambda _: None)
     best = shrinker.shrink(planned(1, "kill"))
     assert best is not None
     assert (best.pair[0].faults, best.tally) == ((), "failed 1 of 5")
@@ -80,7 +112,7 @@ def scripted(pair: Pair, whole: str, smaller: dict[int, str]) -> Shrinker:
     """Runs fail at each x of a script. Smaller plans have theirs by their number of clients, and need every fault."""
     scripts = {clients: iter(script) for clients, script in {**smaller, pair[0].clients: whole}.items()}
 
-    def trial(tried: Pair) -> Outcome:
+    def trial(tried: Pair, _: float) -> Outcome:
         return Outcome(tried[0].faults == pair[0].faults and next(scripts[tried[0].clients]) == "x", 99.0)
 
     return Shrinker(trial, 2, lambda _: None)
@@ -114,7 +146,7 @@ def test_a_bug_that_gets_rare_in_small_plans_is_handed_over_in_a_plan_that_shows
         return tried[0].clients == 6 and bool(tried[0].faults)
 
     for _ in range(30):
-        shrinker = Shrinker(lambda tried: Outcome(is_sure(tried) or rng.random() < 0.2, 99.0), 2, lambda _: None)
+        shrinker = Shrinker(lambda tried, _: Outcome(is_sure(tried) or rng.random() < 0.2, 99.0), 2, lambda _: None)
         best = shrinker.shrink(pair)
         assert best is not None
         assert is_sure(best.pair)

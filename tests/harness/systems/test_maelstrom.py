@@ -169,8 +169,8 @@ def test_a_violation_leads_to_its_messages_and_is_shrunk_from_another_folder(tmp
         ]
         assert any(text.startswith(f'← c{operation["process"]} {{"type":"{operation["f"]}"') for text in during)
 
-    shrunk = chaos(elsewhere, "--shrink", "../run", "--reruns", "1", "--shrink-time", "1", "--out", "small")
-    assert (shrunk["run"], shrunk["of"]) == (str(elsewhere / "small" / "smallest"), 4)
+    shrunk = chaos(elsewhere, "--shrink", "../run", "--reruns", "1", "--shrink-time", "30", "--out", "small")
+    assert shrunk["run"] == str(elsewhere / "small" / "smallest")
     assert [path.name for path in (elsewhere / "small").iterdir()] == ["smallest"]
     plain = (elsewhere / "small" / "smallest" / "report.txt").read_text("utf-8")
     assert f"--replay {shrunk['run']}\n" in plain
