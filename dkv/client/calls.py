@@ -6,7 +6,7 @@ idempotency id, so a batch may be sent again as freely as a single command.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -85,6 +85,12 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     """Whether the node that answers keeps a snapshot for the later pages of a scan."""
     waits: Waits | None = None
     """If the call is part of a wait, the open waits of its client. The call ends when those are closed."""
+
+
+Steps = Generator[tuple[Call[Any] | None, float], Any, None]
+"""A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
+Its driver runs each call, and sends the result into the generator, or throws the error there.
+"""
 
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:

@@ -22,10 +22,10 @@ from msgspec.structs import replace
 
 from dkv.client import arguments, calls, cleanup
 from dkv.client.arguments import Duration
-from dkv.client.calls import Call
+from dkv.client.calls import Call, Steps
 from dkv.client.locks import drive, drive_async, new_renewals, random_id
 from dkv.client.protocol import Answer
-from dkv.client.renewals import Renewals, Run, Runner, Steps
+from dkv.client.renewals import Renewals, Run, Runner
 from dkv.client.waits import log_warning
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome
 

@@ -27,10 +27,10 @@ import msgspec
 
 from dkv.client import arguments, cleanup
 from dkv.client.arguments import Duration
-from dkv.client.calls import Call
+from dkv.client.calls import Call, Steps
 from dkv.client.open_waits import Waits
 from dkv.client.protocol import Reply, Request, parser
-from dkv.client.renewals import Renewals, Run, Runner, Steps
+from dkv.client.renewals import Renewals, Run, Runner
 from dkv.client.waits import Waiting, is_outage, log_warning
 from dkv.errors import BadArgument, ClientClosed, DkvError, Locked, LockLost
 from dkv.runtime import linux

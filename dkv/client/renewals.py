@@ -15,12 +15,12 @@ import math
 import os
 import threading
 from collections import deque
-from collections.abc import Callable, Generator, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
 from dkv.client import calls
-from dkv.client.calls import Call
+from dkv.client.calls import Call, Steps
 from dkv.errors import BadRequest, DkvError, Forbidden, NoSpace, TooLarge
 
 CLOCK_POLL_S: Final = 1.0
@@ -48,11 +48,6 @@ _OF_ONE_COMMAND: Final = (BadRequest, Forbidden, NoSpace, TooLarge)
 
 Run = Callable[[Call[Any], float], Any]
 """Carries out a call with a timeout in seconds, and blocks until it has ended."""
-
-Steps = Generator[tuple[Call[Any] | None, float], Any, None]
-"""A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
-Its driver runs each call, and sends the result into the generator, or throws the error there.
-"""
 
 
 class Runner(NamedTuple):

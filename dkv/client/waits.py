@@ -16,10 +16,9 @@ from msgspec.structs import replace
 
 from dkv.client import arguments, calls
 from dkv.client.arguments import Duration
-from dkv.client.calls import Call
+from dkv.client.calls import Call, Steps
 from dkv.client.open_waits import Waits
 from dkv.client.protocol import ABSENT, Answer, Garbage
-from dkv.client.renewals import Steps
 from dkv.errors import (
     BadArgument,
     DkvError,
