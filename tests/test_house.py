@@ -91,7 +91,7 @@ def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]
 
 
 BROAD_EXCEPT = {
-    "dkv/client/locks.py": "thrown into the steps, which give the lock back and raise it again",
+    "dkv/client/locking/locks.py": "thrown into the steps, which give the lock back and raise it again",
     "dkv/api/server.py": "a bug in a handler becomes a 500 with its traceback in the log",
     "dkv/api/lane/hot.py": "the same, for a request without a task",
     "dkv/raft/host.py": "ends the process",

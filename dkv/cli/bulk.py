@@ -26,7 +26,7 @@ from dkv.cli.commands import (
     write_bytes,
 )
 from dkv.cli.importer import Importer
-from dkv.client.scans import PAGE_KEYS_MAX, Item
+from dkv.client.requests.scans import PAGE_KEYS_MAX, Item
 from dkv.errors import ClientExit, DkvError, Outcome, UnknownOutcome
 
 WRITTEN_BYTES: Final = 64 * 1024

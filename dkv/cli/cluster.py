@@ -11,7 +11,7 @@ import click
 from dkv.cli.commands import Options, client_command, exit_code, print_line, rows_of
 from dkv.cli.shards import shard_commands
 from dkv.cli.tolerance import ask_tolerance
-from dkv.client.retry import Retry
+from dkv.client.kernel.retry import Retry
 from dkv.errors import DkvError
 from dkv.runtime.memory import format_size
 

@@ -24,12 +24,12 @@ import msgspec
 from click.core import ParameterSource
 
 from dkv.cli.local_cluster import LocalCluster, find_local_cluster
-from dkv.client import arguments
-from dkv.client.calls import CHANGE_TIMEOUT_S
-from dkv.client.dialling import tls_for
-from dkv.client.nodes import parse_addresses
-from dkv.client.retry import Retry
+from dkv.client.kernel.nodes import parse_addresses
+from dkv.client.kernel.retry import Retry
+from dkv.client.requests import arguments
+from dkv.client.requests.calls import CHANGE_TIMEOUT_S
 from dkv.client.sync import Client
+from dkv.client.transport.dialling import tls_for
 from dkv.errors import (
     ClientExit,
     DkvError,

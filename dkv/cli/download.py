@@ -20,12 +20,12 @@ from pathlib import Path
 from typing import Any, Final, cast
 
 from dkv.cli.commands import TIMEOUT_S, Options, Unwritten, rows_of, write_bytes
-from dkv.client.arguments import credentials
-from dkv.client.dialling import dial
-from dkv.client.http1 import Target, encoded
-from dkv.client.protocol import Reply, Request, parse_refusal
-from dkv.client.retry import Retry
-from dkv.client.steps import CONNECT_TIMEOUT_S
+from dkv.client.kernel.retry import Retry
+from dkv.client.requests.arguments import credentials
+from dkv.client.requests.protocol import Reply, Request, parse_refusal
+from dkv.client.requests.steps import CONNECT_TIMEOUT_S
+from dkv.client.transport.dialling import dial
+from dkv.client.transport.http1 import Target, encoded
 from dkv.errors import (
     DkvError,
     Forbidden,

@@ -23,9 +23,9 @@ import msgspec
 
 from dkv.cli.commands import value_limit
 from dkv.cli.import_files import LINE_BYTES_MAX, foreign_format, lines_of
-from dkv.client import arguments, calls
-from dkv.client.calls import Command
-from dkv.client.protocol import Answer
+from dkv.client.requests import arguments, calls
+from dkv.client.requests.calls import Command
+from dkv.client.requests.protocol import Answer
 from dkv.client.sync import Client
 from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Outcome, RouteNotFound, TooLarge, UpgradePending
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX

@@ -21,7 +21,7 @@ from dkv.cli.commands import (
     print_value,
     value_limit,
 )
-from dkv.client import arguments
+from dkv.client.requests import arguments
 from dkv.errors import ClientExit, DkvError, NotAnInteger
 from dkv.notation import quoted
 from dkv.runtime.command_line import Time

@@ -15,7 +15,7 @@ import stat
 from dataclasses import dataclass
 from pathlib import Path
 
-from dkv.client.nodes import parse_address
+from dkv.client.kernel.nodes import parse_address
 
 ROSTER_BYTES_MAX = 1024 * 1024
 """The roster of the largest cluster, with 99 nodes, has less than a tenth of this."""

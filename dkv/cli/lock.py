@@ -26,8 +26,8 @@ import click
 
 from dkv.cli import lock_watchdog
 from dkv.cli.commands import Options, client_command, complain
-from dkv.client import arguments
-from dkv.client.locks import Lock
+from dkv.client.locking.locks import Lock
+from dkv.client.requests import arguments
 from dkv.errors import LockLost
 from dkv.runtime.command_line import Time
 

@@ -54,7 +54,7 @@ _OUTLASTED: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUI
 
 
 def now() -> float:
-    """Return the time on the clock of ``dkv.client.locks``, which all processes of a machine share."""
+    """Return the time on the clock of ``dkv.client.locking.locks``, which all processes of a machine share."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import click
 
 from dkv.cli.commands import Options, client_command, explained, print_line
-from dkv.client.tokens import TokenInfo
+from dkv.client.requests.tokens import TokenInfo
 from dkv.errors import exit_codes
 from dkv.protocol.auth import new_token
 from dkv.runtime.command_line import CommandsByTask

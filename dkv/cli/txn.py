@@ -12,8 +12,8 @@ from typing import Any, Final
 import click
 
 from dkv.cli.commands import Options, client_command, complain, json_value, print_json, print_line
-from dkv.client.protocol import Answer
-from dkv.client.txn import Delete, Get, Set
+from dkv.client.requests.protocol import Answer
+from dkv.client.requests.txn import Delete, Get, Set
 from dkv.errors import ClientExit
 from dkv.notation import TIMES, quoted, seconds_in
 

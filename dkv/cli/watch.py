@@ -20,8 +20,8 @@ from dkv.cli.commands import (
     print_line,
     write_bytes,
 )
-from dkv.client.watch_sync import Watch
-from dkv.client.watching import WatchEvent
+from dkv.client.watches.watch_sync import Watch
+from dkv.client.watches.watching import WatchEvent
 from dkv.errors import ClientExit, Compacted
 
 POLL_INTERVAL_S = 0.5

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from dkv.client.ephemeral import AsyncEphemeral, Ephemeral
 from dkv.client.history import Event, EventType, History
-from dkv.client.locks import AsyncLock, Election, Holder, Lock, LockState, Revocation
-from dkv.client.protocol import Answer, Overloaded
-from dkv.client.retry import Retry
-from dkv.client.scans import AsyncScan, Item, Scan
+from dkv.client.kernel.retry import Retry
+from dkv.client.locking.ephemeral import AsyncEphemeral, Ephemeral
+from dkv.client.locking.locks import AsyncLock, Election, Holder, Lock, LockState, Revocation
+from dkv.client.requests.protocol import Answer, Overloaded
+from dkv.client.requests.scans import AsyncScan, Item, Scan
+from dkv.client.requests.tokens import TokenInfo
+from dkv.client.requests.txn import Delete, Get, Incr, Set, Txn, TxnResult
 from dkv.client.session import Row
 from dkv.client.sync import Client
-from dkv.client.tokens import TokenInfo
-from dkv.client.txn import Delete, Get, Incr, Set, Txn, TxnResult
-from dkv.client.watch_sync import Watch
-from dkv.client.watching import WatchEvent
+from dkv.client.watches.watch_sync import Watch
+from dkv.client.watches.watching import WatchEvent
 from dkv.errors import (
     AnswerLost,
     BadArgument,

@@ -17,16 +17,14 @@ from typing import Any, TypeVar
 
 import aiohttp
 
-from dkv.client import calls, cleanup, tokens
-from dkv.client.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Queue, Ticket
-from dkv.client.arguments import Duration
-from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
-from dkv.client.connection_aio import Exchange, wake
-from dkv.client.dialling import Trust
-from dkv.client.ephemeral import AsyncEphemeral
+from dkv.client import cleanup
 from dkv.client.forks import Forkable
 from dkv.client.history import History
-from dkv.client.locks import (
+from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Queue, Ticket
+from dkv.client.kernel.probes import Probe
+from dkv.client.kernel.retry import Retry
+from dkv.client.locking.ephemeral import AsyncEphemeral
+from dkv.client.locking.locks import (
     AsyncLock,
     Election,
     Holder,
@@ -37,21 +35,24 @@ from dkv.client.locks import (
     new_renewals,
     revoke,
 )
+from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.loop_resources import LoopResources
-from dkv.client.pacing import AsyncTurns
-from dkv.client.pool_aio import Pool
-from dkv.client.probes import Probe
-from dkv.client.protocol import Answer, Reply, Value
-from dkv.client.renewals import Renewals, Runner
-from dkv.client.retry import Retry
-from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
+from dkv.client.requests import calls, tokens
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.calls import CHANGE_TIMEOUT_S, Call, Command
+from dkv.client.requests.protocol import Answer, Reply, Value
+from dkv.client.requests.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
+from dkv.client.requests.steps import Done, Raise, Send
+from dkv.client.requests.tokens import Prefixes, TokenInfo
+from dkv.client.requests.txn import Incr, Txn, TxnResult
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.steps import Done, Raise, Send
 from dkv.client.sync import Client
-from dkv.client.tokens import Prefixes, TokenInfo
-from dkv.client.txn import Incr, Txn, TxnResult
+from dkv.client.transport.connection_aio import Exchange, wake
+from dkv.client.transport.dialling import Trust
+from dkv.client.transport.pacing import AsyncTurns
+from dkv.client.transport.pool_aio import Pool
 from dkv.client.waits import KeyWait
-from dkv.client.watch_aio import AsyncWatch
+from dkv.client.watches.watch_aio import AsyncWatch
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
 

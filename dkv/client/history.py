@@ -13,9 +13,9 @@ from enum import StrEnum
 from types import TracebackType
 from typing import Any, Protocol
 
-from dkv.client.calls import Call
-from dkv.client.protocol import Answer
-from dkv.client.steps import Done
+from dkv.client.requests.calls import Call
+from dkv.client.requests.protocol import Answer
+from dkv.client.requests.steps import Done
 from dkv.errors import DkvError, Outcome
 
 

@@ -11,10 +11,10 @@ from weakref import WeakSet
 
 import aiohttp
 
-from dkv.client.admission import Admission
+from dkv.client.kernel.admission import Admission
 from dkv.client.open_waits import Waits
-from dkv.client.pool_aio import Pool
-from dkv.client.watch_aio import http_session
+from dkv.client.transport.pool_aio import Pool
+from dkv.client.watches.watch_aio import http_session
 
 
 class LoopResources:

@@ -14,24 +14,24 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
-from dkv.client import arguments, calls, scans
-from dkv.client.admission import LARGE, LARGE_BYTES, Admission, Queue
-from dkv.client.arguments import Duration
-from dkv.client.calls import Call, Command
-from dkv.client.core import Operation
-from dkv.client.dialling import Trust, tls_for
 from dkv.client.history import History, Recording
-from dkv.client.latencies import Latencies
-from dkv.client.locks import LockState, read_state
-from dkv.client.nodes import Nodes, parse_address, parse_addresses
-from dkv.client.probes import Probes
-from dkv.client.protocol import Answer, Value, find_rest
-from dkv.client.retry import Retry
-from dkv.client.scans import OpenScans, Page, Paging
-from dkv.client.steps import Done
-from dkv.client.txn import Txn
+from dkv.client.kernel.admission import LARGE, LARGE_BYTES, Admission, Queue
+from dkv.client.kernel.core import Operation
+from dkv.client.kernel.latencies import Latencies
+from dkv.client.kernel.nodes import Nodes, parse_address, parse_addresses
+from dkv.client.kernel.probes import Probes
+from dkv.client.kernel.retry import Retry
+from dkv.client.locking.locks import LockState, read_state
+from dkv.client.requests import arguments, calls, scans
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.calls import Call, Command
+from dkv.client.requests.protocol import Answer, Value, find_rest
+from dkv.client.requests.scans import OpenScans, Page, Paging
+from dkv.client.requests.steps import Done
+from dkv.client.requests.txn import Txn
+from dkv.client.transport.dialling import Trust, tls_for
 from dkv.client.waits import GRACE_S
-from dkv.client.watching import Watching
+from dkv.client.watches.watching import Watching
 from dkv.errors import DkvError, MembershipRefused
 from dkv.slots import HOME, slot_of
 

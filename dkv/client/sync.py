@@ -15,15 +15,14 @@ from functools import cached_property
 from types import TracebackType
 from typing import Any, TypeVar
 
-from dkv.client import arguments, calls, cleanup, tokens
-from dkv.client.admission import Admission, Queue, Ticket
-from dkv.client.arguments import Duration
-from dkv.client.calls import CHANGE_TIMEOUT_S, Call, Command
-from dkv.client.dialling import Trust
-from dkv.client.ephemeral import Ephemeral
+from dkv.client import cleanup
 from dkv.client.forks import Forkable
 from dkv.client.history import History
-from dkv.client.locks import (
+from dkv.client.kernel.admission import Admission, Queue, Ticket
+from dkv.client.kernel.probes import Probe
+from dkv.client.kernel.retry import Retry
+from dkv.client.locking.ephemeral import Ephemeral
+from dkv.client.locking.locks import (
     Election,
     Holder,
     Lock,
@@ -34,19 +33,21 @@ from dkv.client.locks import (
     new_renewals,
     revoke,
 )
+from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.open_waits import Waits
-from dkv.client.pool_sync import Exchange, Pool
-from dkv.client.probes import Probe
-from dkv.client.protocol import Answer, Reply, Value
-from dkv.client.renewals import Renewals, Runner
-from dkv.client.retry import Retry
-from dkv.client.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
+from dkv.client.requests import arguments, calls, tokens
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.calls import CHANGE_TIMEOUT_S, Call, Command
+from dkv.client.requests.protocol import Answer, Reply, Value
+from dkv.client.requests.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
+from dkv.client.requests.steps import Done, Failed, Raise, Send
+from dkv.client.requests.tokens import Prefixes, TokenInfo
+from dkv.client.requests.txn import Incr, Txn, TxnResult
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.steps import Done, Failed, Raise, Send
-from dkv.client.tokens import Prefixes, TokenInfo
-from dkv.client.txn import Incr, Txn, TxnResult
+from dkv.client.transport.dialling import Trust
+from dkv.client.transport.pool_sync import Exchange, Pool
 from dkv.client.waits import KeyWait
-from dkv.client.watch_sync import Watch
+from dkv.client.watches.watch_sync import Watch
 from dkv.errors import DkvError
 from dkv.protocol.auth import new_token
 

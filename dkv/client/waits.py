@@ -14,11 +14,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from dkv.client import arguments, calls
-from dkv.client.arguments import Duration
-from dkv.client.calls import Call, Steps
 from dkv.client.open_waits import Waits
-from dkv.client.protocol import ABSENT, Answer, Garbage
+from dkv.client.requests import arguments, calls
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.calls import Call, Steps
+from dkv.client.requests.protocol import ABSENT, Answer, Garbage
 from dkv.errors import (
     BadArgument,
     DkvError,

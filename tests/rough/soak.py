@@ -24,7 +24,7 @@ from dkv_harness.clients.rough_http import FILLERS, WATCH, Conversation, Ending,
 from dkv_harness.cluster.exchange import Credentials
 
 from dkv.client import Client
-from dkv.client.protocol import Request
+from dkv.client.requests.protocol import Request
 from dkv.gossip.wire.messages import Ping
 from dkv.gossip.wire.packets import Envelope
 from dkv.gossip.wire.streams import encode_stream

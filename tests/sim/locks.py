@@ -12,8 +12,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 from urllib.parse import parse_qsl, urlsplit
 
-from dkv.client.calls import Call, Steps
-from dkv.client.locks import GrantReply, Tenure, Terms
+from dkv.client.locking.locks import GrantReply, Tenure, Terms
+from dkv.client.requests.calls import Call, Steps
 from dkv.errors import DkvError, Locked, LockLost, UnknownOutcome
 from dkv.kv.commands import Code, Command, Result
 from dkv.kv.locks import Lock, lock, renew_lock, revoke_lock, unlock

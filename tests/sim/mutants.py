@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any
 from unittest import mock
 
-from dkv.client.locks import GrantReply, Tenure
+from dkv.client.locking.locks import GrantReply, Tenure
 from dkv.kv import deletions, transactions
 from dkv.kv.commands import Op
 from dkv.kv.history import History

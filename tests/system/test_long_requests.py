@@ -12,7 +12,8 @@ from typing import NamedTuple
 
 import pytest
 
-from dkv.client import AsyncClient, Client, Set, locks
+from dkv.client import AsyncClient, Client, Set
+from dkv.client.locking import locks
 from tests.benchmarks.waits import by_client, measure
 from tests.dkv.client.test_cleanup import finish_cleanups
 from tests.system.long_requests import ANSWERED, ENDED, GAVE_UP, TTL_S, Asyncio, Blocking, Command, Http

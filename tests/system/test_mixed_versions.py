@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from dkv.client import AnswerLost, Client, DkvError, Get, Set
-from dkv.client.calls import batch, put
+from dkv.client.requests.calls import batch, put
 from dkv.kv.features import LATEST, MARKED_CALLS, SCOPED_IDS
 from dkv.slots import slot_of
 from tests.system.kept_data import settle

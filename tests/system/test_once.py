@@ -11,9 +11,9 @@ import pytest
 from msgspec.structs import force_setattr
 
 from dkv.client import Client, Set, UnknownOutcome
-from dkv.client.pool_sync import Exchange
-from dkv.client.protocol import Reply
-from dkv.client.steps import Failed, Failure, Send
+from dkv.client.requests.protocol import Reply
+from dkv.client.requests.steps import Failed, Failure, Send
+from dkv.client.transport.pool_sync import Exchange
 from dkv.kv.features import LATEST
 from dkv.kv.idempotency import IDS_MAX
 from tests.system import kept_data

@@ -36,9 +36,9 @@ from dkv.api.exchange import (
 from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, TXN_TARGET
 from dkv.api.response import JSON, Response
-from dkv.client.pool_aio import Pool
-from dkv.client.protocol import Reply, Request, parse_refusal
-from dkv.client.steps import Failed, Failure, Send
+from dkv.client.requests.protocol import Reply, Request, parse_refusal
+from dkv.client.requests.steps import Failed, Failure, Send
+from dkv.client.transport.pool_aio import Pool
 from dkv.errors import DkvError, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
 from dkv.runtime.clock import Clock
 from dkv.store.locks import MAY_BE_YOURS

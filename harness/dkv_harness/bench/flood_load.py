@@ -24,7 +24,7 @@ from typing import BinaryIO
 import msgspec
 import uvloop
 
-from dkv.client.protocol import Reply, parse_refusal
+from dkv.client.requests.protocol import Reply, parse_refusal
 from dkv.slots import SLOTS, slot_of
 from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect, EtcdDialect, FullDialect, Request
 from dkv_harness.bench.routed_load import Connection, Counts, RoutedLoad

@@ -16,8 +16,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import cycle
 
-from dkv.client.choice import HOPS_MAX
-from dkv.client.protocol import Reply, parse_refusal
+from dkv.client.kernel.choice import HOPS_MAX
+from dkv.client.requests.protocol import Reply, parse_refusal
 from dkv.slots import SLOTS, slot_of
 from dkv_harness.bench import openloop
 from dkv_harness.bench.closed_loop import CONNECT_S, DIALLING_MAX

@@ -14,7 +14,8 @@ from contextlib import asynccontextmanager
 from itertools import count
 from typing import Any
 
-from dkv.client import DkvError, LockLost, locks
+from dkv.client import DkvError, LockLost
+from dkv.client.locking import locks
 from dkv_harness.checker.leases import Lease, Leases
 from dkv_harness.clients.dkv_client import DkvClient, as_outcome
 from dkv_harness.system import Mismatch, NotApplied, Version

@@ -13,8 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 
 from dkv.client import AsyncClient, DkvError, Outcome
-from dkv.client.http1 import ReplyStream, Target, encoded
-from dkv.client.protocol import Reply, Request, parse_answer, parse_refusal
+from dkv.client.requests.protocol import Reply, Request, parse_answer, parse_refusal
+from dkv.client.transport.http1 import ReplyStream, Target, encoded
 from dkv.runtime import transports
 from dkv_harness.checker.pipelines import Step
 from dkv_harness.cluster.exchange import Credentials

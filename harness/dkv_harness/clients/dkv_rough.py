@@ -10,9 +10,10 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from dkv.client import Answer, Incr, TxnFailed, TxnResult, locks
-from dkv.client.protocol import Request
-from dkv.client.txn import Txn
+from dkv.client import Answer, Incr, TxnFailed, TxnResult
+from dkv.client.locking import locks
+from dkv.client.requests.protocol import Request
+from dkv.client.requests.txn import Txn
 from dkv_harness.checker.leases import Lease
 from dkv_harness.clients.dkv_client import DkvClient
 from dkv_harness.clients.dkv_incr import IncrClient

@@ -13,7 +13,7 @@ from itertools import count
 from typing import Any, TypeVar
 
 from dkv.client import Answer, Delete, DkvError, Get, Set, TxnFailed
-from dkv.client.txn import Txn
+from dkv.client.requests.txn import Txn
 from dkv_harness.clients.dkv_client import DkvClient
 from dkv_harness.history.requests import LOST
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version

@@ -12,9 +12,9 @@ import random
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from dkv.client import locks
-from dkv.client.http1 import ReplyReader, Target, encoded
-from dkv.client.protocol import Request
+from dkv.client.locking import locks
+from dkv.client.requests.protocol import Request
+from dkv.client.transport.http1 import ReplyReader, Target, encoded
 from dkv.runtime import transports
 from dkv_harness.clients.rough_http import FILLERS, MOMENT_S, READ_BYTES, Conversation, Script, draw_script
 from dkv_harness.cluster.exchange import Credentials

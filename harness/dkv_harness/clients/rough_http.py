@@ -17,8 +17,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from itertools import pairwise
 
-from dkv.client.http1 import ReplyStream, Target
-from dkv.client.protocol import Reply, Request
+from dkv.client.requests.protocol import Reply, Request
+from dkv.client.transport.http1 import ReplyStream, Target
 from dkv.runtime import transports
 
 STALL_S = (0.9, 1.8)

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any
 
 from dkv.client import AsyncClient, DkvError
-from dkv.client.watch_aio import AsyncWatch
+from dkv.client.watches.watch_aio import AsyncWatch
 from dkv_harness.clients.dkv_client import DkvClient, MakeClient
 from dkv_harness.clients.dkv_default_clients import DefaultClients
 from dkv_harness.clients.dkv_pipeline import DkvPipeliner

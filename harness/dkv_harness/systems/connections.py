@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import msgspec
 
-from dkv.client.http1 import ReplyReader
+from dkv.client.transport.http1 import ReplyReader
 from dkv.runtime import transports
 from dkv_harness.systems.adapter import Connection
 

@@ -10,7 +10,7 @@ from dkv.api.guard import Policy
 from dkv.api.handling import OnFollower
 from dkv.api.openapi.operations import OPERATIONS
 from dkv.client import AsyncClient, WrongCluster
-from dkv.client.retry import Retry
+from dkv.client.kernel.retry import Retry
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader
 from dkv.kv import features
 from dkv.kv.commands import Command, Op

@@ -25,7 +25,7 @@ ONCE = Retry(max_attempts=1)
 
 @pytest.fixture
 def pki(tmp_path, monkeypatch):
-    monkeypatch.setattr("dkv.client.steps.CONNECT_TIMEOUT_S", 30)
+    monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", 30)
     return Pki(tmp_path)
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from dkv.api.admission.limits import Limits
 from dkv.api.lane import hot, pipeline
-from dkv.client.http1 import ReplyStream
+from dkv.client.transport.http1 import ReplyStream
 from dkv.errors import Outcome, Timeout
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
 from dkv.store.contract import ReadReply, elsewhere

@@ -18,7 +18,7 @@ from dkv.api.admission.limits import Limits
 from dkv.api.handling import OnFollower
 from dkv.api.response import EVENTS
 from dkv.api.routes import watches as watches_module
-from dkv.client.watching import StreamReader, WatchEvent
+from dkv.client.watches.watching import StreamReader, WatchEvent
 from dkv.errors import LeaderHint
 from dkv.kv import history as history_module
 from dkv.kv.commands import Command, Op

@@ -13,7 +13,7 @@ import pytest
 
 from dkv.cli import importer
 from dkv.cli.importer import Importer
-from dkv.client.protocol import STORED
+from dkv.client.requests.protocol import STORED
 from dkv.errors import BadRequest, CasMismatch, DkvError, NoLeader, RouteNotFound, UnknownOutcome, UpgradePending
 
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from dkv.cli.commands import exit_code
 from dkv.cli.main import program
-from dkv.client.protocol import ERRORS
+from dkv.client.requests.protocol import ERRORS
 from dkv.errors import ClusterReplaced, MembershipRefused
 from tests.dkv.client.conftest import Answer
 

@@ -14,7 +14,8 @@ from typing import Any, Protocol
 
 import pytest
 
-from dkv.client import AsyncClient, Client, marks
+from dkv.client import AsyncClient, Client
+from dkv.client.kernel import marks
 
 
 @dataclass

@@ -12,13 +12,13 @@ from functools import partial
 from itertools import count
 from typing import Any
 
-from dkv.client.calls import Call
-from dkv.client.core import Operation
-from dkv.client.nodes import Nodes
-from dkv.client.probes import Probe, Probes
-from dkv.client.protocol import ERRORS, Reply
-from dkv.client.retry import Retry
-from dkv.client.steps import Done, Failed, Failure, Raise, Send, Step
+from dkv.client.kernel.core import Operation
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.probes import Probe, Probes
+from dkv.client.kernel.retry import Retry
+from dkv.client.requests.calls import Call
+from dkv.client.requests.protocol import ERRORS, Reply
+from dkv.client.requests.steps import Done, Failed, Failure, Raise, Send, Step
 
 A, B, C = NODES = ("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3")
 SILENT = Failed(Failure.SILENT, "timed out")

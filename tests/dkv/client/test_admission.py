@@ -9,8 +9,9 @@ from functools import partial
 
 import pytest
 
-from dkv.client import AsyncClient, Client, Retry, Timeout, Unreachable, pool_aio
-from dkv.client.admission import LARGE, Admission, Queue, Ticket
+from dkv.client import AsyncClient, Client, Retry, Timeout, Unreachable
+from dkv.client.kernel.admission import LARGE, Admission, Queue, Ticket
+from dkv.client.transport import pool_aio
 from dkv.errors import Outcome
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import Run
@@ -124,7 +125,7 @@ def test_a_process_without_descriptors_does_not_blame_the_node(node, connect, mo
     def fail(*_):
         raise OSError(errno.EMFILE, "Too many open files")
 
-    monkeypatch.setattr("dkv.client.lookups._literal", fail)
+    monkeypatch.setattr("dkv.client.transport.lookups._literal", fail)
     client = connect(node.address, timeout=60.0, retry=Retry(2))
     with pytest.raises(Unreachable, match=r"limit of its own.*ulimit"):
         client("get", "k")

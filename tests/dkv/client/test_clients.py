@@ -30,7 +30,7 @@ from dkv.client import (
     UnknownOutcome,
     Unreachable,
 )
-from dkv.client.locks import Terms
+from dkv.client.locking.locks import Terms
 
 Connect = Callable[..., Any]
 

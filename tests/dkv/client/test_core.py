@@ -11,14 +11,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.client import calls
-from dkv.client.attempts import IDS_KEPT_S, LAST_ATTEMPT_S
-from dkv.client.calls import Call
-from dkv.client.core import Operation
-from dkv.client.nodes import Nodes
-from dkv.client.protocol import ABSENT, ERRORS, Answer, Reply, last_index, parse_refusal
-from dkv.client.retry import Retry
-from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
+from dkv.client.kernel.attempts import IDS_KEPT_S, LAST_ATTEMPT_S
+from dkv.client.kernel.core import Operation
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.retry import Retry
+from dkv.client.requests import calls
+from dkv.client.requests.calls import Call
+from dkv.client.requests.protocol import ABSENT, ERRORS, Answer, Reply, last_index, parse_refusal
+from dkv.client.requests.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import Outcome
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"

@@ -11,10 +11,10 @@ from contextlib import suppress
 import pytest
 
 from dkv.client import AsyncClient, BadArgument, CasMismatch, Client, DkvError, NoLeader, UnknownOutcome
-from dkv.client.ephemeral import Registration
-from dkv.client.locks import drive
-from dkv.client.protocol import ABSENT
-from dkv.client.protocol import Answer as Told
+from dkv.client.locking.ephemeral import Registration
+from dkv.client.locking.locks import drive
+from dkv.client.requests.protocol import ABSENT
+from dkv.client.requests.protocol import Answer as Told
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.test_cleanup import cancel, finish_cleanups
 from tests.zoo.mutant import Mutant, edit

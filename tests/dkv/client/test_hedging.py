@@ -10,13 +10,15 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from dkv.client import calls, hedging, locks
-from dkv.client.attempts import IDS_KEPT_S, Attempts
-from dkv.client.core import Operation
-from dkv.client.latencies import EXTRA_BURST, EXTRA_SHARE
-from dkv.client.nodes import Nodes
-from dkv.client.retry import Retry
-from dkv.client.steps import Done, Failed, Failure, Raise
+from dkv.client.kernel import hedging
+from dkv.client.kernel.attempts import IDS_KEPT_S, Attempts
+from dkv.client.kernel.core import Operation
+from dkv.client.kernel.latencies import EXTRA_BURST, EXTRA_SHARE
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.retry import Retry
+from dkv.client.locking import locks
+from dkv.client.requests import calls
+from dkv.client.requests.steps import Done, Failed, Failure, Raise
 from dkv.errors import MarkExpired, Outcome
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, B, C, Cluster, Run, refusal, reply

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from dkv.client.http1 import HEAD_BYTES_MAX, ReplyReader, Target
+from dkv.client.transport.http1 import HEAD_BYTES_MAX, ReplyReader, Target
 
 OK = b"HTTP/1.1 200 OK\r\n"
 PLAIN = OK + b"Content-Length: 2\r\n\r\nab"

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from dkv.client.pool_sync import Pool
+from dkv.client.transport.pool_sync import Pool
 
 
 class FakeConnection:

@@ -11,9 +11,10 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from dkv.client import AsyncClient, BadArgument, Client, Locked, LockLost, Unreachable, locks
-from dkv.client.calls import Call
-from dkv.client.locks import GrantReply, Tenure, Terms
+from dkv.client import AsyncClient, BadArgument, Client, Locked, LockLost, Unreachable
+from dkv.client.locking import locks
+from dkv.client.locking.locks import GrantReply, Tenure, Terms
+from dkv.client.requests.calls import Call
 from dkv.client.waits import GRACE_S
 from dkv.errors import Forbidden, NoLeader, UnknownOutcome, WrongCluster
 

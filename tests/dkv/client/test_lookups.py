@@ -9,7 +9,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from dkv.client import AsyncClient, Retry, Unreachable, lookups
+from dkv.client import AsyncClient, Retry, Unreachable
+from dkv.client.transport import lookups
 from tests.dkv.client.conftest import Answer
 
 NAME = "dkv.test"
@@ -45,7 +46,7 @@ def named(node):
 
 
 def test_a_lookup_may_take_longer_than_connecting_may(node, connect, names, monkeypatch):
-    monkeypatch.setattr("dkv.client.steps.CONNECT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", 0.2)
     names.is_awake.clear()
     threading.Timer(0.3, names.is_awake.set).start()
     assert connect(named(node), timeout=60, retry=Retry(1))("get", "k") == "v"

@@ -8,14 +8,17 @@ from typing import Any
 
 import pytest
 
-from dkv.client import Set, calls, locks, marks, scans, tokens
-from dkv.client.calls import Call
-from dkv.client.core import Operation
-from dkv.client.marks import MARK_WAITS_MAX, NEW_MARKS_MAX
-from dkv.client.nodes import Nodes
-from dkv.client.protocol import Answer, Reply
-from dkv.client.retry import Retry
-from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Wait
+from dkv.client import Set
+from dkv.client.kernel import marks
+from dkv.client.kernel.core import Operation
+from dkv.client.kernel.marks import MARK_WAITS_MAX, NEW_MARKS_MAX
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.retry import Retry
+from dkv.client.locking import locks
+from dkv.client.requests import calls, scans, tokens
+from dkv.client.requests.calls import Call
+from dkv.client.requests.protocol import Answer, Reply
+from dkv.client.requests.steps import Done, Event, Failed, Failure, Raise, Send, Wait
 
 A, B = "127.0.0.1:1", "127.0.0.1:2"
 SET = calls.put("k", "v", cas=None, ttl_s=None, id="one")

@@ -4,9 +4,10 @@ from functools import partial
 
 import pytest
 
-from dkv.client import AsyncClient, calls
-from dkv.client.probes import MEMBERS_INTERVAL_S
-from dkv.client.steps import Done, Failed, Failure
+from dkv.client import AsyncClient
+from dkv.client.kernel.probes import MEMBERS_INTERVAL_S
+from dkv.client.requests import calls
+from dkv.client.requests.steps import Done, Failed, Failure
 from tests.dkv.client.model import NODES, A, B, C, Run, refusal, reply
 
 SET = calls.put("k", "v", cas=None, ttl_s=None, id="one")

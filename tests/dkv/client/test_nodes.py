@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from dkv.client.nodes import EXCLUSION_S, NODES_MAX, Nodes, parse_address, parse_addresses
+from dkv.client.kernel.nodes import EXCLUSION_S, NODES_MAX, Nodes, parse_address, parse_addresses
 from dkv.errors import LeaderHint, WrongCluster
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager, closing
 
 import pytest
 
-from dkv.client import pool_aio
-from dkv.client.protocol import Request
-from dkv.client.steps import Failure, Send
+from dkv.client.requests.protocol import Request
+from dkv.client.requests.steps import Failure, Send
+from dkv.client.transport import pool_aio
 
 pytestmark = pytest.mark.asyncio
 
@@ -41,7 +41,7 @@ class Echo:
 @pytest.fixture(autouse=True)
 def one_place(monkeypatch):
     monkeypatch.setattr(pool_aio, "CONNECTIONS_MAX", 1)
-    monkeypatch.setattr("dkv.client.steps.CONNECT_TIMEOUT_S", 60)
+    monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", 60)
 
 
 @asynccontextmanager

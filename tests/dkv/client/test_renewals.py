@@ -8,9 +8,10 @@ import time
 
 import pytest
 
-from dkv.client import AsyncClient, Client, calls
-from dkv.client.protocol import Answer
-from dkv.client.renewals import BATCH_COMMANDS_MAX, WORKERS_MAX, Renewals, Runner, renew_together
+from dkv.client import AsyncClient, Client
+from dkv.client.locking.renewals import BATCH_COMMANDS_MAX, WORKERS_MAX, Renewals, Runner, renew_together
+from dkv.client.requests import calls
+from dkv.client.requests.protocol import Answer
 from dkv.errors import Forbidden, Unreachable
 from tests.dkv.client import conftest
 from tests.system.processes import PATIENCE_S, eventually
@@ -116,9 +117,9 @@ BLOCKS = {
 @pytest.fixture
 def pass_time(monkeypatch):
     """Sets the clock of renewals, which stands still otherwise."""
-    monkeypatch.setattr("dkv.client.renewals.CLOCK_POLL_S", 0.01)
+    monkeypatch.setattr("dkv.client.locking.renewals.CLOCK_POLL_S", 0.01)
     times = [0.0]
-    monkeypatch.setattr("dkv.client.locks.now", lambda: times[-1])
+    monkeypatch.setattr("dkv.client.locking.locks.now", lambda: times[-1])
     return times.append
 
 

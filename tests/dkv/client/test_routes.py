@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 
 from dkv.cli.tolerance import tolerance
-from dkv.client import calls
-from dkv.client.calls import Call
-from dkv.client.core import Operation
-from dkv.client.nodes import Nodes
-from dkv.client.protocol import Reply
-from dkv.client.retry import Retry
-from dkv.client.routes import PATH, RENEW_S
-from dkv.client.steps import Event, Failed, Failure, Send, Wait
+from dkv.client.kernel.core import Operation
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.retry import Retry
+from dkv.client.requests import calls
+from dkv.client.requests.calls import Call
+from dkv.client.requests.protocol import Reply
+from dkv.client.requests.routes import PATH, RENEW_S
+from dkv.client.requests.steps import Event, Failed, Failure, Send, Wait
 from dkv.slots import SLOTS, slot_of
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"

@@ -9,9 +9,9 @@ from contextlib import asynccontextmanager, closing, suppress
 
 import pytest
 
-from dkv.client import pool_aio
-from dkv.client.protocol import Request
-from dkv.client.steps import Failure, Send
+from dkv.client.requests.protocol import Request
+from dkv.client.requests.steps import Failure, Send
+from dkv.client.transport import pool_aio
 
 pytestmark = pytest.mark.asyncio
 

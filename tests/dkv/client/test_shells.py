@@ -15,7 +15,7 @@ import pytest
 
 import dkv.client
 from dkv.client import AsyncClient, Client, DkvError, Event, Retry, Timeout
-from dkv.client.protocol import ERRORS
+from dkv.client.requests.protocol import ERRORS
 
 TRICKLE_S = 0.05
 

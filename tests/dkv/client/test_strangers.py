@@ -5,9 +5,10 @@ from functools import partial
 
 import pytest
 
-from dkv.client import AsyncClient, Client, Retry, UnknownOutcome, Unreachable, calls
-from dkv.client.steps import Done, Failed, Failure
-from dkv.client.strangers import PING_PATH
+from dkv.client import AsyncClient, Client, Retry, UnknownOutcome, Unreachable
+from dkv.client.kernel.strangers import PING_PATH
+from dkv.client.requests import calls
+from dkv.client.requests.steps import Done, Failed, Failure
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, B, C, Run, reply
 

@@ -12,13 +12,16 @@ from functools import partial
 import pytest
 
 from dkv.api.routes.waits import LAST_READ_S
-from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, calls, locks, pacing, pool_aio, pool_sync, waits
+from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, waits
+from dkv.client.kernel.retry import Retry
+from dkv.client.locking import locks
 from dkv.client.open_waits import Waits
-from dkv.client.protocol import Request
-from dkv.client.retry import Retry
-from dkv.client.steps import Done, Failed, Failure, Raise, Send, Wait
+from dkv.client.requests import calls
+from dkv.client.requests.protocol import Request
+from dkv.client.requests.steps import Done, Failed, Failure, Raise, Send, Wait
+from dkv.client.transport import pacing, pool_aio, pool_sync
 from dkv.client.waits import KeyWait
-from dkv.client.watching import Watching
+from dkv.client.watches.watching import Watching
 from dkv.errors import DkvError, Locked, WaitTimeout
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, Run, refusal, reply
@@ -232,7 +235,7 @@ def test_a_queued_watch_chooses_again_once_its_node_has_failed_another():
 @pytest.mark.asyncio
 async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node, flavour, monkeypatch):
     monkeypatch.setattr(pacing, "TURNS", 3)
-    monkeypatch.setattr("dkv.client.steps.CONNECT_TIMEOUT_S", PATIENCE_S)
+    monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", PATIENCE_S)
     dials, accepts, dial, start_connection = [], threading.Event(), pool_sync.dial, pool_aio.start_connection
 
     def stall():
@@ -278,7 +281,7 @@ def test_a_program_that_has_used_up_its_files_itself_can_still_wait(connect, nod
 
 
 def test_waits_leave_the_last_files_to_other_calls(connect, node, monkeypatch):
-    monkeypatch.setattr("dkv.client.pacing.FEW_REQUESTS", -1)
+    monkeypatch.setattr("dkv.client.transport.pacing.FEW_REQUESTS", -1)
     monkeypatch.setattr(resource, "getrlimit", lambda kind: (3, 3))
     client = connect(node.address, retry=Retry(max_attempts=1))
     with pytest.raises(DkvError, match="ulimit"):

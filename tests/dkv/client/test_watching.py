@@ -14,11 +14,11 @@ from contextlib import AsyncExitStack, suppress
 import pytest
 
 from dkv.client import AsyncClient, Client, ClusterReplaced, Compacted, Retry, Unreachable
-from dkv.client.dialling import dial
-from dkv.client.nodes import Nodes
-from dkv.client.protocol import Reply
-from dkv.client.steps import Raise, Wait
-from dkv.client.watching import (
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.requests.protocol import Reply
+from dkv.client.requests.steps import Raise, Wait
+from dkv.client.transport.dialling import dial
+from dkv.client.watches.watching import (
     AWAY_S,
     BLOCK_BYTES_MAX,
     REPLACED_S,
@@ -61,7 +61,7 @@ def test_a_stream_means_the_same_however_it_is_cut(size: int) -> None:
 
 @pytest.mark.parametrize("data", [b"id: t\ndata: no JSON\n\n", b'id: t\ndata: {"key":"a"}\n\n', b"x" * 9])
 def test_garbage_is_no_event(data: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dkv.client.watching.BLOCK_BYTES_MAX", 8)
+    monkeypatch.setattr("dkv.client.watches.watching.BLOCK_BYTES_MAX", 8)
     assert BLOCK_BYTES_MAX > 1024 * 1024 * 6
     with pytest.raises(BrokenStream):
         StreamReader().feed(data)
@@ -244,7 +244,7 @@ def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool, poll_s:
 
 @pytest.mark.parametrize("is_reading", [False, True])
 def test_a_watch_goes_on_after_its_client_is_closed(node: ScriptedNode, monkeypatch, is_reading: bool) -> None:
-    monkeypatch.setattr("dkv.client.watching.SILENCE_S", 3600)
+    monkeypatch.setattr("dkv.client.watches.watching.SILENCE_S", 3600)
     headers = {"Content-Type": "text/event-stream"}
     silent = Answer(body=b"id: t0\n\n", headers=headers)
     whole = silent.encode().replace(b"Content-Length: 8", b"Content-Length: 99")
@@ -278,7 +278,7 @@ def test_no_socket_outlives_the_client_though_the_node_never_ends_its_tls(tmp_pa
         "dkv.client.loop_resources.LoopResources._make_socket",
         lambda *_: sockets.append(socket.socket()) or sockets[-1],
     )
-    monkeypatch.setattr("dkv.client.watch_aio.CONNECT_TIMEOUT_S", 60)
+    monkeypatch.setattr("dkv.client.watches.watch_aio.CONNECT_TIMEOUT_S", 60)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*pki.issue("n1")[:2])
 
@@ -306,7 +306,9 @@ def test_no_socket_outlives_the_client_though_the_node_never_ends_its_tls(tmp_pa
 
 def test_an_error_that_is_kept_does_not_keep_the_socket(node: ScriptedNode, monkeypatch) -> None:
     sockets = []
-    monkeypatch.setattr("dkv.client.watch_sync.dial", lambda *given: sockets.append(dial(*given)) or sockets[-1])
+    monkeypatch.setattr(
+        "dkv.client.watches.watch_sync.dial", lambda *given: sockets.append(dial(*given)) or sockets[-1]
+    )
     node.script = [Answer(body=b"no stream", cut_to=-1)]
     with Client(node.address) as client, pytest.raises(DkvError) as kept:
         client.watch()

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import pytest
 
 from dkv.api.events import EventStream
-from dkv.client.watching import StreamReader, WatchEvent
+from dkv.client.watches.watching import StreamReader, WatchEvent
 from dkv.errors import ShuttingDown
 from dkv.kv import features
 from dkv.kv import history as history_module

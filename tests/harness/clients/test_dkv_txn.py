@@ -7,7 +7,7 @@ from dkv_harness.clients.dkv_txn import TxnClient
 from dkv_harness.system import Mismatch, Version
 
 from dkv.client import Answer, Item, TxnResult
-from dkv.client.txn import Txn
+from dkv.client.requests.txn import Txn
 from dkv.errors import AnswerLost
 
 pytestmark = pytest.mark.asyncio

@@ -12,7 +12,7 @@ from dkv_harness.clients.rough_http import Ending, draw_script
 from dkv_harness.cluster.exchange import ANONYMOUS
 from dkv_harness.system import NotApplied, Unknown
 
-from dkv.client.protocol import Request
+from dkv.client.requests.protocol import Request
 
 WRITE = Request("PUT", "/v1/kv/k?raw", b"the value")
 

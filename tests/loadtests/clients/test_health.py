@@ -6,7 +6,7 @@ import time
 import pytest
 from dkv_harness.load.clients.health import Health
 
-from dkv.client.nodes import Nodes
+from dkv.client.kernel.nodes import Nodes
 
 A, B, C = ALL = ("127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3")
 

@@ -7,7 +7,7 @@ from dkv_harness.load.clients.replies import Response, document, failure, found_
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from dkv.client.http1 import ReplyReader
+from dkv.client.transport.http1 import ReplyReader
 
 
 @pytest.mark.parametrize(

@@ -16,8 +16,8 @@ from typing import Any
 from gevent import get_hub, getcurrent
 from gevent.monkey import get_original
 
-from dkv.client.dialling import dial
-from dkv.client.http1 import ReplyReader, Target
+from dkv.client.transport.dialling import dial
+from dkv.client.transport.http1 import ReplyReader, Target
 from dkv_harness.load.clients.replies import Response, usual_reply
 
 READ_BYTES = 64 * 1024

@@ -8,7 +8,7 @@ from collections.abc import Callable
 import gevent
 from gevent.pool import Group
 
-from dkv.client.nodes import Nodes
+from dkv.client.kernel.nodes import Nodes
 from dkv_harness.load.clients.connection import Connection
 from dkv_harness.load.clients.targets import Access
 

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from dkv import slots
-from dkv.client.http1 import ReplyReader
+from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
 from dkv_harness.masking import masked
 

@@ -16,8 +16,9 @@ from typing import Any
 import gevent
 from locust.runners import LocalRunner, WorkerRunner
 
-from dkv.client import Client, DkvError, routes
-from dkv.client.nodes import Nodes
+from dkv.client import Client, DkvError
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.requests import routes
 from dkv.notation import counted
 from dkv_harness.cluster import crashes
 from dkv_harness.cluster.rundir import RunDir

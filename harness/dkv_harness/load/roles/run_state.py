@@ -15,7 +15,7 @@ from typing import Any
 from gevent.pool import Group
 from locust.argument_parser import get_parser
 
-from dkv.client.nodes import Nodes
+from dkv.client.kernel.nodes import Nodes
 from dkv_harness import masking
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients import replies

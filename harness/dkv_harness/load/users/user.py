@@ -17,9 +17,9 @@ from gevent import getcurrent
 from locust import FastHttpUser, tag
 from locust.exception import CatchResponseError, StopUser
 
-from dkv.client.arguments import credentials
-from dkv.client.choice import HOPS_MAX
-from dkv.client.nodes import Nodes
+from dkv.client.kernel.choice import HOPS_MAX
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.requests.arguments import credentials
 from dkv.errors import LeaderHint
 from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.connection import Connection

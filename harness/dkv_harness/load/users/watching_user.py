@@ -11,7 +11,7 @@ import gevent
 from locust import tag
 
 from dkv.client import Client, DkvError
-from dkv.client.watch_sync import Watch
+from dkv.client.watches.watch_sync import Watch
 from dkv_harness.load.users.deliveries import Deliveries, Delivery
 from dkv_harness.load.users.user import KvUser
 

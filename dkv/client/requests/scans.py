@@ -17,10 +17,10 @@ from urllib.parse import urlencode
 
 import msgspec
 
-from dkv.client import arguments
-from dkv.client.calls import LEADER_LEVELS, Call
-from dkv.client.protocol import Garbage, Reply, Request, parser
-from dkv.client.steps import Done
+from dkv.client.requests import arguments
+from dkv.client.requests.calls import LEADER_LEVELS, Call
+from dkv.client.requests.protocol import Garbage, Reply, Request, parser
+from dkv.client.requests.steps import Done
 from dkv.errors import BadArgument
 
 T = TypeVar("T")

@@ -19,17 +19,18 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 from msgspec.structs import replace
 
 from dkv import slots
-from dkv.client import hedging, marks, routes, strangers
-from dkv.client.attempts import IDS_KEPT_S, LARGE_ATTEMPT_S, Attempt, Attempts
-from dkv.client.calls import ID_HEADER, Call, part_of
-from dkv.client.choice import NodeChoice
-from dkv.client.marks import CallMark
-from dkv.client.nodes import EXCLUSION_S, Nodes
-from dkv.client.probes import LAST_ON_CONNECTION, Probes
-from dkv.client.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
-from dkv.client.retry import Retry
-from dkv.client.split_outcomes import SplitOutcomes
-from dkv.client.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
+from dkv.client.kernel import hedging, marks, strangers
+from dkv.client.kernel.attempts import IDS_KEPT_S, LARGE_ATTEMPT_S, Attempt, Attempts
+from dkv.client.kernel.choice import NodeChoice
+from dkv.client.kernel.marks import CallMark
+from dkv.client.kernel.nodes import EXCLUSION_S, Nodes
+from dkv.client.kernel.probes import LAST_ON_CONNECTION, Probes
+from dkv.client.kernel.retry import Retry
+from dkv.client.kernel.split_outcomes import SplitOutcomes
+from dkv.client.requests import routes
+from dkv.client.requests.calls import ID_HEADER, Call, part_of
+from dkv.client.requests.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
+from dkv.client.requests.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, WaitTimeout, WrongCluster
 from dkv.protocol import cluster_header
 from dkv.protocol.cluster_header import HEADER as CLUSTER_HEADER

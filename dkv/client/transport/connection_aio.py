@@ -15,10 +15,10 @@ from collections import deque
 from contextlib import suppress
 from typing import Final, cast
 
-from dkv.client import strangers
-from dkv.client.http1 import ReplyStream, Target, encoded
-from dkv.client.protocol import Reply
-from dkv.client.steps import Failed, Failure, Send
+from dkv.client.kernel import strangers
+from dkv.client.requests.protocol import Reply
+from dkv.client.requests.steps import Failed, Failure, Send
+from dkv.client.transport.http1 import ReplyStream, Target, encoded
 from dkv.runtime.certificates import explain
 
 _NEVER: Final = float("inf")

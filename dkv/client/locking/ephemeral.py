@@ -20,12 +20,13 @@ from typing import Any, Final, Self
 
 from msgspec.structs import replace
 
-from dkv.client import arguments, calls, cleanup
-from dkv.client.arguments import Duration
-from dkv.client.calls import Call, Steps
-from dkv.client.locks import drive, drive_async, new_renewals, random_id
-from dkv.client.protocol import Answer
-from dkv.client.renewals import Renewals, Run, Runner
+from dkv.client import cleanup
+from dkv.client.locking.locks import drive, drive_async, new_renewals, random_id
+from dkv.client.locking.renewals import Renewals, Run, Runner
+from dkv.client.requests import arguments, calls
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.calls import Call, Steps
+from dkv.client.requests.protocol import Answer
 from dkv.client.waits import log_warning
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome
 
@@ -331,7 +332,7 @@ class AsyncEphemeral(_Block):
     async def __aenter__(self) -> Self:
         import asyncio  # Imported here to keep the blocking client's import fast.
 
-        from dkv.client.loop_calls import LoopCalls
+        from dkv.client.locking.loop_calls import LoopCalls
 
         registration = self._begin()
         await self._drive(registration, registration.registering(self._timeout_s))

@@ -14,10 +14,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from dkv.client.calls import Call
-from dkv.client.retry import Retry
-from dkv.client.split_outcomes import unknown
-from dkv.client.steps import Failed, Failure, Send
+from dkv.client.kernel.retry import Retry
+from dkv.client.kernel.split_outcomes import unknown
+from dkv.client.requests.calls import Call
+from dkv.client.requests.steps import Failed, Failure, Send
 from dkv.errors import DkvError, Outcome, Timeout, Unreachable
 
 LAST_ATTEMPT_S: Final = 0.15

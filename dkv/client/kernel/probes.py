@@ -14,11 +14,11 @@ from typing import Final
 
 import msgspec
 
-from dkv.client import routes
-from dkv.client.latencies import EXTRA_BURST
-from dkv.client.nodes import Nodes
-from dkv.client.protocol import Reply, Request
-from dkv.client.steps import Failed, Send
+from dkv.client.kernel.latencies import EXTRA_BURST
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.requests import routes
+from dkv.client.requests.protocol import Reply, Request
+from dkv.client.requests.steps import Failed, Send
 
 TIMEOUT_S: Final = 1.0
 """The timeout of a probe. It is the same as the timeout for connecting."""

@@ -14,9 +14,9 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from dkv.client.attempts import Attempt
-from dkv.client.calls import Call
-from dkv.client.nodes import Nodes
+from dkv.client.kernel.attempts import Attempt
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.requests.calls import Call
 
 OPEN_MAX: Final = 4
 """How many requests of one call may be open at once: enough for a forwarding node, the old leader, and two

@@ -5,12 +5,12 @@ from __future__ import annotations
 import math
 from typing import Any, Final
 
-from dkv.client import hedging
-from dkv.client.attempts import Attempt
-from dkv.client.calls import Call
-from dkv.client.latencies import CallLatency
-from dkv.client.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes
-from dkv.client.probes import Probes
+from dkv.client.kernel import hedging
+from dkv.client.kernel.attempts import Attempt
+from dkv.client.kernel.latencies import CallLatency
+from dkv.client.kernel.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes
+from dkv.client.kernel.probes import Probes
+from dkv.client.requests.calls import Call
 from dkv.errors import DkvError
 
 HOPS_MAX: Final = 3

@@ -13,10 +13,10 @@ from urllib.parse import quote, urlencode
 import msgspec
 from msgspec.structs import replace
 
-from dkv.client import arguments, routes
-from dkv.client.arguments import Duration
 from dkv.client.open_waits import Waits
-from dkv.client.protocol import (
+from dkv.client.requests import arguments, routes
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.protocol import (
     Answer,
     Reply,
     Request,

@@ -10,10 +10,10 @@ from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from dkv.client import lookups
-from dkv.client.http1 import Target
-from dkv.client.pacing import NoTurn
-from dkv.client.steps import Failed, Failure
+from dkv.client.requests.steps import Failed, Failure
+from dkv.client.transport import lookups
+from dkv.client.transport.http1 import Target
+from dkv.client.transport.pacing import NoTurn
 from dkv.errors import BadArgument
 from dkv.runtime.certificates import explain, trusting
 from dkv.runtime.user_files import expand_home, pem_encoding_hint

@@ -14,13 +14,13 @@ from contextlib import ExitStack, suppress
 from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 
-from dkv.client.dialling import dial, is_refused
-from dkv.client.http1 import Target, encoded
-from dkv.client.pacing import Turns, check_spare_files
-from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
-from dkv.client.steps import CONNECT_TIMEOUT_S, Raise, Wait
+from dkv.client.requests.protocol import REPLY_BYTES_MAX, Reply, Request
+from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Raise, Wait
+from dkv.client.transport.dialling import dial, is_refused
+from dkv.client.transport.http1 import Target, encoded
+from dkv.client.transport.pacing import Turns, check_spare_files
 from dkv.client.waits import GRACE_S
-from dkv.client.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
+from dkv.client.watches.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
 from dkv.errors import DkvError, WrongCluster
 from dkv.runtime.certificates import explain
 

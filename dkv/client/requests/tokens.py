@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from dkv.client import arguments
-from dkv.client.calls import Call, json_body
-from dkv.client.protocol import Garbage, Reply, Request, parse_document
+from dkv.client.requests import arguments
+from dkv.client.requests.calls import Call, json_body
+from dkv.client.requests.protocol import Garbage, Reply, Request, parse_document
 from dkv.protocol.auth import hash_of, validate_name
 
 PATH = "/v1/tokens"

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dkv.client.calls import Command
-from dkv.client.protocol import Answer
+from dkv.client.requests.calls import Command
+from dkv.client.requests.protocol import Answer
 from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, UnknownOutcome
 
 _NOT_SENT_AGAIN = "The command's mark was too old, and no attempt with a new one was answered in time."

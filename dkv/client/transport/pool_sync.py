@@ -21,12 +21,12 @@ import threading
 import time
 from contextlib import suppress
 
-from dkv.client import strangers
-from dkv.client.dialling import dial, not_connected
-from dkv.client.http1 import ReplyStream, Target, encoded
-from dkv.client.pacing import Turns, check_spare_files
-from dkv.client.protocol import Reply, Request
-from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
+from dkv.client.kernel import strangers
+from dkv.client.requests.protocol import Reply, Request
+from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
+from dkv.client.transport.dialling import dial, not_connected
+from dkv.client.transport.http1 import ReplyStream, Target, encoded
+from dkv.client.transport.pacing import Turns, check_spare_files
 
 READ_BYTES = 64 * 1024
 

@@ -9,8 +9,8 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from typing import Any, Generic, TypeVar
 
-from dkv.client.arguments import Duration
-from dkv.client.protocol import Answer
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.protocol import Answer
 from dkv.errors import BadArgument
 
 R = TypeVar("R")

@@ -17,13 +17,13 @@ from typing import Final
 
 from aiohappyeyeballs import SocketFactoryType, start_connection
 
-from dkv.client import lookups
-from dkv.client.connection_aio import CLOSED_AFTER_PING, Connection, Exchange, wake
-from dkv.client.dialling import not_connected
-from dkv.client.http1 import Target, encoded
-from dkv.client.pacing import AsyncTurns, NoTurn, check_spare_files
-from dkv.client.protocol import Reply
-from dkv.client.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
+from dkv.client.requests.protocol import Reply
+from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
+from dkv.client.transport import lookups
+from dkv.client.transport.connection_aio import CLOSED_AFTER_PING, Connection, Exchange, wake
+from dkv.client.transport.dialling import not_connected
+from dkv.client.transport.http1 import Target, encoded
+from dkv.client.transport.pacing import AsyncTurns, NoTurn, check_spare_files
 from dkv.errors import Misdirected
 from dkv.protocol import pipelining
 

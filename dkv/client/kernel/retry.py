@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dkv.client import arguments
+from dkv.client.requests import arguments
 from dkv.errors import BadArgument
 
 if TYPE_CHECKING:

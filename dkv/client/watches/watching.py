@@ -16,13 +16,13 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from dkv.client import arguments
-from dkv.client.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes, parse_address
-from dkv.client.probes import Probes
-from dkv.client.protocol import Reply, parse_refusal
-from dkv.client.retry import Retry
-from dkv.client.steps import Failed, Failure, Raise, Wait
-from dkv.client.strangers import Survey
+from dkv.client.kernel.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes, parse_address
+from dkv.client.kernel.probes import Probes
+from dkv.client.kernel.retry import Retry
+from dkv.client.kernel.strangers import Survey
+from dkv.client.requests import arguments
+from dkv.client.requests.protocol import Reply, parse_refusal
+from dkv.client.requests.steps import Failed, Failure, Raise, Wait
 from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unreachable, WrongCluster
 from dkv.protocol import cluster_header
 

@@ -8,7 +8,7 @@ from typing import Generic, TypeVar
 
 import msgspec
 
-from dkv.client.protocol import Reply, Request
+from dkv.client.requests.protocol import Reply, Request
 from dkv.errors import DkvError
 
 T = TypeVar("T")

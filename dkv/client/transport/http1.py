@@ -6,7 +6,7 @@ from typing import Final
 
 import httptools
 
-from dkv.client.protocol import REPLY_BYTES_MAX, Reply, Request
+from dkv.client.requests.protocol import REPLY_BYTES_MAX, Reply, Request
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
 """The size limit for a reply's status line and headers. A node sends a few hundred bytes. The limit is larger than what

@@ -25,12 +25,13 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from dkv.client import arguments, cleanup
-from dkv.client.arguments import Duration
-from dkv.client.calls import Call, Steps
+from dkv.client import cleanup
+from dkv.client.locking.renewals import Renewals, Run, Runner
 from dkv.client.open_waits import Waits
-from dkv.client.protocol import Reply, Request, parser
-from dkv.client.renewals import Renewals, Run, Runner
+from dkv.client.requests import arguments
+from dkv.client.requests.arguments import Duration
+from dkv.client.requests.calls import Call, Steps
+from dkv.client.requests.protocol import Reply, Request, parser
 from dkv.client.waits import Waiting, is_outage, log_warning
 from dkv.errors import BadArgument, ClientClosed, DkvError, Locked, LockLost
 from dkv.runtime import linux
@@ -338,7 +339,7 @@ class BaseLock:
 
     @property
     def held_until(self) -> float:
-        """When the lock may pass on unless it is renewed, on the clock ``dkv.client.locks.now``."""
+        """When the lock may pass on unless it is renewed, on the clock ``dkv.client.locking.locks.now``."""
         return now() if self._tenure is None else self._tenure.held_until
 
     def check(self) -> None:
@@ -511,7 +512,7 @@ class AsyncLock(BaseLock):
         """Acquire the lock. Raises ``Locked`` after the timeout."""
         import asyncio
 
-        from dkv.client.loop_calls import LoopCalls
+        from dkv.client.locking.loop_calls import LoopCalls
 
         resources = None if self._resources is None else await self._resources()
         waits, sleep = (Waits(), None) if resources is None else (resources.waits, resources.sleep)

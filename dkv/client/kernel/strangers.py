@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from dkv.client.protocol import Reply, Request
-from dkv.client.steps import Failed, Failure, Send
+from dkv.client.requests.protocol import Reply, Request
+from dkv.client.requests.steps import Failed, Failure, Send
 from dkv.errors import Busy, WrongCluster
 from dkv.protocol import cluster_header
 

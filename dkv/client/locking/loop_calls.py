@@ -8,7 +8,7 @@ from concurrent.futures import CancelledError, Future
 from dataclasses import dataclass
 from typing import Any
 
-from dkv.client.calls import Call
+from dkv.client.requests.calls import Call
 from dkv.errors import UnknownOutcome
 
 

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
-from dkv.client import arguments
-from dkv.client.latencies import Latencies
-from dkv.client.marks import Marks
-from dkv.client.routes import Routes
-from dkv.client.strangers import Survey, label_in
+from dkv.client.kernel.latencies import Latencies
+from dkv.client.kernel.marks import Marks
+from dkv.client.kernel.strangers import Survey, label_in
+from dkv.client.requests import arguments
+from dkv.client.requests.routes import Routes
 from dkv.errors import LeaderHint
 from dkv.protocol import cluster_header as lineage
 from dkv.slots import slot_of

@@ -19,8 +19,8 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
-from dkv.client import calls
-from dkv.client.calls import Call, Steps
+from dkv.client.requests import calls
+from dkv.client.requests.calls import Call, Steps
 from dkv.errors import BadRequest, DkvError, Forbidden, NoSpace, TooLarge
 
 CLOCK_POLL_S: Final = 1.0

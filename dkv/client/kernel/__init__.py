@@ -1,0 +1,1 @@
+"""Decides for each call which node is asked, when again, and how the call ends. Nothing here does I/O."""
