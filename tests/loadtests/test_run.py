@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -116,7 +117,7 @@ def test_a_cluster_is_started_for_a_person_or_by_its_flag(
         counts.append(count)
         return SimpleNamespace(target=Target(("127.0.0.1:7",), OPEN, "a temporary cluster"))
 
-    monkeypatch.setattr("dkv_harness.load.cluster.under_load.Temporary", temporary)
+    monkeypatch.setattr("dkv_harness.load.cluster.dkv_cluster.Temporary", temporary)
     monkeypatch.setattr("atexit.register", lambda _: None)
     monkeypatch.setattr("sys.stdin", SimpleNamespace(isatty=lambda: is_terminal))
     for name, value in (("CI", ci), ("DKV_NODES", ""), ("DKV_RUN_DIR", str(tmp_path))):
@@ -309,3 +310,25 @@ def test_the_page_gives_our_users_no_proxy(make: Make) -> None:
     limit_user_settings(environment)
     environment.update_user_class({"user_class_name": "Ours", "weight": 7, "proxy_host": "127.0.0.1"})
     assert (user.weight, user.proxy_host) == (7, None)
+
+
+def test_the_members_and_their_health_are_known_before_each_test(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    def answer_readyz(node: str, *_: Any) -> Any:
+        return SimpleNamespace(exchange=lambda *_: SimpleNamespace(status_code=200 * (node in alive)), close=int)
+
+    def answer_nodes(_: Access, node: str, *__: Any) -> dict[str, Any]:
+        assert node in alive
+        return {"node": node, "members": [{"id": each, "rest": each} for each in members]}
+
+    def used() -> set[str]:
+        return {run.nodes.choose(time.monotonic(), at_leader=False) for _ in range(9)}
+
+    a, b, c, d = (f"127.0.0.1:{port}" for port in (1, 2, 3, 4))
+    members, alive = [a, b, c], {a, c}
+    monkeypatch.setattr("dkv_harness.load.clients.health.Connection", answer_readyz)
+    monkeypatch.setattr(Access, "get", answer_nodes)
+    run = make(a)
+    assert (used(), run.cluster.url) == ({a, c}, f"http://{a}")
+    members, alive = [a, b, d], {b, c}  # The first has died, the second is back, and a dead one has replaced the third.
+    run.prepare()
+    assert (used(), run.cluster.url) == ({b}, f"http://{b}")

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import closing
 
 import gevent
 from gevent.pool import Group
@@ -51,6 +52,18 @@ class Health:
             self._avoid(node, status)
         elif self._avoided_s.pop(node, None):
             self._nodes().exclude(node, time.monotonic(), 0)
+
+    def is_avoided(self, node: str) -> bool:
+        return node in self._avoided_s
+
+    def check(self, nodes: Iterable[str], access: Access) -> None:
+        """Check these nodes once, all at the same time, and wait for the results."""
+
+        def check_one(node: str) -> None:
+            with closing(Connection(node, access.tls, {}, ANSWER_S)) as connection:
+                self.checked(node, connection.exchange("GET", "/readyz", b"").status_code)
+
+        gevent.joinall([gevent.spawn(check_one, node) for node in nodes], raise_error=True)
 
     def renew(self) -> None:
         """Exclude the avoided nodes again, after ``Nodes`` was replaced."""

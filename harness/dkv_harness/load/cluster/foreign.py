@@ -6,26 +6,38 @@ import random
 import re
 import sys
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from functools import cached_property
+from itertools import chain
 from pathlib import Path
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from gevent import sleep
+import gevent
+from locust.runners import LocalRunner, WorkerRunner
 
 from dkv_harness.clients.adapted_client import AdaptedClient, status_of
+from dkv_harness.cluster.crashes import Exits
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.experiment.event_targets import uses_fuse
+from dkv_harness.experiment.event_targets import prepare_network, uses_fuse
 from dkv_harness.load.clients.asyncio_loop import wait
 from dkv_harness.load.clients.health import CHECK_S
 from dkv_harness.load.clients.targets import NoCluster
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
+from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
 from dkv_harness.load.measurements.timeline import LEADS, SILENT, Condition, Poll
+from dkv_harness.load.options import flags
+from dkv_harness.load.pacing import choices
+from dkv_harness.supervised.adapted import exits_of
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapter import Node, Role, Status
+from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+
+WRITERS = 16
+"""The clients that preload the records together, since an adapter has no batches."""
 
 
 def nodes_of(host: str) -> tuple[Node, ...]:
@@ -40,46 +52,74 @@ def nodes_of(host: str) -> tuple[Node, ...]:
     return tuple(nodes)
 
 
-class Foreign:
-    """The adapter and the nodes of another system. Raises NoCluster if there is no such system."""
+class Foreign(UnderLoad):
+    """The nodes of another system, and its adapter."""
 
-    def __init__(self, system: str, *, is_in_namespace: bool = False) -> None:
-        """``is_in_namespace`` says that this process is in its own network namespace, so each node can get one too."""
-        try:
-            self.adapter = registry.find(system)()
-        except HarnessError as error:
-            raise NoCluster(f"--dkv-system: {error}") from error
+    def __init__(self, environment: Any, options: Any) -> None:
+        super().__init__(environment, options)
         self.nodes: tuple[Node, ...] = ()
-        self._name, self._is_in_namespace = system, is_in_namespace
         self._avoided: set[str] = set()
         self._targets = WeakKeyDictionary[AdaptedClient, tuple[list[Node], list[Node]]]()
         """For each client: all nodes in its own random order, and those that it uses now (updated in place)."""
-        self.process: EventProcess | None = None
+        self._process: EventProcess | None = None
         """The process that runs the nodes, if they were started for this test."""
 
-    def aim(self, host: str | None, count: int, events: Sequence[Event] = ()) -> str:
-        """Use the nodes that ``host`` lists, or else start ``count`` nodes. Return a ``host`` string for the workers.
+    @cached_property
+    def adapter(self) -> Adapter:
+        """The system's adapter. Raises NoCluster if there is no such system."""
+        try:
+            return registry.find(self._options.dkv_system)()
+        except HarnessError as error:
+            raise NoCluster(f"--dkv-system: {error}") from error
 
-        Started nodes get the FUSE disks and the kernel network that ``events`` need, where available. Raises NoCluster.
-        """
-        self.nodes = nodes_of(host) if host else self._started(count, events)
-        if not any(self._statuses().values()):
-            raise NoCluster(f"no node of {self._name} answers at {', '.join(node.address for node in self.nodes)}")
-        return ",".join(f"{node.address}:{node.peer_port}:{node.spare_port}" for node in self.nodes)
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        return tuple(node.address for node in self.nodes)
 
     @property
     def run_dir(self) -> RunDir | None:
-        """The nodes' run directory, or None unless this object started them."""
-        return RunDir(Path(self.process.setup.path)) if self.process and self.nodes == self.process.nodes else None
+        return RunDir(Path(self._process.setup.path)) if self._process and self.nodes == self._process.nodes else None
 
-    @property
-    def means(self) -> tuple[bool, bool]:
-        """Whether the nodes run in kernel network namespaces, and whether their data are on FUSE disks."""
-        return (self.process.setup.has_kernel, self.process.setup.has_fuse) if self.process else (False, False)
+    def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
+        choices.fit_users(self._environment, self.adapter.operations)
+        self.nodes = nodes_of(host) if host else self._started(events)
+        if not any(self._statuses().values()):
+            raise NoCluster(f"no node of {self._options.dkv_system} answers at {', '.join(self.addresses)}")
+        self.description = self._as_host()
+        return f"a temporary cluster in {started.path}" if (started := self.run_dir) else "--host"
 
-    def stop(self, **_: Any) -> None:
-        """End the nodes that were started here, and delete their data."""
-        process, self.process = self.process, None
+    def _started(self, events: Sequence[Event]) -> tuple[Node, ...]:
+        """Start the nodes once, with the FUSE disks and the kernel network that ``events`` need, where available."""
+        if isinstance(self._environment.runner, WorkerRunner):
+            raise NoCluster("the master has named no nodes")
+        if self._process is None:
+            has_kernel = not self._for_application and self._enter_namespace(events)
+            system, count = self._options.dkv_system, self._options.dkv_nodes or flags.NODES
+            setup = Setup(tempfile.mkdtemp(prefix="dkv-"), system, count, has_kernel, uses_fuse(events), sys.path)
+            try:
+                self._process = EventProcess(setup)
+            except HarnessError as error:
+                raise NoCluster(str(error)) from error
+        return self._process.nodes
+
+    def _enter_namespace(self, events: Sequence[Event]) -> bool:
+        """Re-execute Locust in its own network namespace if ``events`` cut or slow links. Return whether it is in one.
+
+        This is skipped with a web UI or workers, which could not reach the namespace, and under a script that runs
+        Locust, which must not run twice.
+        """
+        is_alone = isinstance(self._environment.runner, LocalRunner) and self._environment.web_ui is None
+        is_command = hasattr(self._options, "locustfile")
+        return is_alone and is_command and prepare_network(events, [sys.executable, *sys.orig_argv[1:]])
+
+    def _use_described(self, description: Any) -> None:
+        self._find(description, (), may_start=False)
+
+    def _as_host(self) -> str:
+        return ",".join(f"{node.address}:{node.peer_port}:{node.spare_port}" for node in self.nodes)
+
+    def stop(self) -> None:
+        process, self._process = self._process, None
         if process is not None:
             process.close()
 
@@ -91,18 +131,25 @@ class Foreign:
         self._narrow(order, targets)
         return client
 
+    def _learn_nodes(self) -> None:
+        """Restrict the clients to nodes that answer and are not candidates, if there are any."""
+        statuses = self._statuses()
+        self._avoided = {address for address, status in statuses.items() if not status or status.role == Role.CANDIDATE}
+        if len(self._avoided) == len(statuses):
+            self._avoided = {address for address, status in statuses.items() if not status}
+        for order, targets in list(self._targets.values()):
+            self._narrow(order, targets)
+
+    def _is_avoided(self, address: str) -> bool:
+        return address in self._avoided
+
     def follow_health(self) -> None:
-        """Run until killed, restricting the clients to nodes that answer and are not candidates, if there are any."""
         while True:
-            statuses = self._statuses()
-            self._avoided = {
-                address for address, status in statuses.items() if not status or status.role == Role.CANDIDATE
-            }
-            if len(self._avoided) == len(statuses):
-                self._avoided = {address for address, status in statuses.items() if not status}
-            for order, targets in list(self._targets.values()):
-                self._narrow(order, targets)
-            sleep(CHECK_S)
+            gevent.sleep(CHECK_S)
+            self._learn_nodes()
+
+    def follow_members(self) -> None:
+        """Return at once, since an adapter tells no members."""
 
     def _narrow(self, order: list[Node], targets: list[Node]) -> None:
         targets[:] = [node for node in order if node.address not in self._avoided] or order
@@ -125,7 +172,32 @@ class Foreign:
             return "UNKNOWN_OUTCOME"
         return None
 
-    def conditions(self) -> Poll:
+    def _write(self, batches: Batches) -> str | None:
+        commands = chain.from_iterable(batches)
+        writers = [gevent.spawn(self._write_each, commands) for _ in range(WRITERS)]
+        return next(filter(None, (writer.get() for writer in gevent.joinall(writers))), None)
+
+    def _write_each(self, commands: Iterator[dict[str, Any]]) -> str | None:
+        client = self.client(random.Random(), FILL_S)
+        try:
+            return next(filter(None, (self.do(client, command) for command in commands)), None)
+        finally:
+            wait(client.close())
+
+    def event_process(self) -> AbstractContextManager[EventProcess]:
+        """Return the process that has started the nodes, which outlives the test."""
+        assert self._process is not None, "events need nodes that were started here"
+        return nullcontext(self._process)
+
+    @property
+    def layout(self) -> tuple[Node, ...]:
+        return self.nodes
+
+    @property
+    def means(self) -> tuple[bool, bool]:
+        return (self._process.setup.has_kernel, self._process.setup.has_fuse) if self._process else super().means
+
+    def poll(self) -> Poll:
         """Poll the nodes for the chart: which one leads, and which do not answer."""
         statuses = self._statuses()
         # Use the testbed's node names, and omit silent nodes: the testbed reports those with the cause.
@@ -138,12 +210,5 @@ class Foreign:
     def _statuses(self) -> dict[str, Status | None]:
         return {node.address: wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
 
-    def _started(self, count: int, events: Sequence[Event]) -> tuple[Node, ...]:
-        if self.process is None:
-            path = tempfile.mkdtemp(prefix="dkv-")
-            setup = Setup(path, self._name, count, self._is_in_namespace, uses_fuse(events), sys.path)
-            try:
-                self.process = EventProcess(setup)
-            except HarnessError as error:
-                raise NoCluster(str(error)) from error
-        return self.process.nodes
+    def _exits(self) -> Exits:
+        return exits_of(self.adapter)

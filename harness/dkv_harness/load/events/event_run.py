@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import ExitStack
 
 import gevent
 import gevent.event
@@ -15,7 +16,7 @@ import gevent.event
 from dkv_harness.cluster import acts
 from dkv_harness.experiment.event_driver import TAIL_S, planned_windows
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order, Setup
+from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.events import by_hand, recorded_clients
 from dkv_harness.load.events.recorded_clients import RecordedClients
@@ -42,6 +43,7 @@ class EventRun:
         """The recorded clients' history and its verdict; final after ``finish``."""
         self._began_s, self._ended_s = time.time(), 0.0
         self._process: EventProcess | None = None
+        self._of_process = ExitStack()
         self._listed_by = 0
         self._listener: gevent.Greenlet | None = None
         self._recorded: RecordedClients | None = None
@@ -49,12 +51,12 @@ class EventRun:
 
     def prepare(self, events: Sequence[Event], system: str) -> None:
         """Start the processes of the events and of the recorded clients, until ``finish``. Raises HarnessError."""
-        run_dir, foreign = self._cluster.owned(), self._cluster.foreign
+        run_dir = self._cluster.owned()
         self.windows = planned_windows(events, time.time())
         self.judged = recorded_clients.unjudged("Locust ended before they were judged")
-        starting = gevent.spawn(RecordedClients, run_dir, system, foreign.nodes if foreign else ())
+        starting = gevent.spawn(RecordedClients, run_dir, system, self._cluster.layout)
         try:
-            self._process = (foreign.process if foreign else None) or EventProcess(Setup(str(run_dir.path)))
+            self._process = self._of_process.enter_context(self._cluster.event_process())
         finally:
             self._recorded = starting.get()
         self._listed_by = self._process.pid
@@ -92,9 +94,8 @@ class EventRun:
         if self._listener is not None:
             self._listener.join(END_S)
             self._listener.kill()
-        process, recorded, self._process, self._recorded = self._process, self._recorded, None, None
-        if process is not None and not self._cluster.foreign:
-            process.close()
+        recorded, self._process, self._recorded = self._recorded, None, None
+        self._of_process.close()
         if recorded is not None:
             self.judged = recorded.verdict()
 
@@ -112,7 +113,7 @@ class EventRun:
     def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
         """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""
         commands = tuple(row.command for row in rows[1:])
-        has_kernel, has_fuse = self._cluster.foreign.means if self._cluster.foreign else (False, False)
+        has_kernel, has_fuse = self._cluster.means
         return EventList(title, commands, self._window_s, has_kernel, has_fuse) if commands else None
 
     def rows_so_far(self) -> list[Cost]:

@@ -20,6 +20,7 @@ from dkv_harness import masking
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients import replies
 from dkv_harness.load.clients.targets import Access, NoCluster
+from dkv_harness.load.cluster.dkv_cluster import DkvCluster
 from dkv_harness.load.cluster.foreign import Foreign
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.measurements.calls import CALLS
@@ -29,6 +30,7 @@ from dkv_harness.load.measurements.ledger import Ledger, Wait
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.measurements.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags
+from dkv_harness.systems import registry
 from dkv_harness.workloads.zipf import Zipf
 
 
@@ -40,8 +42,8 @@ class Run(ABC):
 
     def __init__(self, environment: Any) -> None:
         self.environment, self.options = environment, flags.completed(environment.parsed_options)
-        self.cluster = UnderLoad(environment, self.options)
-        self.renew_routes = self.cluster.renew_routes
+        self._system = ""
+        self._choose_system()
         self.plan = flags.Plan()
         self.tasks = Group()
         """The greenlets that end with the test."""
@@ -54,6 +56,19 @@ class Run(ABC):
         self.hide_secrets()
         self._clear()
 
+    def _choose_system(self) -> None:
+        """Make ``cluster`` one of ``--dkv-system``. A worker learns that flag only when its master starts a test."""
+        if self._system == self.options.dkv_system:
+            return
+        self._system = self.options.dkv_system
+        self.cluster: UnderLoad
+        self.foreign: Foreign | None = None
+        if self._system == registry.DKV:
+            self.cluster = self._dkv = DkvCluster(self.environment, self.options)
+            self.health, self.renew_routes = self._dkv.health, self._dkv.renew_routes
+        else:
+            self.cluster = self.foreign = Foreign(self.environment, self.options)
+
     def listen(self, hooks: Any) -> None:
         """Register with Locust's hooks."""
         # These come first, because a locustfile's listener may take long, or raise an exception that skips the rest.
@@ -63,7 +78,7 @@ class Run(ABC):
         hooks.spawning_complete.add_listener(self.spawned)
         hooks.test_stopping.add_listener(self.stopping)
         hooks.test_stop.add_listener(self.end)
-        hooks.quit.add_listener(self.cluster.stop)
+        hooks.quit.add_listener(lambda **_: self.cluster.stop())
         self._follow(self.environment.stats)
 
     def _follow(self, stats: Any) -> None:
@@ -88,15 +103,11 @@ class Run(ABC):
 
     @property
     def nodes(self) -> Nodes:
-        return self.cluster.nodes
+        return self._dkv.nodes
 
     @property
     def access(self) -> Access:
         return self.cluster.access
-
-    @property
-    def foreign(self) -> Foreign | None:
-        return self.cluster.foreign
 
     @property
     def latencies(self) -> Latencies:

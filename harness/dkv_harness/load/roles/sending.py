@@ -124,6 +124,7 @@ class WorkerRun(SendingRun):
         self._warm_users = briefing.warm_users
         self.ledger.keeps_seconds, self.ledger.keeps_requests = True, briefing.keeps_requests
         self._adopt(flags.plan_of(self.options, can_pace=briefing.can_pace, listed=briefing.listed))
+        self._choose_system()
         self.cluster.follow_master(briefing.cluster)
 
     def _start(self) -> None:

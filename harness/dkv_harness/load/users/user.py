@@ -316,7 +316,7 @@ class KvUser(FastHttpUser):
             self.run_of.ledger.timeline.shares.answered(node, time.time())
             return
         nodes.forget_leader(node, slot)
-        self.run_of.cluster.health.failed(node, status, code)
+        self.run_of.health.failed(node, status, code)
 
     def _open_call(self, kind: str, name: str, began_s: float) -> None:
         """Note a request as open, until it is reported."""

@@ -1,0 +1,194 @@
+"""Runs the load test against dkv: finds or starts its nodes, and follows their members and their health."""
+
+from __future__ import annotations
+
+import atexit
+import os
+import random
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, closing, suppress
+from http.client import HTTPException
+from itertools import chain, count
+from typing import Any
+
+import gevent
+
+from dkv.client import Client, DkvError
+from dkv.client.kernel.nodes import Nodes
+from dkv.client.requests import routes
+from dkv_harness.cluster.crashes import Exits
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.experiment.event_list import Event
+from dkv_harness.load.clients import targets
+from dkv_harness.load.clients.health import Health
+from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
+from dkv_harness.load.cluster import conditions
+from dkv_harness.load.cluster.event_process import EventProcess, Setup
+from dkv_harness.load.cluster.temporary import Temporary
+from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
+from dkv_harness.load.measurements.calls import speaks_http
+from dkv_harness.load.measurements.timeline import Poll, Usage
+from dkv_harness.load.options import flags
+from dkv_harness.load.pacing import choices
+
+FOLLOW_S = 1.0
+"""The interval at which the cluster is asked for its members."""
+
+
+class DkvCluster(UnderLoad):
+    """A cluster of dkv. ``nodes`` chooses the node for a request, and is set once a cluster was found."""
+
+    def __init__(self, environment: Any, options: Any) -> None:
+        super().__init__(environment, options)
+        self.nodes: Nodes
+        self.health = Health(lambda: self.nodes)
+        self._given_host = getattr(options, "host", None)
+        self._own_urls: dict[str, str] = {}
+        """For each node that the command line has led to: its URL, and the host (or "") by which it was found."""
+        self._known_pids: set[int] = set()
+        self._target = targets.NO_NODES
+        self._temporary: Temporary | None = None
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        return self.nodes.known if self._target.addresses else ()
+
+    @property
+    def run_dir(self) -> RunDir | None:
+        return self._target.run_dir
+
+    def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
+        options = self._options
+        try:
+            target = self._target_of(host)
+        except NoneNamed:
+            # An application would not know a temporary cluster, so it gets one only on request.
+            is_wanted = not self._for_application and (options.dkv_events or (may_start and _is_at_terminal()))
+            if options.dkv_nodes or is_wanted:
+                target = self._started()
+            elif (self._for_application or self._needs_no_host()) and not options.dkv_events:
+                target, self._for_application = targets.NO_NODES, True
+            else:
+                raise
+        self._adopt(target)
+        is_temporary = self._temporary is not None and target is self._temporary.target
+        self.description = target.for_workers(is_temporary=is_temporary)
+        unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
+        return target.source + unused
+
+    def _needs_no_host(self) -> bool:
+        """Whether all users bring their own clients. At a terminal they get a temporary cluster all the same."""
+        users = self._environment.user_classes
+        return not any(choices.is_ours(user) or speaks_http(user) for user in users) and not _is_at_terminal()
+
+    def _target_of(self, host: str) -> Target:
+        """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
+        options, page = self._options, self._environment.web_ui
+        if host and page and getattr(options, "host", None) != self._given_host and not page.web_login:
+            if host not in self._own_urls:
+                return targets.typed_target(host, options.dkv_run_dir, os.environ)
+            host = self._own_urls[host]
+        target = targets.find_target(host, options.dkv_run_dir, os.environ)
+        self._own_urls |= {f"{target.access.scheme}://{address}": host for address in target.addresses}
+        return target
+
+    def _started(self) -> Target:
+        if self._temporary is None:
+            self._temporary = Temporary(self._options.dkv_nodes or flags.NODES)
+            atexit.register(self.stop)
+        return self._temporary.target
+
+    def _adopt(self, target: Target) -> None:
+        self._target, self.access = target, target.access
+        if target.addresses:
+            self.nodes = Nodes(target.addresses, random.Random())
+
+    def _use_described(self, description: Any) -> None:
+        self._adopt(targets.of_master(description, self._options.dkv_run_dir, os.environ))
+
+    def _as_host(self) -> str:
+        return self.url
+
+    def stop(self) -> None:
+        if self._temporary is not None:
+            self._temporary.stop()
+
+    def _learn_nodes(self) -> None:
+        if self._for_application or not self.addresses:
+            return
+        self.health.check(self.addresses, self.access)
+        checked, first = self.addresses, min(self.addresses, key=self._is_avoided)
+        if self._target.follows and not self._is_avoided(first):
+            self._ask_for_members(first)
+            self.health.check([node for node in self.addresses if node not in checked], self.access)
+
+    def _is_avoided(self, address: str) -> bool:
+        return self.health.is_avoided(address)
+
+    def follow_health(self) -> None:
+        if self.addresses:
+            self.health.watch(self.access)
+
+    def follow_members(self) -> None:
+        for turn in count() if self._target.follows else ():
+            gevent.sleep(FOLLOW_S)
+            self._ask_for_members(self.nodes.leader or self.nodes.known[turn % len(self.nodes)])
+
+    def _ask_for_members(self, asked: str) -> None:
+        """Adopt the members that the node at ``asked`` names, unless it is silent or no member itself."""
+        old = self.nodes
+        try:
+            members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S), old.known).values())
+        except (OSError, HTTPException):
+            return
+        if asked in members and set(members) != set(old.known):
+            self.nodes = Nodes(members, random.Random())
+            self.nodes.leader = old.leader if old.leader in members else None
+            self.health.renew()
+
+    def renew_routes(self) -> None:
+        """Fetch the table of slots again if replies have shown that it is stale. This does not count in the results."""
+        if source := self.nodes.routes.take_source(time.monotonic()):
+            with suppress(OSError, HTTPException):  # Until the next attempt, redirects lead to the right nodes.
+                self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
+
+    def _write(self, batches: Batches) -> str | None:
+        try:
+            with Client(
+                self.nodes.known, FILL_S, idempotent=False, token=self.access.token, ca=self.access.tls
+            ) as client:
+                answers = chain.from_iterable(map(client.batch, batches))
+                return next((str(answer) for answer in answers if isinstance(answer, DkvError)), None)
+        except DkvError as error:
+            return str(error)
+
+    def event_process(self) -> AbstractContextManager[EventProcess]:
+        return closing(EventProcess(Setup(str(self.owned().path))))
+
+    def poll(self) -> Poll:
+        self.names()
+        if own := self.run_dir:
+            return conditions.of_testbed(own, self._known_pids)
+        return conditions.of_nodes(self.addresses, self.access) if self.addresses else Poll(())
+
+    def usage(self) -> dict[str, Usage]:
+        if self.run_dir or not self.addresses:
+            return super().usage()
+        return conditions.used_by_metrics(self.addresses, self.access)
+
+    def version(self) -> str:
+        for address in self.addresses:
+            with suppress(OSError, HTTPException, KeyError):
+                status = self.access.get(address, "/status", conditions.STATUS_S)
+                return f"dkv {status['version']} ({status.get('form', 'plain')})"
+        return ""
+
+    def _exits(self) -> Exits:
+        return Exits(usual=frozenset({0}))  # A node that has left exits with 0.
+
+
+def _is_at_terminal() -> bool:
+    """Return whether a person started this process. Some CI services provide a terminal, but all set ``CI``."""
+    return sys.stdin is not None and sys.stdin.isatty() and not os.environ.get("CI")
