@@ -3,7 +3,7 @@
 This module finds out which files are the node's own. ``dkv.raft.storage.file_remains`` and
 ``dkv.raft.storage.database_remains`` then put the entries together.
 
-A log is either the SQLite database ``log.db``, or a *journal* of the latest commits plus *segment* files of older
+A log is either an old SQLite database ``log.db``, or a *journal* of the latest commits plus *segment* files of older
 entries. In the second case ``log.db`` is only a *marker* that holds the node's identity. Such a log has a random
 *salt*, which is stored in each segment's manifest and mixed into the journal's checksums, and so identifies its files.
 
@@ -22,14 +22,14 @@ from dkv.cluster import identity as identities
 from dkv.cluster.identity import Identity
 from dkv.errors import StartupError
 from dkv.raft.contracts import GroupId, NodeId
-from dkv.raft.storage import file_remains, journal, log_database, segments
+from dkv.raft.storage import database_wal, file_remains, journal, log_database, segments
 from dkv.raft.storage.database_remains import read_database
 from dkv.raft.storage.journal import JOURNAL_BYTES, Record
+from dkv.raft.storage.log_creation import NEW_JOURNAL
 from dkv.raft.storage.log_database import DATABASE, WAL
 from dkv.raft.storage.log_files import JOURNAL, SEGMENT, read_blocks
 from dkv.raft.storage.salvage import LogRemains
 from dkv.raft.storage.segments import Segment
-from dkv.raft.storage.storage import NEW_JOURNAL
 from dkv.runtime.files import Files
 
 _SEGMENT_NAME: Final = re.compile(rf"{SEGMENT}([1-9]\d*)")
@@ -57,11 +57,11 @@ def read_log(directory: Path, files: Files, members: Collection[NodeId]) -> Stor
     names = files.names(directory)
     database = read_blocks(files, directory / DATABASE)[0] or b""
     if log_database.is_marker(database):
-        # A migration from SQLite commits by writing the marker, and renames the new journal only afterwards. After a
+        # The log's creation commits by writing the marker, and renames the new journal only afterwards. After a
         # crash in between, the journal still has its temporary name.
         name = NEW_JOURNAL if NEW_JOURNAL in names and JOURNAL not in names else JOURNAL
         return _LogFiles(directory, files, name).read(log_database.identity_in(database), members)
-    found = read_database(database, read_blocks(files, directory / WAL)[0] or b"")
+    found = read_database(database_wal.merge(database, read_blocks(files, directory / WAL)[0] or b""))
     identity = None if found.identity is None else identities.read(found.identity, directory)
     in_database = StoredLog(identity, found.logs, found.knows_groups, found.damage)
     if not any(name.startswith((JOURNAL, SEGMENT)) for name in names) or (found.logs and JOURNAL not in names):

@@ -10,9 +10,8 @@ has read the row before it.
 - Level 2: transactions, locks, renewals of keys, deletions of prefixes, bytes as values, the revision at which a key
   was created, and the checkpoints that hold these.
 - Level 3: several groups. This level is set only when a cluster below level 4 is sharded.
-- Level 4: each node keeps its log in a journal and segments, in which damage is noticed
-  (``dkv.raft.storage.log_files``), and the members compare their digests. It includes level 3, whether the cluster is
-  sharded or not.
+- Level 4: every node keeps its log in a journal and segments, in which damage is noticed, and the members compare their
+  digests. It includes level 3, whether the cluster is sharded or not.
 - Level 5: idempotency ids belong to the access token that sent them (``idempotency``); a lock can be revoked, and a
   waiter has to claim the lock that is passed on to it (``locks``); the sharding settings may ask for one group per
   node.

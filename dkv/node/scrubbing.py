@@ -45,11 +45,6 @@ class Scrubber:
         """The number of completed passes over all files."""
 
     @property
-    def log_format(self) -> str:
-        """The log's format as ``/status`` names it. Only the "journal" format can detect all damage."""
-        return "journal" if self._storage.has_journal else "sqlite"
-
-    @property
     def repairs(self) -> int:
         """The number of files that this process has found damaged and rewritten."""
         return self._storage.repairs + self._routing.repairs

@@ -204,7 +204,7 @@ class NodeOperations:
             **_holdings(components),
             **_resources(components),
             "speed": _speed(components),
-            "integrity": {"log": components.scrubber.log_format, **_integrity(components)},
+            "integrity": {"log": "journal", **_integrity(components)},
             "versions": self._versions(components),
             "history": {"oldest": history.oldest, "changes": len(history)},
             "value_bytes_max": components.replica.machine.value_bytes_max,

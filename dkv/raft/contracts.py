@@ -9,7 +9,7 @@ groups (``host``). It includes one *commit*, which flushes the logs to disk and 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, NamedTuple, Protocol
 
@@ -80,55 +80,6 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def kept_index(self) -> int:
         """The last index up to which the log's former entries are kept."""
         return self.entries[0].index - 1 if self.entries else self.state.last_index
-
-
-class LogStore(Protocol):
-    """The on-disk format beneath ``Storage``, which holds the logs of all groups.
-
-    A method that writes is durable on return, or raises ``DiskFull`` or ``FatalError``.
-    """
-
-    @property
-    def identity(self) -> bytes | None: ...
-
-    @property
-    def states(self) -> Mapping[GroupId, GroupState]: ...
-
-    @property
-    def has_work(self) -> bool:
-        """Whether the next turn should call ``write`` even without changes, so that the store can delete or repair
-        files.
-        """
-        ...
-
-    @property
-    def owed_bytes(self) -> int:
-        """The additional disk space that data already committed will take later, when the store reorganises its
-        files.
-        """
-        ...
-
-    def be_sparing(self, sparing: bool) -> None: ...
-
-    def raise_format(self, to: int) -> None:
-        """Raise the files' format, so that versions that know only lower formats refuse them. It never falls."""
-        ...
-
-    def read(self, group: GroupId) -> list[Entry]:
-        """Return the group's whole log. Raises ``Damaged``."""
-        ...
-
-    def write(self, changes: Sequence[Change]) -> None:
-        """Write the changes atomically. The first change of a group creates its log."""
-        ...
-
-    def write_identity(self, identity: bytes) -> None: ...
-
-    def replace(self, identity: bytes, change: Change) -> None:
-        """Atomically replace the node's identity, drop all groups, and create the one group of ``change``."""
-        ...
-
-    def close(self) -> None: ...
 
 
 class GroupLog(Protocol):

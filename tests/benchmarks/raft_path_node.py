@@ -25,7 +25,7 @@ from typing import Any
 
 import uvloop
 
-from dkv.cluster.identity import Identity
+from dkv.cluster.identity import Identity, encode
 from dkv.config import Config
 from dkv.directory import Directory, MemberInfo
 from dkv.errors import DkvError
@@ -74,8 +74,9 @@ class BenchNode:
     def __init__(self, name: str, names: Sequence[str], data_dir: Path) -> None:
         me = identity_of(name)
         self._storage = Storage(data_dir)
-        self._storage.found_group(HOME, tuple(map(identity_of, names)))
         self._identity = Identity(cluster="bench", name=name, identity=me, founder=identity_of(names[0]))
+        self._storage.write_identity(encode(self._identity))
+        self._storage.found_group(HOME, tuple(map(identity_of, names)))
         self._directory = Directory(MemberInfo(me, name, "127.0.0.1:1", "127.0.0.1:1"), {})
         self._wiring = Wiring(
             config=Config(id=name, data_dir=data_dir),

@@ -25,7 +25,7 @@ from dkv.raft.storage.log_database import DATABASE
 from dkv.raft.storage.log_files import JOURNAL, RECORD_BYTES_MAX, SEGMENT
 from dkv.raft.storage.segments import FIRST_FORMAT, FORMAT
 from dkv.raft.storage.storage import Storage
-from tests.sim import corruption
+from tests.sim import conversion, corruption
 from tests.sim.files import Crash, MemoryFiles, new_directory, storage_on
 from tests.sim.truth import Violation
 
@@ -154,7 +154,7 @@ class Lives:
         return is_full
 
     def _corrupt(self) -> None:
-        # A full disk leaves the marker unmended, and without it SQLite would be asked.
+        # A full disk leaves the marker unmended, so its damage could meet another.
         self._damage = " in ".join(corruption.corrupt(self._files, self._rng, spared=[DATABASE]))
 
     # ---- files of another log
@@ -303,6 +303,7 @@ def main() -> int:
         began = time.perf_counter()
         total = run(range(arguments.first, arguments.first + arguments.seeds), damages=damages)
         print(f"{'with' if damages else 'without'} damage, in {time.perf_counter() - began:.0f} s: {dict(total)}")
+    print(f"conversions: {dict(conversion.run(range(arguments.first, arguments.first + arguments.seeds // 20 + 1)))}")
     return 0
 
 

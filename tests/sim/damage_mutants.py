@@ -23,14 +23,14 @@ from xxhash import xxh3_64_intdigest
 from dkv.cluster import damage, readmission
 from dkv.raft.contracts import Damaged, NodeId
 from dkv.raft.guard import Guard
-from dkv.raft.storage import directory_lock, journal, log_files, recovery, segments
+from dkv.raft.storage import directory_lock, journal, log_creation, log_files, recovery, segments
 from dkv.raft.storage.checkpoint import FileCheckpoints
 from dkv.raft.storage.directory_lock import DirectoryLock, GuardedFiles
 from dkv.raft.storage.journal import Journal
 from dkv.raft.storage.log_files import JOURNAL, LogFiles
-from dkv.raft.storage.storage import Storage
+from dkv.runtime.files import Files
 from tests.dkv.cluster import test_readmission
-from tests.dkv.raft import test_journal_end, test_lost_entries, test_own_files
+from tests.dkv.raft.storage import test_journal_end, test_lost_entries, test_own_files
 from tests.dkv.sharding import test_digests
 from tests.sim import damage_stories, sweep
 from tests.sim.crashes import Lives
@@ -122,16 +122,15 @@ COVERS = _table(test_lost_entries.test_a_checkpoint_must_cover_them_and_lie_in_t
 WORLDS = _seeded("worlds", lambda seed: World(seed, "damage").run())
 
 
-def _making_a_journal(open_store: Callable[[Storage], object]) -> Callable[[Storage], object]:
-    def opened(self: Storage) -> object:
-        directory, files = self._directory, self._files
+def _making_a_journal(prepare: Callable[[Path, Files], bool]) -> Callable[[Path, Files], bool]:
+    def prepared(directory: Path, files: Files) -> bool:
         if JOURNAL not in files.names(directory):
             number = max(log_files._segment_numbers(directory, files))
             manifest = log_files._read_segment(files, directory, number).segment.manifest
             journal.create(files, directory / JOURNAL, manifest.salt, manifest.number, manifest.journal_bytes)
-        return open_store(self)
+        return prepare(directory, files)
 
-    return opened
+    return prepared
 
 
 def _go_on_with_an_empty_log(self: Damages, me: NodeId, error: Damaged) -> None:
@@ -157,7 +156,7 @@ RULES = (
     Rule("a journal of another size is damage", _sweep(JOURNAL, "cut"), LOST,
          (edit(LogFiles, "_replay", (" or len(data) != self._journal_bytes", "")),)),
     Rule("a missing journal is damage", _sweep(JOURNAL, "missing"), LOST,
-         (wrap(Storage, "_open", _making_a_journal),)),
+         (wrap(log_creation, "prepare", _making_a_journal),)),
     Rule("records of a later generation show a missing segment", _sweep("segment", "missing"), LOST,
          (edit(log_files, "_following", ("records[-1].generation > manifest.number", "False")), NO_DOUBT)),
     Rule("a segment names the journal's last record", _sweep(JOURNAL, "earlier generation"), LOST,

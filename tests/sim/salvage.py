@@ -33,10 +33,10 @@ from dkv.raft.storage.checkpoint import FileCheckpoints
 from dkv.raft.storage.journal import BLOCK_BYTES
 from dkv.raft.storage.log_database import DATABASE, FORMAT_MAX
 from dkv.raft.storage.log_files import JOURNAL, SEGMENT, create_log
-from dkv.raft.storage.storage import Storage
 from dkv.runtime.files import OS_FILES
 from tests.sim import corruption
 from tests.sim.images import Contents, contents_of
+from tests.sim.old_log import storage_of
 from tests.sim.sweep import _without_flushes
 from tests.sim.truth import Violation
 
@@ -68,7 +68,7 @@ class Writer:
             create_log(
                 directory / JOURNAL, OS_FILES, identities.encode(me), [], rng.getrandbits(64), size_bytes, file_format
             )
-        self.storage = Storage(directory)
+        self.storage = storage_of(file_format, directory)
         if file_format <= FORMAT_MAX:
             self.storage.write_identity(identities.encode(me))
         self.storage.be_sparing(file_format > FORMAT_MAX and rng.random() < 0.7)  # Small segments are then not merged.

@@ -10,9 +10,9 @@ from pathlib import Path
 from dkv.backup import stopped_node, stored_log
 from dkv.backup.survivors import Survivors
 from dkv.cli import restore as commands
-from dkv.raft.storage import database_remains, file_remains, salvage
+from dkv.raft.storage import database_wal, file_remains, salvage
 from tests.dkv.cli import test_restore_damaged as directed
-from tests.dkv.raft import test_salvage as tables
+from tests.dkv.raft.storage import test_salvage as tables
 from tests.sim.damage_mutants import Finder, Rule, _failures, _seeded, _table
 from tests.sim.salvage import Trial
 from tests.sim.sweep import _without_flushes
@@ -81,7 +81,7 @@ RULES = (
          _directed(directed.test_a_log_that_is_older_than_its_checkpoint_has_lost_its_end), WRONG,
          (put(stopped_node, "_is_older_copy", lambda *arguments: False),)),
     Rule("commits that SQLite drops are noticed", WAL, WRONG,
-         (put(database_remains, "drops_commits", lambda *arguments: False),)),
+         (edit(database_wal, "merge", ("not any(ends_commit[:-1])", "True")),)),
     Rule("a verdict leaves the end in doubt", SET_ASIDE, WRONG,
          (edit(stopped_node, "_read", ("elif not verdict", "else")),)),
     Rule("the checkpoint of a node with a verdict comes last", SET_ASIDE, WRONG,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -60,7 +61,6 @@ def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, tmp_
     upgraded = start("n1")
     eventually(lambda: transact(new[0]), "OK")
     assert (upgraded.get("by"), level(upgraded)) == ("txn", LATEST)
-    eventually((tmp_path / "n1" / "journal").exists, True)
 
     # From now on the old version neither opens its data nor joins, and trying does no harm.
     assert upgraded.end() == 0
@@ -74,7 +74,7 @@ def test_a_node_may_come_back_old_until_all_were_new_together(start: Start, tmp_
 
 
 @pytest.mark.parametrize(("groups", "level_before"), [(1, 2), (3, 3)])
-def test_the_files_keep_their_format_until_the_last_node_is_upgraded(
+def test_an_upgraded_node_converts_its_log_and_goes_back_only_by_joining_empty(
     start: Start, tmp_path: Path, groups: int, level_before: int
 ) -> None:
     start_old = released("0.5.0.dev0", start, tmp_path)
@@ -88,26 +88,35 @@ def test_the_files_keep_their_format_until_the_last_node_is_upgraded(
             written[f"{len(written)}/{number}"] = name
         client.batch([Set(key, value) for key, value in list(written.items())[-6:]])
 
-    def journals() -> int:
-        return len(list(tmp_path.glob("n?/journal")))
-
     with Client([node.ready["rest"] for node in nodes.values()], timeout=PATIENCE_S) as client:
         if groups > 1:
             client.set_shards(groups=groups)
             settle(client)
-        for name, begin in (("n1", start), ("n2", start), ("n1", start_old), ("n3", start)):
-            restart(name, begin)
-            assert (level(nodes[name]), journals()) == (level_before, 0)
-        restart("n1", start)
-        eventually(journals, 3)
+        for name in ("n1", "n2"):
+            restart(name, start)
+            assert (level(nodes[name]), (tmp_path / name / "journal").exists()) == (level_before, True)
 
+        identity = nodes["n2"].ready["identity"]
         assert nodes["n2"].end(signal.SIGKILL) != 0
         back = start_old("n2", wait=False)
         assert back.wait() == 2
         assert "written by a newer dkv (format 4" in back.output().splitlines()[-1]
-        again = start("n2")
-        assert {key: again.get(key) for key in written} == written
-        assert again.ready["identity"] == nodes["n2"].ready["identity"]
+        nodes["n2"] = start("n2")
+        assert nodes["n2"].ready["identity"] == identity
+
+        # The way back, as the manual has it.
+        assert nodes["n1"].end() == 0
+        client.remove("n1")
+        shutil.rmtree(tmp_path / "n1")
+        nodes["n1"] = start_old("n1", "--join", nodes["n3"].ready["gossip"])
+        eventually(nodes["n2"].voters, ["n1", "n2", "n3"])
+        if groups > 1:
+            settle(client)
+        restart("n3", start)
+        assert level(nodes["n3"]) == level_before
+        restart("n1", start)
+        eventually(lambda: [level(node) for node in nodes.values()], [LATEST] * 3)
+        assert {key: nodes["n1"].get(key) for key in written} == written
 
 
 def test_a_node_mends_itself_among_older_members(start: Start, tmp_path: Path) -> None:

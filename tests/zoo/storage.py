@@ -6,37 +6,32 @@ import dataclasses
 from collections.abc import Callable
 from pathlib import Path
 
-from dkv.raft.contracts import LoggedState, LogStore
+from dkv.raft.contracts import LoggedState
 from dkv.raft.host import Host
 from dkv.raft.state import State
-from dkv.raft.storage import journal, log_database, log_files
+from dkv.raft.storage import journal, log_creation, log_files
 from dkv.raft.storage.checkpoint import PartialCheckpoint
 from dkv.raft.storage.journal import Journal
 from dkv.raft.storage.log_buffer import LogBuffer
-from dkv.raft.storage.storage import NEW_JOURNAL, Storage, marked_identity
+from dkv.raft.storage.storage import marked_identity
 from dkv.runtime.files import Files, replace_file
-from tests.zoo.mutant import Mutant, Patch, edit, put, wrap
+from tests.zoo.mutant import Mutant, edit, put, wrap
 
 TAIL_ENTRIES = 3
 
 
-def _unsynced(pragmas: tuple[str, ...]) -> tuple[str, ...]:
-    assert "synchronous = FULL" in pragmas, "the log's commits are synced in another way now"
-    return tuple(pragma.replace("synchronous = FULL", "synchronous = OFF") for pragma in pragmas)
+def _ending_at_damage(prepare: Callable[[Path, Files], bool]) -> Callable[[Path, Files], bool]:
+    def prepared(directory: Path, files: Files) -> bool:
+        _cut_journal(directory, files)
+        return prepare(directory, files)
 
-
-def _ending_at_damage(open_store: Callable[[Storage], LogStore]) -> Callable[[Storage], LogStore]:
-    def opened(self: Storage) -> LogStore:
-        _cut_journal(self._directory, self._files)
-        return open_store(self)
-
-    return opened
+    return prepared
 
 
 def _cut_journal(directory: Path, files: Files) -> None:
     """Keep the records of the first half, up to the first that is bad."""
     path, numbers = directory / log_files.JOURNAL, log_files._segment_numbers(directory, files)
-    if not numbers or not marked_identity(directory, files) or (directory / NEW_JOURNAL).exists():
+    if not numbers or not marked_identity(directory, files) or (directory / log_creation.NEW_JOURNAL).exists():
         return
     if (newest := log_files._read_segment(files, directory, max(numbers)).segment) is None:
         return
@@ -77,7 +72,7 @@ STORAGE = (
         "no-fsync-before-ack",
         "A commit returns when the operating system has the bytes, not when the disk has them: a power cut takes "
         "writes back that were acknowledged.",
-        (edit(Journal, "_write", ("self._file.sync()", "pass")), Patch(log_database, "PRAGMAS", _unsynced)),
+        (edit(Journal, "_write", ("self._file.sync()", "pass")),),
         faults="power",
     ),
     Mutant(
@@ -98,7 +93,7 @@ STORAGE = (
         "damage-taken-for-torn-write",
         "A start takes the first bad record of the journal for a torn write, drops all behind it and goes on: with "
         "nodes that were away it elects a leader that lacks acknowledged writes.",
-        (wrap(Storage, "_open", _ending_at_damage),),
+        (wrap(log_creation, "prepare", _ending_at_damage),),
         faults="corruption",
     ),
     Mutant(

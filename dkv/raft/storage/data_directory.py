@@ -17,8 +17,7 @@ from pathlib import Path
 
 from dkv.errors import FatalError, StartupError
 from dkv.raft.contracts import DiskFull
-from dkv.runtime import linux
-from dkv.runtime.files import Files, write_all
+from dkv.runtime.files import Files
 
 RESERVE_BYTES_MAX = 64 * 1024 * 1024
 RESERVE_SHARE = 0.05
@@ -127,27 +126,6 @@ def default_reserve_bytes(directory: Path) -> int:
     return min(RESERVE_BYTES_MAX, int(disk.f_blocks * disk.f_frsize * RESERVE_SHARE))
 
 
-def has_room(directory: Path, offset: int, size_bytes: int) -> bool:
-    """Test whether a file in ``directory`` can take ``size_bytes`` at ``offset``, by writing a temporary file.
-
-    This finds out whether a write error that names no cause was due to a lack of space. The test file is sparse up to
-    ``offset``, so it meets the same size limit as the file that failed, but takes space only for its tail.
-    """
-    probe = directory / "room.probe"
-    fd = os.open(probe, os.O_CREAT | os.O_WRONLY | os.O_TRUNC, 0o600)
-    try:
-        os.lseek(fd, offset, os.SEEK_SET)
-        write_all(fd, bytes(size_bytes))
-        linux.sync(fd)
-    except OSError as error:
-        return error.errno not in NO_ROOM
-    finally:
-        os.close(fd)
-        with suppress(FileNotFoundError):
-            probe.unlink()
-    return True
-
-
 def unusable(path: Path, error: OSError) -> StartupError:
     """Return the error that says why the node cannot use ``path``, with owner and mode if permission was denied."""
     text = f"{path}: {error.strerror}"
@@ -173,7 +151,7 @@ def check_access(directory: Path) -> None:
 
     The check opens the files, before the rest of the program is imported and before the node contacts any peer.
     Otherwise a file that belongs to another user (say, after dkv was run as root) would fail in the middle of the
-    node's work. Do not call this while the process has the log open: closing a file drops SQLite's locks on it.
+    node's work.
     """
     probe = directory / "access.probe"
     _try_open(directory, probe, os.O_CREAT | os.O_WRONLY)

@@ -1,47 +1,31 @@
-"""Reads what is left of a possibly damaged SQLite log (``log.db``), for ``dkv restore`` and ``dkv recover``.
+"""Reads what is left of an old, possibly damaged log in SQLite: to convert it, and for ``restore`` and ``recover``.
 
-SQLite writes to a database when it opens one with a write-ahead log (WAL), so this module works on a copy in a
-temporary directory. Each row has a CRC, so a row is either correct or left out. SQLite silently drops the commits after
-a bad frame of the WAL. This module detects that, unless the frame belongs to the last commit and so looks like a torn
-write.
+Each row has a CRC, so a row is either correct or left out. Invariant: whatever is left out is reported as damage.
 """
 
 from __future__ import annotations
 
-import struct
-import tempfile
 from collections.abc import Iterator
-from contextlib import closing, suppress
-from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-import apsw
 import msgspec
 
 from dkv.errors import StartupError
 from dkv.raft.contracts import Entry, GroupId, GroupState
+from dkv.raft.storage.database_wal import Merged
 from dkv.raft.storage.log_database import (
     APPLICATION_ID,
-    DAMAGED,
     DATABASE,
-    FORMAT_MAX,
     INDEX_BITS,
-    PAGE_BYTES,
+    MARKER_FORMAT,
     WAL,
+    BadContent,
+    Copy,
+    copy_of,
     entry_crc,
     state_crc,
 )
 from dkv.raft.storage.salvage import LogRemains, unknown_log
-
-_BAD_CONTENT: Final = (*DAMAGED, apsw.TooBigError, apsw.ReadOnlyError)
-"""The errors that mean damaged content. ``TooBigError`` comes from a damaged length, and ``ReadOnlyError`` from a
-damaged header. Any other error is a problem of the temporary directory.
-"""
-
-_WAL_HEAD: Final = struct.Struct(">4I8s2I")
-"""The WAL's header: magic, version, page size, sequence number, salt, checksum."""
-_FRAME_HEAD: Final = struct.Struct(">2I8s8x")
-"""A WAL frame's header: page number, the database's size if the frame ends a commit (else 0), salt, checksum."""
 
 _ENTRIES: Final = "SELECT key, term, crc, command FROM entries"
 
@@ -51,58 +35,45 @@ class DatabaseRemains(NamedTuple):
 
     ``knows_groups``: whether ``logs`` provably includes every group.
     ``damage``: a phrase for the user about each kind of damage that was found.
+    ``is_foreign``: whether it is a database of another program.
     """
 
     identity: bytes | None
     logs: dict[GroupId, LogRemains]
     knows_groups: bool
     damage: list[str]
+    is_foreign: bool = False
 
 
-def read_database(database: bytes, wal: bytes) -> DatabaseRemains:
-    """Read the remains from the contents of ``log.db`` and of its WAL. Raises ``StartupError`` or ``OSError``."""
-    with tempfile.TemporaryDirectory(prefix="dkv-log-") as scratch:
-        (Path(scratch) / DATABASE).write_bytes(database)
-        (Path(scratch) / WAL).write_bytes(wal)
+def read_database(merged: Merged) -> DatabaseRemains:
+    """Read the remains of ``log.db`` and its WAL. Raises ``StartupError``."""
+    with copy_of(merged.database) as copy:
+        return _Reader(copy).read(merged.is_end_proven)
+
+
+def is_blank(merged: Merged) -> bool:
+    """Whether the database has no table yet, as an older version left it when it was killed in its first start."""
+    with copy_of(merged.database) as copy:
         try:
-            with closing(apsw.Connection(str(Path(scratch) / DATABASE))) as connection:
-                return _Reader(connection).read(wal)
-        except apsw.Error as error:
-            raise StartupError(f"a copy of {DATABASE} in {scratch} cannot be read ({error}). Set TMPDIR.") from error
-
-
-def drops_commits(wal: bytes, used_frames: int) -> bool:
-    """Whether SQLite, which accepts only the first ``used_frames`` of this WAL, drops a commit that had completed.
-
-    A crash can tear only the last commit, so a commit had completed if any frame follows it.
-    """
-    if len(wal) < _WAL_HEAD.size + _FRAME_HEAD.size:
-        return False
-    magic, _, _, _, salt, *stored_checksum = _WAL_HEAD.unpack_from(wal)
-    first = second = 0
-    for one, other in struct.iter_unpack(">2I" if magic & 1 else "<2I", wal[:24]):
-        first = (first + one + second) & 0xFFFFFFFF
-        second = (second + other + first) & 0xFFFFFFFF
-    if not magic or stored_checksum != [first, second]:
-        return True
-    frame_bytes = _FRAME_HEAD.size + PAGE_BYTES
-    offsets = range(_WAL_HEAD.size + used_frames * frame_bytes, len(wal) - _FRAME_HEAD.size + 1, frame_bytes)
-    heads = [_FRAME_HEAD.unpack_from(wal, offset) for offset in offsets]
-    ends_commit = [bool(size) for _, size, frame_salt in heads if frame_salt == salt]
-    return any(ends_commit[:-1])
+            found = list(copy.rows("SELECT *, (SELECT count(*) FROM sqlite_master) FROM pragma_application_id"))
+        except BadContent:
+            return False
+    return merged.is_end_proven and found == [(0, 0)]
 
 
 class _Reader:
-    def __init__(self, connection: apsw.Connection) -> None:
-        self._connection = connection
+    def __init__(self, copy: Copy) -> None:
+        self._copy = copy
         self._faults = 0
         """The number of faults found, such as failed queries and rows with a wrong CRC."""
 
-    def read(self, wal: bytes) -> DatabaseRemains:
+    def read(self, is_end_proven: bool) -> DatabaseRemains:
         # With a writable schema SQLite also reads a file that is shorter than its header says.
-        for pragma in ("locking_mode = EXCLUSIVE", "writable_schema = ON", "synchronous = OFF"):
-            list(self._rows(f"PRAGMA {pragma}"))
-        self._refuse_newer_format()
+        list(self._rows("PRAGMA writable_schema = ON"))
+        header = list(self._rows("SELECT * FROM pragma_application_id, pragma_user_version"))
+        application, version = header[0] if header else (None, 0)
+        if application == APPLICATION_ID and version > MARKER_FORMAT:
+            raise StartupError(f"{DATABASE} was written by a newer dkv (format {version}): use that version.")
         identities = self._rows("SELECT 0, value, crc FROM node NOT INDEXED WHERE name = 'identity'")
         identity = dict(self._checked(identities)).get(0)
         faults_before = self._faults
@@ -110,28 +81,19 @@ class _Reader:
         states = {group: msgspec.json.decode(state, type=GroupState) for group, state in stored}
         has_all_states = self._faults == faults_before
         entries = self._entries(states)
-        is_end_proven = not drops_commits(wal, self._used_frames())
         logs = {group: unknown_log(found) for group, found in entries.items() if group not in states}
         has_all_states = has_all_states and not logs
         for group, state in states.items():
             # Rows below the first index only await deletion, and may contradict a snapshot installed since.
             found = {index: entry for index, entry in entries[group].items() if index >= state.first_index}
-            self._faults += len(found) != state.last_index - state.first_index + 1
+            self._faults += found.keys() != set(range(state.first_index, state.last_index + 1))
             logs[group] = LogRemains(state, found, is_end_proven)
+        self._faults += application != APPLICATION_ID
         damage = [f"{DATABASE} is damaged"] if self._faults or not has_all_states else []
-        damage += [] if is_end_proven else [f"{WAL} is damaged, and SQLite cannot read the commits behind the damage"]
-        return DatabaseRemains(identity, logs, has_all_states and is_end_proven, damage)
-
-    def _refuse_newer_format(self) -> None:
-        for application, version in self._rows("SELECT * FROM pragma_application_id, pragma_user_version"):
-            # This dkv writes FORMAT_MAX + 1 too, into the stub that replaces a migrated log (``log_database.marker``).
-            if application == APPLICATION_ID and version > FORMAT_MAX + 1:
-                raise StartupError(f"{DATABASE} was written by a newer dkv (format {version}): use that version.")
-
-    def _used_frames(self) -> int:
-        with suppress(*_BAD_CONTENT):
-            return max(0, self._connection.wal_checkpoint()[0])
-        return 0
+        damage += [] if is_end_proven else [f"{WAL} is damaged, and the commits behind the damage cannot be read"]
+        tables = {name for (name,) in self._rows("SELECT name FROM sqlite_master")}
+        is_foreign = application != APPLICATION_ID and bool(tables) and b"entries" not in tables
+        return DatabaseRemains(identity, logs, has_all_states and is_end_proven, damage, is_foreign)
 
     def _entries(self, states: dict[GroupId, GroupState]) -> dict[GroupId, dict[int, Entry]]:
         """Read all intact entries, by group and index. A table scan ends at the first bad page, so the entries that it
@@ -164,6 +126,6 @@ class _Reader:
     def _rows(self, query: str, *bindings: int) -> Iterator[Any]:
         """Yield the rows of a query. If it runs into damage, stop there and count a fault."""
         try:
-            yield from self._connection.execute(query, bindings)
-        except _BAD_CONTENT:
+            yield from self._copy.rows(query, *bindings)
+        except BadContent:
             self._faults += 1

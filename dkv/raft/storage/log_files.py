@@ -1,6 +1,6 @@
-"""Stores the logs of all groups from feature level 4 on: the latest commits in ``journal``, the rest in ``segment-N``.
+"""Stores the logs of all groups: the latest commits in ``journal``, the rest in ``segment-N``.
 
-``Storage`` uses this store. A commit is normally one record of the journal. When the journal is full, a commit is
+A commit is normally one record of the journal. When the journal is full, a commit is
 large, or a trim has left dead entries in segments, the log *rolls*: it writes the next segment, begins the journal's
 generation of the same number, and only then deletes the segments that are no longer needed. All entries are also in
 memory (the same objects that the replicas hold), so a file that is found damaged while the node runs is rewritten.
@@ -144,7 +144,10 @@ class _Group:
 
 
 class LogFiles:
-    """The ``LogStore`` that keeps a journal and segments. Created by ``open_log``. Not thread-safe."""
+    """An open log, as ``open_log`` returns it. Not thread-safe.
+
+    A method that writes is atomic and durable on return, or raises ``DiskFull`` or ``FatalError``.
+    """
 
     def __init__(
         self, directory: Path, files: Files, identity: bytes, salt: int, journal_bytes: int, file_format: int
@@ -182,10 +185,12 @@ class LogFiles:
 
     @property
     def has_work(self) -> bool:
+        """Whether the next turn should call ``write`` even without changes, to delete or repair files."""
         return self._must_roll or self._should_roll or bool(self._garbage)
 
     @property
     def owed_bytes(self) -> int:
+        """The disk space that the commits in the journal will take once they move into a segment."""
         return self._owed_bytes
 
     def be_sparing(self, sparing: bool) -> None:
@@ -195,6 +200,7 @@ class LogFiles:
         return list(self._groups[group].entries)
 
     def write(self, changes: Sequence[Change]) -> None:
+        """Commit the changes. The first change of a group creates its log."""
         for change in changes:
             self._apply(change)
         payload = segments.encode_changes(changes)
@@ -222,6 +228,7 @@ class LogFiles:
             raise
 
     def raise_format(self, to: int) -> None:
+        """Raise the files' format, so that versions that know only lower formats refuse them. It never falls."""
         if to > self._format:
             before, self._format, self._must_roll = self._format, to, True
             try:
@@ -231,6 +238,7 @@ class LogFiles:
                 raise
 
     def replace(self, identity: bytes, change: Change) -> None:
+        """Replace the node's identity, drop all groups, and create the one group of ``change``."""
         self._groups = {}
         self._apply(change)
         self.write_identity(identity)
@@ -497,17 +505,13 @@ def mixed_logs(directory: Path, how: str) -> StartupError:
     )
 
 
-def discard_log(directory: Path, files: Files, identity: bytes | None) -> None:
-    """Delete the files left by an unfinished ``create_log`` for ``identity``. Raises ``OSError``, or ``StartupError``
-    if a segment belongs to another node.
-    """
+def manifests_in(directory: Path, files: Files) -> dict[str, Manifest | None]:
+    """Return each segment's manifest by the file's name, or None where it cannot be read."""
+    manifests: dict[str, Manifest | None] = {}
     for number in _segment_numbers(directory, files):
         segment = _read_segment(files, directory, number).segment
-        if segment is not None and segment.manifest.identity != identity:
-            raise mixed_logs(directory, f"{SEGMENT}{number} is of another node")
-    for name in files.names(directory):
-        if name.startswith((JOURNAL, SEGMENT)):
-            files.unlink(directory / name)
+        manifests[f"{SEGMENT}{number}"] = None if segment is None else segment.manifest
+    return manifests
 
 
 def create_log(

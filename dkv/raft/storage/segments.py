@@ -34,8 +34,8 @@ MAGIC: Final = b"dkv-segm"
 FIRST_FORMAT: Final = 4
 INDEXED_FORMAT: Final = 6
 FORMAT: Final = FEATURE_LEVEL
-"""The newest format. A log's format number equals its cluster's feature level: format 6 (``INDEXED_FORMAT``) adds the
-trailer, and the others only allow more kinds of entries.
+"""The newest format. A log's format number equals its cluster's feature level, and is at least ``FIRST_FORMAT``.
+Format 6 (``INDEXED_FORMAT``) adds the trailer, and the others only allow more kinds of entries.
 """
 _BODY_AT: Final = len(MAGIC) + 16
 _SEAL: Final = struct.Struct("<QQ")

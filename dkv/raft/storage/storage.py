@@ -4,54 +4,47 @@ The replicas write into buffers (``log_buffer``), and each turn (a pass of the n
 durable with one ``commit``. Invariant: nothing that is buffered is acknowledged to a peer or a client before ``commit``
 has returned.
 
-The data is kept in one of two stores. A new directory begins with SQLite (``log_database``), which every version reads,
-and is migrated to ``log_files`` when the cluster reaches feature level 4. The migration writes the segments and
-``journal.new``, replaces ``log.db`` with a *marker* (a tiny database in a format that older versions refuse), and
-renames the journal. Writing the marker is the point of no return: until then the new files are ignored, and afterwards
-every older version refuses the directory.
+The files are those of ``log_files``. They are created when the node gets its identity, and an older version's log in
+SQLite is converted when it is opened (``log_creation``).
 """
 
 from __future__ import annotations
 
 import logging
-import secrets
 from collections.abc import Callable, Sequence
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from threading import RLock
 from typing import Final
 
-from dkv.errors import FatalError, StartupError
+from dkv.errors import StartupError
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
 from dkv.raft.contracts import (
     GENESIS,
     Change,
     CheckpointHeader,
-    Damaged,
     DiskFull,
     Entry,
     GroupId,
     GroupState,
     LoggedState,
-    LogStore,
     NodeId,
 )
-from dkv.raft.storage import log_database
+from dkv.raft.storage import log_creation, log_database
 from dkv.raft.storage.checkpoint import FileCheckpoints
 from dkv.raft.storage.closed_replicas import ClosedReplicas
-from dkv.raft.storage.data_directory import PartFile, default_reserve_bytes, disk_errors
+from dkv.raft.storage.data_directory import default_reserve_bytes
 from dkv.raft.storage.directory_lock import DirectoryLock, open_directory
 from dkv.raft.storage.log_buffer import ChangeKind, LogBuffer, genesis_state
-from dkv.raft.storage.log_database import DATABASE, WAL, LogDatabase
+from dkv.raft.storage.log_creation import NEW_MARKER
+from dkv.raft.storage.log_database import DATABASE
 from dkv.raft.storage.log_files import (
     JOURNAL,
     SEGMENT,
     LogFiles,
     Written,
-    create_log,
-    discard_log,
     foreign_file,
     mixed_logs,
     open_log,
@@ -60,10 +53,8 @@ from dkv.raft.storage.recovery import emptied, without_lost
 from dkv.raft.storage.segments import FIRST_FORMAT, FORMAT
 from dkv.runtime.files import Files, drop_cache, replace_file
 
-LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT)
+LOG_NAMES: Final = (DATABASE, JOURNAL, SEGMENT, NEW_MARKER)
 """The prefixes of the names of the log's files."""
-
-NEW_JOURNAL: Final = f"{JOURNAL}.new"
 
 BEFORE_COMMIT: Final = {
     ChangeKind.APPEND: "append.before_commit",
@@ -85,7 +76,8 @@ log = logging.getLogger(__name__)
 class Storage:
     """The open log of the data directory ``directory``, which is locked until ``close``. Thread-safe.
 
-    The constructor raises ``Damaged``, or another ``StartupError`` if the log cannot be used for another reason.
+    The constructor raises ``Damaged``, or another ``StartupError`` if the log cannot be used for another reason. A new
+    directory has no log until ``write_identity`` or ``begin_anew``.
     """
 
     def __init__(
@@ -114,28 +106,30 @@ class Storage:
         """The number of files that this process has found damaged and rewritten."""
         self.reserve_bytes = default_reserve_bytes(directory) if reserve_bytes is None else reserve_bytes
         """The free space below which clients' writes are refused, so that terms, votes and deletes still find room."""
+        self._opened: LogFiles | None = None
+        self._logs: dict[GroupId, LogBuffer] = {}
         try:
             self.closed_replicas = ClosedReplicas(directory, self._files)
-            self._store: LogStore = self._open()
+            if log_creation.prepare(directory, self._files):
+                self._open()
         except DiskFull as error:
             self._lock.release()
             raise StartupError(f"{error} with the next start") from error
         except BaseException:
             self._lock.release()
             raise
-        self._logs = {group: self._buffer(group, state) for group, state in self._store.states.items()}
+
+    @property
+    def _store(self) -> LogFiles:
+        assert self._opened is not None, "a log is used before it has an identity"
+        return self._opened
 
     # ---- the node
 
     @property
     def identity(self) -> bytes | None:
         """The node's encoded identity, or None if none was written yet."""
-        return self._store.identity
-
-    @property
-    def has_journal(self) -> bool:
-        """Whether the log has been migrated from SQLite to ``log_files``."""
-        return isinstance(self._store, LogFiles)
+        return None if self._opened is None else self._opened.identity
 
     @property
     def files(self) -> Files:
@@ -150,33 +144,32 @@ class Storage:
     def write_identity(self, identity: bytes) -> None:
         """Store the node's encoded identity. Durable on return."""
         with self._one_at_a_time:
-            self._check_own()
-            self._store.write_identity(identity)
-            self._mend_marker()
+            self._lock.check()
+            if self._opened is None:
+                self._create(identity, [], FIRST_FORMAT)
+            else:
+                self._store.write_identity(identity)
+                self._mend_marker()
 
     def raise_format(self, to: int) -> None:
         """Raise the files' format, so that older versions refuse the directory. Durable on return."""
         assert to <= FORMAT, f"format {to} is not known here"
         with self._one_at_a_time:
-            store = self._store
-            if isinstance(store, LogDatabase) and to >= FIRST_FORMAT:
-                self._migrate(store, to)
-            else:
-                store.raise_format(to)
+            self._store.raise_format(to)
 
     def begin_anew(self, identity: bytes, header: CheckpointHeader, file_format: int) -> None:
         """Atomically replace the identity and the log. The new log begins at the checkpoint of ``header``."""
         group, previous, last = header.group, header.previous, header.last
         state = GroupState(last.term, None, last.index, header.voters, previous.index, last.index)
+        change = Change(group, state, [previous, last])
         with self._one_at_a_time:
-            self.raise_format(min(file_format, log_database.FORMAT_MAX))
-            self._store.replace(identity, Change(group, state, [previous, last]))
-            self._logs = {group: self._buffer(group, state)}
-            self._mend_marker()
-            # The migration from SQLite needs the identity, so it comes last. If the disk is full, the node's first
-            # startup tries again.
-            with suppress(DiskFull):
+            if self._opened is None:
+                self._create(identity, [change], file_format)
+            else:
                 self.raise_format(file_format)
+                self._store.replace(identity, change)
+                self._logs = {group: self._buffer(group, state)}
+                self._mend_marker()
 
     # ---- the groups
 
@@ -232,23 +225,14 @@ class Storage:
         return sum([len(change.entries) for change in changes])
 
     def _write(self, changes: Sequence[Change]) -> None:
-        if self.has_journal:
-            self._lock.check_if_due()
-        else:
-            self._check_own()  # Checked before every write, because SQLite opens its files by path.
+        self._lock.check_if_due()
         self._store.write(changes)
         self._count_repairs()
 
-    def _check_own(self) -> None:
-        """Raise ``ForeignFiles`` if the directory or ``log.db`` was replaced. ``LogFiles`` checks its own files."""
-        self._lock.check()
-        store = self._store
-        if isinstance(store, LogDatabase) and store.is_replaced():
-            raise foreign_file(self._directory / DATABASE)
-
     def free_bytes(self) -> int:
         """Return the free space on the data directory's disk, less what the log will still take for past commits."""
-        return max(0, self._files.free_bytes(self._directory) - self._store.owed_bytes)
+        owed_bytes = 0 if self._opened is None else self._opened.owed_bytes
+        return max(0, self._files.free_bytes(self._directory) - owed_bytes)
 
     def be_sparing(self, sparing: bool) -> None:
         """Switch the mode for a nearly full disk, in which the log writes more slowly to take less space."""
@@ -257,7 +241,8 @@ class Storage:
     def close(self) -> None:
         """Close the files and unlock the directory. What is buffered and not committed is dropped."""
         with self._one_at_a_time:
-            self._store.close()
+            if self._opened is not None:
+                self._opened.close()
         if self._faults is not None:
             self._faults.disk.flush()
         self._lock.release()
@@ -265,11 +250,9 @@ class Storage:
     # ---- damage while the node runs
 
     def written(self) -> list[Written]:
-        """Return the files to ``scrub``. There are none before the migration, since SQLite's files cannot be
-        rewritten.
-        """
+        """Return the files to ``scrub``."""
         with self._one_at_a_time:
-            return self._store.written() if isinstance(self._store, LogFiles) else []
+            return self._store.written()
 
     def scrub(self, file: Written) -> None:
         """Verify a file by reading it from the disk again, while commits go on. If it is damaged, have the next commit
@@ -277,7 +260,7 @@ class Storage:
         """
         drop_cache(self._directory / file.name)
         store = self._store
-        if not isinstance(store, LogFiles) or store.holds(file):
+        if store.holds(file):
             return
         with self._one_at_a_time:
             if store.rewrite(file):
@@ -290,34 +273,28 @@ class Storage:
 
     def _count_repairs(self) -> None:
         store = self._store
-        while isinstance(store, LogFiles) and store.repaired:
+        while store.repaired:
             self._count_repair(store.repaired.pop(0))
 
     def _count_repair(self, name: str) -> None:
         self.repairs += 1
         log.warning("%s has gone bad; nothing is lost, and it is written anew", self._directory / name)
 
-    # ---- choosing and migrating the store
+    # ---- opening
 
-    def _open(self) -> LogStore:
+    def _create(self, identity: bytes, logs: Sequence[Change], file_format: int) -> None:
+        log_creation.create(self._directory, self._files, identity, logs, file_format)
+        self._open()
+
+    def _open(self) -> None:
         directory, files = self._directory, self._files
-        names = files.names(directory)
-        if JOURNAL not in names:
-            if not log_database.is_marker(_database_head(directory, files)):
-                return self._open_database(names)
-            if NEW_JOURNAL not in names:
-                raise Damaged(f"{directory / JOURNAL} is missing")
-            with disk_errors(directory):
-                files.rename(directory / NEW_JOURNAL, directory / JOURNAL)
-        with disk_errors(directory):  # The last process may have been killed before a rename was durable.
-            files.fsync_directory(directory)
         drop_cache(directory / JOURNAL)  # After a failed flush, the page cache may hold records that the disk lacks.
         if log_database.is_log(_database_head(directory, files)):
             raise mixed_logs(directory, f"{DATABASE} is a log of its own, and so is {JOURNAL}")
-        self._store = open_log(directory, files, self._repair)
+        self._opened = open_log(directory, files, self._repair)
+        self._logs = {group: self._buffer(group, state) for group, state in self._store.states.items()}
         self._count_repairs()
         self._mend_marker()
-        return self._store
 
     def _repair(self, identity: bytes, group: GroupId, logged: LoggedState) -> LoggedState | None:
         """Return the log without its lost entries, or None if they are needed; a ``log_files.Repair``.
@@ -331,70 +308,16 @@ class Storage:
             kept = without_lost(logged, checkpoints.headers())
         return emptied(logged) if kept is None and group in self.closed_replicas else kept
 
-    def _open_database(self, names: Sequence[str]) -> LogDatabase:
-        directory = self._directory
-        has_rest = any(name.startswith((JOURNAL, SEGMENT)) for name in names)
-        has_wal = WAL in names and (directory / WAL).stat().st_size > 0
-        if (has_rest or has_wal) and not _database_head(directory, self._files):  # SQLite would delete the WAL.
-            raise Damaged(f"{directory / DATABASE} is missing or empty")
-        database = LogDatabase(directory / DATABASE, None if self._faults is None else self._faults.disk)
-        try:
-            if has_rest and database.identity is None:
-                raise Damaged(f"{directory / JOURNAL} is missing")
-            self._discard_migration(database)
-            with disk_errors(directory):  # The last process may have been killed before the name was durable.
-                self._files.fsync_directory(directory)
-        except BaseException:
-            database.close()
-            raise
-        return database
-
-    def _migrate(self, database: LogDatabase, to: int) -> None:
-        directory, files, identity = self._directory, self._files, database.identity
-        assert identity is not None, "a log is migrated before it has an identity"
-        logs = [Change(group, state, database.read(group)) for group, state in database.states.items()]
-        self._check_own()
-        if JOURNAL in files.names(directory):
-            raise foreign_file(directory / JOURNAL)
-        try:
-            database.empty_wal()
-            create_log(directory / NEW_JOURNAL, files, identity, logs, secrets.randbits(64), file_format=to)
-            marker = PartFile((directory / DATABASE).with_suffix(".part"), files)
-            marker.write(log_database.marker(identity, FIRST_FORMAT))
-            marker.sync()
-        except DiskFull:
-            self._discard_migration(database)
-            raise
-        database.close()
-        try:
-            self._delete_wal()
-            marker.rename(directory / DATABASE)
-            self._store = self._open()
-        except (DiskFull, OSError) as error:
-            raise FatalError(f"{directory}: the log's migration failed ({error}); the next start goes on") from error
-        log.info("the log has format %d from now on, which older versions refuse", to)
-
-    def _discard_migration(self, database: LogDatabase) -> None:
-        with disk_errors(self._directory):
-            discard_log(self._directory, self._files, database.identity)
-
-    def _delete_wal(self) -> None:
-        """Delete SQLite's WAL, which an older version would copy into the marker and then take for its log."""
-        with suppress(FileNotFoundError):
-            self._files.unlink(self._directory / WAL)
-        self._files.fsync_directory(self._directory)
-
     def _mend_marker(self) -> None:
-        if isinstance(self._store, LogFiles):
-            marker = log_database.marker(self._store.identity, FIRST_FORMAT)
-            if (head := _database_head(self._directory, self._files)) != marker:
-                if log_database.is_log(head):
-                    raise foreign_file(self._directory / DATABASE)
-                try:
-                    self._delete_wal()
-                    replace_file(self._files, self._directory / DATABASE, marker)
-                except OSError as error:
-                    log.warning("%s, which keeps older versions out, cannot be written: %s", DATABASE, error)
+        marker = log_database.marker(self._store.identity)
+        if (head := _database_head(self._directory, self._files)) != marker:
+            if log_database.is_log(head):
+                raise foreign_file(self._directory / DATABASE)
+            try:
+                log_creation.delete_wal(self._directory, self._files)
+                replace_file(self._files, self._directory / DATABASE, marker)
+            except OSError as error:
+                log.warning("%s, which keeps older versions out, cannot be written: %s", DATABASE, error)
 
 
 def marked_identity(directory: Path, files: Files) -> bytes | None:

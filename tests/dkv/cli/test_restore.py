@@ -49,7 +49,7 @@ def after_kills(directory, *command):
 
     def trace(frame, event, argument):
         if not frame.f_code.co_filename.endswith(
-            ("backup/recover.py", "backup/restore.py", "storage.py", "dkv/runtime/files.py")
+            ("backup/recover.py", "backup/restore.py", "storage.py", "log_creation.py", "dkv/runtime/files.py")
         ):
             return None
         if (state := contents(directory)) not in states:

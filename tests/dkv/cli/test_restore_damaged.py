@@ -28,6 +28,7 @@ from dkv.runtime import files
 from dkv.runtime.files import OS_FILES
 from tests.dkv.cli.test_restore import after_kills, contents
 from tests.sim.corruption import with_bit_flipped, with_block
+from tests.sim.old_log import empty_wal, storage_of
 from tests.sim.sweep import _without_flushes
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import KEPT, unpack
@@ -49,7 +50,7 @@ def make(directory, file_format=segments.FORMAT, cluster=CLUSTER, voters=VOTERS)
     me = next((voter for voter in voters if voter.startswith(directory.name)), voters[0])
     identity, machine = identities.Identity(cluster=cluster, name=me[:2], identity=me, founder=voters[0]), KeyValue()
     running = directory.with_name("running")
-    with closing(Storage(running)) as storage:
+    with closing(storage_of(file_format, running)) as storage:
         storage.write_identity(identities.encode(identity))
         storage.raise_format(file_format)
         storage.found_group(1, voters)
@@ -117,9 +118,8 @@ def restored(*sources, lacking=""):
 @pytest.mark.parametrize("file_format", [1, FORMAT_MAX, 4, 5, segments.FORMAT])
 def test_damage_in_what_the_checkpoint_covers_needs_no_partial(file_format, tmp_path):
     directory = make(tmp_path / "n1", file_format)
-    if file_format <= FORMAT_MAX:
-        Storage(directory).close()  # That empties the WAL.
-    (directory / "lock").unlink()
+    empty_wal(directory)
+    (directory / "lock").unlink(missing_ok=True)
     spoil(directory, 6)
     told = restored(directory)
     assert told["last"] == LAST
@@ -138,8 +138,7 @@ def test_damage_in_what_the_checkpoint_covers_needs_no_partial(file_format, tmp_
 )
 def test_the_state_ends_before_a_hole_and_revisions_go_on_above_all(file_format, index, last, lacking, tmp_path):
     directory = make(tmp_path / "n1", file_format)
-    if file_format <= FORMAT_MAX:
-        Storage(directory).close()
+    empty_wal(directory)
     spoil(directory, index)
     for path in directory.iterdir():
         os.utime(path, (time.time() + 3600,) * 2)  # The state's age adds nothing.
@@ -300,7 +299,7 @@ def test_no_node_starts_while_its_directory_is_read_and_the_other_way_round(tmp_
 @pytest.mark.parametrize("file_format", [FORMAT_MAX, segments.FORMAT])
 def test_a_killed_recovery_of_a_damaged_directory_can_be_repeated(file_format, tmp_path):
     directory = make(tmp_path / "n1", file_format)
-    Storage(directory).close()
+    empty_wal(directory)
     spoil(directory, 15)
     old = {name: data for name, data in contents(directory).items() if name.name != "lock"}
     for copy in after_kills(directory, "recover", "--yes", "--partial"):

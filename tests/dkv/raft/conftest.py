@@ -6,29 +6,20 @@ from pathlib import Path
 
 import pytest
 
-from dkv.kv.features import JOURNAL
 from dkv.raft.contracts import Entry
 from dkv.raft.storage.storage import Storage
 
 
 @contextmanager
 def open_storage(directory: Path, **options: int) -> Iterator[Storage]:
-    """A ``Storage`` in ``directory`` for the length of a ``with``."""
+    """A ``Storage`` with an identity in ``directory``, for the length of a ``with``."""
     storage = Storage(directory, **options)
     try:
+        if storage.identity is None:
+            storage.write_identity(b"n1")
         yield storage
     finally:
         storage.close()
-
-
-@contextmanager
-def open_journal(directory: Path, **options: int) -> Iterator[Storage]:
-    """The same at feature level 4."""
-    with open_storage(directory, **options) as storage:
-        if storage.identity is None:
-            storage.write_identity(b"n1")
-            storage.raise_format(JOURNAL)
-        yield storage
 
 
 def make_entry(index: int, term: int = 1, size_bytes: int = 0) -> Entry:
@@ -39,16 +30,6 @@ def make_entry(index: int, term: int = 1, size_bytes: int = 0) -> Entry:
 @pytest.fixture(name="open_storage")
 def open_storage_fixture():
     return open_storage
-
-
-@pytest.fixture(name="open_journal")
-def open_journal_fixture():
-    return open_journal
-
-
-@pytest.fixture(params=[open_storage, open_journal], ids=["sqlite", "journal"])
-def open_either(request):
-    return request.param
 
 
 @pytest.fixture(name="make_entry")

@@ -14,11 +14,11 @@ from pathlib import Path
 
 from dkv.faults.disk import FaultyFiles
 from dkv.faults.state import Faults
-from dkv.kv.features import JOURNAL
 from dkv.raft.contracts import CheckpointHeader, Entry
-from dkv.raft.storage import log_database
 from dkv.raft.storage.checkpoint import FileCheckpoints, PartFile
+from dkv.raft.storage.journal import Journal
 from dkv.raft.storage.storage import Storage
+from tests.zoo.mutant import edit
 
 ME = "a.00000001"
 TURNS_MAX = 40
@@ -27,7 +27,7 @@ BLOCK = b"state" * 2000
 
 
 def no_sync_of_the_log():
-    log_database.PRAGMAS = tuple(pragma.replace("= FULL", "= OFF") for pragma in log_database.PRAGMAS)
+    Journal._write = edit(Journal, "_write", ("self._file.sync()", "pass")).make(Journal._write)
 
 
 def no_sync_of_files():
@@ -46,25 +46,19 @@ def make_entry(index, term):
 
 
 def live(life, report):
-    """Append, vote, checkpoint and trim until the end that was foreseen, or for ``turns``. The log leaves SQLite
-    before the turn ``migrates_at``."""
+    """Append, vote, checkpoint and trim until the end that was foreseen, or for ``turns``."""
     directory = Path(life["directory"])
-    if "mutant" in life:
-        MUTANTS[life["mutant"]]()
     faults = Faults(random.Random(life.get("seed", 0)))
     faults.disk.set(life["disk"])
     storage = Storage(directory, faults=faults)
     storage.write_identity(ME.encode())
     storage.found_group(1, [ME])
-    migrates_at = life.get("migrates_at")
-    if migrates_at == 0:
-        storage.raise_format(JOURNAL)
+    if "mutant" in life:
+        MUTANTS[life["mutant"]]()
     checkpoints = FileCheckpoints(directory, "c", 1, faults=faults)
     faults.points.arm(life.get("points", {}))
     log, term, entries = storage.group(1), 0, []
     for turn in range(1, life.get("turns", TURNS_MAX) + 1):
-        if turn == migrates_at:
-            storage.raise_format(JOURNAL)
         if turn % 3 == 0:
             term += 1
             log.set_hard_state(term, ME)

@@ -5,6 +5,7 @@ What needs another user's files is tried with real processes: ``tests/system/tes
 
 from __future__ import annotations
 
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -52,10 +53,12 @@ def test_the_logs_name_is_durable_after_each_start(tmp_path: Path, monkeypatch: 
     monkeypatch.setattr("dkv.raft.storage.storage.files_of", lambda faults: files)
     for _ in range(2):
         files.synced.clear()
-        Storage(tmp_path / "data").close()
+        with closing(Storage(tmp_path / "data")) as storage:
+            if storage.identity is None:
+                storage.write_identity(b"n1")
         directory, names = files.synced[-1]
         assert directory == "data"
-        assert {"lock", "log.db"} <= set(names)
+        assert {"lock", "log.db", "journal"} <= set(names)
 
 
 @pytest.mark.parametrize(

@@ -16,6 +16,7 @@ from dkv.raft.storage.storage import Storage
 from dkv.runtime import files as files_module
 from dkv.runtime.files import OsFiles, replace_file
 from tests.sim.images import contents_of
+from tests.sim.old_log import storage_of
 
 SQLITE, JOURNAL = 3, 6
 NAME_CHECK_INTERVAL_S = files_module.NAME_CHECK_INTERVAL_S
@@ -28,7 +29,7 @@ def each_commit_checks_the_names(monkeypatch):
 
 def opened(directory, level=JOURNAL):
     """Its identity and its cluster are the directory's name."""
-    storage = Storage(directory)
+    storage = storage_of(level, directory)
     storage.write_identity(directory.name.encode())
     storage.raise_format(level)
     storage.found_group(1, ["n1.00000001"])
@@ -54,7 +55,7 @@ def scrub(storage):
 def theirs(top, level=JOURNAL):
     with opened(top / "theirs", level) as storage:
         append(storage, RECORD_BYTES_MAX)
-        checkpoint(storage.checkpoints("theirs", 1), "theirs")
+        checkpoint(FileCheckpoints(top / "theirs", "theirs", 1), "theirs")
     return top / "theirs"
 
 
@@ -64,19 +65,19 @@ WRITES = {
     "checkpoint": lambda storage: checkpoint(storage.checkpoints("ours", 1), "ours"),
     "scrub": scrub,
     "identity": lambda storage: storage.write_identity(b"other"),
-    "migration": lambda storage: (storage.raise_format(JOURNAL), append(storage)),
+    "format": lambda storage: storage.raise_format(JOURNAL + 1),
 }
 
 
-@pytest.mark.parametrize(("write", "level"), [*((write, JOURNAL) for write in WRITES), ("migration", SQLITE)])
+@pytest.mark.parametrize("write", WRITES)
 @pytest.mark.parametrize("how", ["renamed", "link changed"])
-def test_a_swapped_directory_is_not_changed(tmp_path, how, write, level):
-    other, path, moved = theirs(tmp_path, level), tmp_path / "ours", tmp_path / "moved"
+def test_a_swapped_directory_is_not_changed(tmp_path, how, write):
+    other, path, moved = theirs(tmp_path), tmp_path / "ours", tmp_path / "moved"
     before = contents_of(other)
     if how == "link changed":
         moved.mkdir()
         path.symlink_to(moved)
-    with opened(path, level) as storage:
+    with opened(path) as storage:
         append(storage)
         if how == "renamed":
             path.rename(moved)
@@ -140,10 +141,10 @@ def test_a_log_that_is_put_over_a_running_one_is_not_changed(tmp_path, put, writ
 def test_a_database_that_is_moved_over_a_running_one_is_not_changed(tmp_path):
     database = theirs(tmp_path, SQLITE) / "log.db"
     before = database.read_bytes()
-    with opened(tmp_path / "ours", SQLITE) as storage:
+    with opened(tmp_path / "ours") as storage:
         database.rename(tmp_path / "ours" / "log.db")
         with pytest.raises(ForeignFiles, match=r"log\.db is a file of another node's log"):
-            append(storage)
+            scrub(storage)
     assert (tmp_path / "ours" / "log.db").read_bytes() == before
 
 
@@ -162,11 +163,11 @@ def test_a_start_refuses_the_files_of_two_logs_and_changes_none(tmp_path, level,
         append(storage)
     for path in theirs(tmp_path, other_level).glob(pattern):
         shutil.copy(path, tmp_path / "ours")
-    before = contents_of(tmp_path / "ours")
+    before = contents_of(tmp_path / "ours") | {"lock": b""}
     with pytest.raises(StartupError, match="files of more than one node's log") as refusal:
         Storage(tmp_path / "ours")
     assert not isinstance(refusal.value, Damaged)
-    assert contents_of(tmp_path / "ours") == before
+    assert contents_of(tmp_path / "ours") | {"lock": b""} == before
 
 
 def test_a_checkpoint_of_another_cluster_is_neither_loaded_nor_deleted_nor_overwritten(tmp_path):
@@ -190,9 +191,8 @@ def test_a_deleted_lock_lets_no_second_process_in(tmp_path):
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-@pytest.mark.parametrize("level", [SQLITE, JOURNAL])
-def test_a_node_whose_lock_was_taken_writes_nothing_more(tmp_path, level):
-    with opened(tmp_path, level) as storage:
+def test_a_node_whose_lock_was_taken_writes_nothing_more(tmp_path):
+    with opened(tmp_path) as storage:
         (tmp_path / "lock").unlink()
         with (tmp_path / "lock").open("w") as file:
             fcntl.flock(file, fcntl.LOCK_EX)

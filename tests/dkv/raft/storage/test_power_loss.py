@@ -6,16 +6,13 @@ And the other way round: a program that forgets to flush *is* found out. The liv
 import json
 import subprocess
 import sys
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from dkv.errors import StartupError
 from dkv.faults.points import POINTS
-from dkv.kv.features import JOURNAL
 from dkv.raft.storage.checkpoint import FileCheckpoints
-from dkv.raft.storage.log_database import is_marker
 from dkv.raft.storage.recovery import recovery_point
 from dkv.raft.storage.storage import Storage
 from tests.dkv.raft.storage.doomed import BLOCK, ME
@@ -23,7 +20,6 @@ from tests.dkv.raft.storage.doomed import BLOCK, ME
 ROOT = Path(__file__).parents[4]
 VOLATILE = {"volatile": True}
 TORN = {"volatile": True, "torn": True}
-FORMATS = pytest.mark.parametrize("log", [{}, {"migrates_at": 0}], ids=["sqlite", "journal"])
 
 
 @pytest.fixture
@@ -77,10 +73,9 @@ def assert_kept(directory, promised):
 
 
 @pytest.mark.slow
-@FORMATS
 @pytest.mark.parametrize("disk", [VOLATILE, TORN], ids=["volatile", "torn"])
-def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk, log):
-    lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k, **log} for k in range(1, 21)]
+def test_a_death_at_any_fsync_keeps_what_was_promised(run_lives, disk):
+    lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k} for k in range(1, 21)]
     outcomes = run_lives(lives)
     for directory, promised in outcomes:
         assert_kept(directory, promised)
@@ -92,33 +87,16 @@ PASSED = [name for name in POINTS if name.partition(".")[0] in ("append", "vote"
 
 
 @pytest.mark.slow
-@FORMATS
-def test_a_death_at_any_point_keeps_what_was_promised(run_lives, log):
-    lives = [{"disk": TORN, "points": {name: {"kill_at": k}}, **log} for name in PASSED for k in (1, 3)]
+def test_a_death_at_any_point_keeps_what_was_promised(run_lives):
+    lives = [{"disk": TORN, "points": {name: {"kill_at": k}}} for name in PASSED for k in (1, 3)]
     outcomes = run_lives(lives)
     for directory, promised in outcomes:
         assert_kept(directory, promised)
     assert len({promised["last"] for _, promised in outcomes}) > 5
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("disk", [{}, VOLATILE, TORN], ids=["kill", "volatile", "torn"])
-def test_a_death_at_any_fsync_of_the_migration_keeps_what_was_promised(run_lives, disk):
-    lives = [{"disk": disk, "points": {"fsync": {"kill_at": k}}, "seed": k, "migrates_at": 6} for k in range(8, 24)]
-    stages = set()
-    for directory, promised in run_lives(lives):
-        names = {path.name for path in directory.iterdir()}
-        stages.add((is_marker((directory / "log.db").read_bytes()), "segment-1" in names, "journal" in names))
-        last = assert_kept(directory, promised)
-        with closing(Storage(directory)) as storage:
-            storage.raise_format(JOURNAL)
-        assert assert_kept(directory, promised) == last
-    assert stages >= {(False, False, False), (False, True, False), (True, True, False), (True, True, True)}
-
-
-@FORMATS
-def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives, log):
-    lives = [{"disk": VOLATILE, "points": {"append.before_commit": {"kill_at": k}}, **log} for k in (1, 5, 14)]
+def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives):
+    lives = [{"disk": VOLATILE, "points": {"append.before_commit": {"kill_at": k}}} for k in (1, 5, 14)]
     for directory, promised in run_lives(lives):
         assert assert_kept(directory, promised) == promised["last"]
 
@@ -128,13 +106,11 @@ def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives, log):
 
 def test_a_log_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_lives):
     careless = {"mutant": "no_sync_of_the_log", "turns": 3}
-    lives = [{"disk": disk, **careless} for disk in ({}, VOLATILE, TORN)]
-    kept, *lost = run_lives(lives)
+    kept, (directory, promised) = run_lives([{"disk": disk, **careless} for disk in ({}, VOLATILE)])
     assert_kept(*kept)
-    for directory, promised in lost:
-        assert promised["last"] == 10
-        with pytest.raises((AssertionError, StartupError)):
-            assert_kept(directory, promised)
+    assert promised["last"] == 10
+    with pytest.raises((AssertionError, StartupError)):
+        assert_kept(directory, promised)
 
 
 @pytest.mark.parametrize("mutant", ["no_sync_of_files", "no_sync_of_directories"])

@@ -1,4 +1,4 @@
-"""The log, in both formats: what was committed is there again, and nothing else is.
+"""The log: what was committed is there again, and nothing else is.
 
 Crashes and full disks with real processes: ``test_storage_crashes``.
 """
@@ -14,9 +14,9 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from dkv.errors import StartupError
-from dkv.kv.features import FIRST, JOURNAL, LATEST
+from dkv.kv.features import JOURNAL, LATEST
 from dkv.raft.contracts import GENESIS, LoggedState
-from dkv.raft.storage import log_database, segments
+from dkv.raft.storage import segments
 from dkv.raft.storage.data_directory import RESERVE_BYTES_MAX
 from dkv.raft.storage.storage import Storage
 
@@ -28,27 +28,27 @@ def appended(log, entries):
         log.append(entry)
 
 
-def test_a_new_group_begins_with_genesis(tmp_path, open_either):
-    with open_either(tmp_path) as storage:
+def test_a_new_group_begins_with_genesis(tmp_path, open_storage):
+    with open_storage(tmp_path) as storage:
         assert storage.groups == ()
         storage.found_group(1, [A])
         assert storage.group(1).load() == LoggedState(list(GENESIS), 0, None, 1, (A,))
         assert storage.commit() is None
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         assert storage.groups == (1,)
         assert storage.group(1).load() == LoggedState(list(GENESIS), 0, None, 1, (A,))
 
 
-def test_the_identity_is_kept_and_replaced(tmp_path, open_either):
-    with open_either(tmp_path) as storage:
+def test_the_identity_is_kept_and_replaced(tmp_path, open_storage):
+    with open_storage(tmp_path) as storage:
         storage.write_identity(b"one")
         storage.write_identity(b"two\x00")
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         assert storage.identity == b"two\x00"
 
 
-def test_what_is_committed_comes_back_and_what_is_not_does_not(tmp_path, open_either, make_entry):
-    with open_either(tmp_path) as storage:
+def test_what_is_committed_comes_back_and_what_is_not_does_not(tmp_path, open_storage, make_entry):
+    with open_storage(tmp_path) as storage:
         storage.found_group(1, [A])
         log = storage.group(1)
         appended(log, [make_entry(2), make_entry(3)])
@@ -57,13 +57,13 @@ def test_what_is_committed_comes_back_and_what_is_not_does_not(tmp_path, open_ei
         assert storage.commit() == 2
         log.append(make_entry(4))
         log.set_hard_state(4, None)
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         expected = LoggedState([*GENESIS, make_entry(2), make_entry(3)], 3, B, 2, (A,))
         assert storage.group(1).load() == expected
 
 
-def test_truncation_and_the_same_indexes_again_in_one_commit(tmp_path, open_either, make_entry):
-    with open_either(tmp_path) as storage:
+def test_truncation_and_the_same_indexes_again_in_one_commit(tmp_path, open_storage, make_entry):
+    with open_storage(tmp_path) as storage:
         storage.found_group(1, [A])
         log = storage.group(1)
         appended(log, [make_entry(index) for index in range(2, 8)])
@@ -71,13 +71,13 @@ def test_truncation_and_the_same_indexes_again_in_one_commit(tmp_path, open_eith
         log.truncate_from(4)
         appended(log, [make_entry(index, term=2) for index in (4, 5)])
         storage.commit()
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         entries = storage.group(1).load().entries
         assert entries == [*GENESIS, make_entry(2), make_entry(3), make_entry(4, 2), make_entry(5, 2)]
 
 
-def test_two_groups_do_not_meet(tmp_path, open_either, make_entry):
-    with open_either(tmp_path) as storage:
+def test_two_groups_do_not_meet(tmp_path, open_storage, make_entry):
+    with open_storage(tmp_path) as storage:
         for group in (1, 2):
             storage.found_group(group, [A])
         for index in range(2, 10):
@@ -88,15 +88,15 @@ def test_two_groups_do_not_meet(tmp_path, open_either, make_entry):
         storage.group(2).trim_to(6, [A, B])
         storage.group(2).set_hard_state(2, A)
         storage.commit()
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         one, two = storage.group(1).load(), storage.group(2).load()
         assert one == LoggedState([*GENESIS, *(make_entry(i, 1) for i in (2, 3, 4))], 0, None, 1, (A,))
         assert two == LoggedState([make_entry(i, 2) for i in (6, 7, 8, 9)], 2, A, 1, (A, B))
 
 
-def test_a_snapshot_resets_the_log_to_its_base(tmp_path, open_either, make_entry):
+def test_a_snapshot_resets_the_log_to_its_base(tmp_path, open_storage, make_entry):
     base = [make_entry(99, 7), make_entry(100, 7)]
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         storage.found_group(1, [A])
         log = storage.group(1)
         appended(log, [make_entry(index) for index in range(2, 50)])
@@ -105,13 +105,13 @@ def test_a_snapshot_resets_the_log_to_its_base(tmp_path, open_either, make_entry
         log.reset(base, [B])
         log.append(make_entry(101, 8))
         storage.commit()
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         assert storage.group(1).load() == LoggedState([*base, make_entry(101, 8)], 0, None, 100, (B,))
 
 
-def test_a_reset_also_drops_a_longer_tail(tmp_path, open_either, make_entry):
+def test_a_reset_also_drops_a_longer_tail(tmp_path, open_storage, make_entry):
     base = [make_entry(19, 7), make_entry(20, 7)]
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         storage.found_group(1, [A])
         log = storage.group(1)
         appended(log, [make_entry(index) for index in range(2, 50)])
@@ -120,23 +120,23 @@ def test_a_reset_also_drops_a_longer_tail(tmp_path, open_either, make_entry):
         storage.commit()
         appended(log, [make_entry(21, 8)])
         storage.commit()
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         assert storage.group(1).load().entries == [*base, make_entry(21, 8)]
 
 
-def test_a_directory_has_one_process_at_a_time(tmp_path, open_either):
+def test_a_directory_has_one_process_at_a_time(tmp_path, open_storage):
     in_use = pytest.raises(StartupError, match=r"in use by another process \(pid \d+\)")
-    with open_either(tmp_path), in_use:
+    with open_storage(tmp_path), in_use:
         Storage(tmp_path)
-    with open_either(tmp_path):
+    with open_storage(tmp_path):
         pass
 
 
-def test_the_reserve_is_a_small_part_of_the_disk(tmp_path, open_either):
-    with open_either(tmp_path / "a") as storage:
+def test_the_reserve_is_a_small_part_of_the_disk(tmp_path, open_storage):
+    with open_storage(tmp_path / "a") as storage:
         assert 0 < storage.reserve_bytes <= RESERVE_BYTES_MAX
         assert storage.free_bytes() > 0
-    with open_either(tmp_path / "b", reserve_bytes=1 << 60) as storage:
+    with open_storage(tmp_path / "b", reserve_bytes=1 << 60) as storage:
         assert storage.reserve_bytes == 1 << 60
 
 
@@ -200,7 +200,7 @@ VERBS = ["append", "append", "truncate", "trim", "reset", "hard state", "commit 
 @pytest.mark.slow
 @settings(max_examples=60, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=st.lists(st.tuples(st.sampled_from(VERBS), st.sampled_from([1, 7]), st.integers(0, 30)), max_size=40))
-@pytest.mark.parametrize("level", [FIRST, JOURNAL])
+@pytest.mark.parametrize("level", [JOURNAL, LATEST])
 def test_a_reload_equals_a_dumb_twin(level, steps, tmp_path_factory, make_entry):
     directory = tmp_path_factory.mktemp("twin")
     storage = Storage(directory)
@@ -211,34 +211,32 @@ def test_a_reload_equals_a_dumb_twin(level, steps, tmp_path_factory, make_entry)
         storage.found_group(group, [A])
     durable = {group: twin.copy() for group, twin in working.items()}
     written_commit_index = dict.fromkeys(working, 1)
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(log_database, "SWEEP_ROWS_MAX", 3)
-        try:
-            for verb, group, number in [*steps, ("crash", 1, 0)]:
-                if verb == "commit":
-                    storage.commit()
-                    durable = {group: twin.copy() for group, twin in working.items()}
-                elif verb == "crash":
-                    image = tmp_path_factory.mktemp("twin")
-                    for path in directory.iterdir():
-                        shutil.copy(path, image)
-                    storage.close()
-                    shutil.rmtree(directory)
-                    directory = image
-                    storage = Storage(directory)
-                    for group, twin in durable.items():
-                        loaded = storage.group(group).load()
-                        same(loaded, twin, written_commit_index[group])
-                        twin.commit_index = written_commit_index[group] = loaded.commit_index
-                    working = {group: twin.copy() for group, twin in durable.items()}
-                else:
-                    change(storage.group(group), working[group], make_entry, verb, number)
-        finally:
-            storage.close()
-            shutil.rmtree(directory)
+    try:
+        for verb, group, number in [*steps, ("crash", 1, 0)]:
+            if verb == "commit":
+                storage.commit()
+                durable = {group: twin.copy() for group, twin in working.items()}
+            elif verb == "crash":
+                image = tmp_path_factory.mktemp("twin")
+                for path in directory.iterdir():
+                    shutil.copy(path, image)
+                storage.close()
+                shutil.rmtree(directory)
+                directory = image
+                storage = Storage(directory)
+                for group, twin in durable.items():
+                    loaded = storage.group(group).load()
+                    same(loaded, twin, written_commit_index[group])
+                    twin.commit_index = written_commit_index[group] = loaded.commit_index
+                working = {group: twin.copy() for group, twin in durable.items()}
+            else:
+                change(storage.group(group), working[group], make_entry, verb, number)
+    finally:
+        storage.close()
+        shutil.rmtree(directory)
 
 
-def test_a_commit_and_a_change_of_the_identity_take_turns(tmp_path, open_either, make_entry):
+def test_a_commit_and_a_change_of_the_identity_take_turns(tmp_path, open_storage, make_entry):
     """A slow disk's turn is written in a thread, and somebody may write the node's identity meanwhile."""
 
     def append():
@@ -246,13 +244,13 @@ def test_a_commit_and_a_change_of_the_identity_take_turns(tmp_path, open_either,
             storage.group(1).append(make_entry(index))
             storage.commit()
 
-    with open_either(tmp_path) as storage, ThreadPoolExecutor(1) as thread:
+    with open_storage(tmp_path) as storage, ThreadPoolExecutor(1) as thread:
         storage.found_group(1, [A])
         appending = thread.submit(append)
         for number in range(20):
             storage.write_identity(b"%d" % number)
         appending.result()
-    with open_either(tmp_path) as storage:
+    with open_storage(tmp_path) as storage:
         assert storage.identity == b"19"
         assert storage.group(1).load().entries == [*GENESIS, *map(make_entry, range(2, 60))]
 

@@ -11,8 +11,11 @@ from contextlib import contextmanager
 
 import pytest
 
-from dkv.kv.features import JOURNAL
+from dkv.errors import StartupError
 from dkv.raft.storage.data_directory import DiskFull
+from dkv.raft.storage.storage import Storage
+from tests.sim.images import contents_of
+from tests.sim.old_log import OldStorage
 
 CHILD_TIMEOUT_S = 60
 
@@ -69,13 +72,13 @@ def printed_before_the_kill(directory, seed, commits):
 
 
 @pytest.mark.slow
-def test_kill_9_loses_nothing_that_was_committed(tmp_path, open_either):
-    with open_either(tmp_path):
+def test_kill_9_loses_nothing_that_was_committed(tmp_path, open_storage):
+    with open_storage(tmp_path):
         pass
     rng = random.Random(7)
     for round_ in range(6):
         printed = printed_before_the_kill(tmp_path, round_, commits=rng.randrange(1, 150))
-        with open_either(tmp_path) as storage:
+        with open_storage(tmp_path) as storage:
             loaded = storage.group(1).load()
         entries = {entry.index: entry for entry in loaded.entries}
         first_index, last_index = loaded.entries[0].index, loaded.entries[-1].index
@@ -95,6 +98,7 @@ from dkv.raft.contracts import DiskFull, Entry
 from dkv.raft.storage.storage import Storage
 
 storage = Storage(Path(sys.argv[1]))
+storage.write_identity(b"n1")
 storage.found_group(1, ["a.00000001"])
 log = storage.group(1)
 
@@ -105,7 +109,7 @@ def write(index):
 
 for index in range(2, 10):
     write(index)
-limit = os.path.getsize(sys.argv[1] + "/log.db-wal") + 5000
+limit = 5000
 soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
 resource.setrlimit(resource.RLIMIT_FSIZE, (limit, hard))
 refused = []
@@ -129,7 +133,7 @@ def test_a_file_size_limit_is_a_full_disk(tmp_path, open_storage):
     report = json.loads(child.stdout)
     assert report["refused"][-1] == 19
     assert report["entries"] == len(report["refused"]) > 5
-    assert set(report["left"]) == {"lock", "log.db", "log.db-wal"}
+    assert set(report["left"]) == {"lock", "log.db", "journal", "segment-2"}
     with open_storage(tmp_path) as storage:
         loaded = storage.group(1).load()
     assert [entry.index for entry in loaded.entries] == list(range(20))
@@ -173,7 +177,7 @@ def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, 
             one.truncate_from(9)
             refusals = 0
             for index in range(9, 60):
-                one.append(make_entry(index, term=2, size_bytes=3000))
+                one.append(make_entry(index, term=2, size_bytes=30_000))
                 two.set_hard_state(index, "a.00000001")
                 try:
                     storage.commit()
@@ -190,38 +194,16 @@ def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, 
         with open_storage(disk) as storage:
             loaded = storage.group(1).load()
             assert storage.group(2).load().term == 59
-            assert storage.identity is None
+            assert storage.identity == b"n1"
     assert [(entry.index, entry.term) for entry in loaded.entries[2:]] == [
         *((index, 1) for index in range(2, 9)),
         *((index, 2) for index in range(9, 61)),
     ]
 
 
-def test_a_crash_on_a_full_disk_leaves_what_was_committed(tmp_path, open_storage, make_entry):
+def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(tmp_path, open_storage, make_entry):
     with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
         with open_storage(disk) as storage:
-            storage.found_group(1, ["a.00000001"])
-            fill(disk / "filler", 64 * 1024)
-            committed = 1
-            for index in range(2, 60):
-                storage.group(1).append(make_entry(index, size_bytes=3000))
-                try:
-                    storage.commit()
-                except DiskFull:
-                    break
-                committed = index
-            image = tmp_path / "image"
-            image.mkdir()
-            for path in disk.glob("log.db*"):
-                shutil.copy(path, image)
-        for directory in (image, disk):  # The second is a start on a disk that is still full.
-            with open_storage(directory) as storage:
-                assert storage.group(1).load().entries[-1].index == committed
-
-
-def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(tmp_path, open_journal, make_entry):
-    with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
-        with open_journal(disk) as storage:
             storage.found_group(1, ["a.00000001"])
             fill(disk / "filler", 0)
             refused = []
@@ -236,21 +218,27 @@ def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(
             (disk / "filler").unlink()
             assert storage.commit() == len(refused)
         for directory, last_index in ((tmp_path / "image", 255), (disk, 299)):
-            with open_journal(directory) as storage:
+            with open_storage(directory) as storage:
                 assert storage.group(1).load().entries[-1].index == last_index
 
 
-def test_a_migration_without_room_leaves_the_database_in_use(tmp_path, open_storage, make_entry):
-    with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk, open_storage(disk) as storage:
-        storage.write_identity(b"n1")
-        storage.found_group(1, ["a.00000001"])
-        fill(disk / "filler", 512 * 1024)
-        with pytest.raises(DiskFull):
-            storage.raise_format(JOURNAL)
-        assert {path.name for path in disk.iterdir()} == {"filler", "lock", "log.db", "log.db-wal"}
-        storage.group(1).append(make_entry(2))
-        storage.commit()
-        (disk / "filler").unlink()
-        storage.raise_format(JOURNAL)
-        assert (disk / "journal").exists()
-        assert storage.entries(1)[-1] == make_entry(2)
+def test_a_conversion_without_room_is_refused_and_changes_nothing(tmp_path, open_storage, make_entry):
+    old = OldStorage(tmp_path / "old")
+    old.write_identity(b"n1")
+    old.found_group(1, ["a.00000001"])
+    old.group(1).append(make_entry(2, size_bytes=500_000))
+    old.commit()
+    before = contents_of(tmp_path / "old")
+    old.close()
+    with small_disk(tmp_path / "disk", 6 * 1024 * 1024) as disk:
+        (disk / "n1").mkdir()
+        for name, data in before.items():
+            (disk / "n1" / name).write_bytes(data)
+        for room_kib in (0, 256, 1024, 2800):  # For nothing; the marker; the segment too; the journal too.
+            fill(disk / "filler", room_kib * 1024)
+            with pytest.raises(StartupError, match="no room on the disk"):
+                Storage(disk / "n1")
+            assert contents_of(disk / "n1") | {"lock": b""} == before | {"lock": b""}
+            (disk / "filler").unlink()
+        with open_storage(disk / "n1") as storage:
+            assert storage.entries(1)[-1] == make_entry(2, size_bytes=500_000)

@@ -5,12 +5,10 @@ Here a power loss is a look at the real disk while the rest is still in memory; 
 
 from contextlib import contextmanager
 
-import apsw
 import pytest
 
 from dkv.errors import FatalError, StartupError
 from dkv.raft.contracts import DiskFull, Entry
-from dkv.raft.storage import log_database
 from dkv.raft.storage.storage import Storage
 
 A = "a.00000001"
@@ -20,6 +18,8 @@ A = "a.00000001"
 def opened(directory, faults=None, **options):
     storage = Storage(directory, faults=faults, **options)
     try:
+        if storage.identity is None:
+            storage.write_identity(b"n1")
         yield storage
     finally:
         if faults is not None:
@@ -50,25 +50,6 @@ def entries_in(directory):
     return [entry.index for entry in entries]
 
 
-def test_without_faults_there_is_no_vfs_of_ours(tmp_path):
-    names = apsw.vfs_names()
-    with opened(tmp_path):
-        assert apsw.vfs_names() == names
-
-
-def test_the_vfs_goes_with_the_storage(tmp_path, faults):
-    names = apsw.vfs_names()
-    with opened(tmp_path, faults):
-        assert len(apsw.vfs_names()) == len(names) + 1
-    (tmp_path / "log.db").write_bytes(b"no database at all" * 1000)
-    with pytest.raises(StartupError, match="--join"), opened(tmp_path, faults):
-        pass
-    with pytest.raises(apsw.Error):
-        log_database.Database(tmp_path, faults.disk)
-    assert apsw.vfs_names() == names
-    assert faults.disk.open_files == set()
-
-
 def test_a_full_disk_refuses_a_first_start_and_no_later_one(tmp_path, faults):
     faults.disk.set({"full": True})
     with pytest.raises(StartupError, match="make room"), opened(tmp_path / "new", faults):
@@ -90,18 +71,18 @@ def test_a_full_disk_is_survived(storage, faults):
         with pytest.raises(DiskFull, match="make room"):
             append(storage)
     with pytest.raises(DiskFull):
-        storage.write_identity(b"n1")
+        storage.write_identity(b"other")
     faults.disk.heal()
     assert storage.free_bytes() > storage.reserve_bytes
     assert storage.commit() == 3
-    assert storage.identity is None
+    assert storage.identity == b"n1"
 
 
 @pytest.mark.parametrize("volatile", [False, True])
 def test_a_failing_disk_is_fatal(storage, faults, tmp_path, after_power_loss, volatile):
     append(storage)
     faults.disk.set({"io_error": True, "volatile": volatile})
-    with pytest.raises(FatalError, match=r"a commit failed \(\[Errno 5\] Input/output error\); nobody knows"):
+    with pytest.raises(FatalError, match=r"journal failed \(\[Errno 5\] Input/output error\): nobody knows"):
         append(storage)
     assert entries_in(after_power_loss(tmp_path)) == [0, 1, 2]
 
@@ -146,41 +127,6 @@ def test_death_around_a_commit(storage, faults, tmp_path, after_power_loss, Powe
     assert entries_in(after_power_loss(tmp_path)) == list(range(4 if when == "before" else 5))
 
 
-def test_the_wal_is_copied_with_the_commit_that_makes_it_long(storage, tmp_path, monkeypatch):
-    monkeypatch.setattr(log_database, "WAL_PAGES", 20)
-    for _ in range(100):
-        append(storage, size_bytes=3000)
-    assert (tmp_path / "log.db-wal").stat().st_size < 40 * log_database.PAGE_BYTES
-    assert (tmp_path / "log.db").stat().st_size > 200_000
-
-
-@pytest.mark.parametrize(
-    ("code", "fatal"), [(apsw.SQLITE_FULL, False), (apsw.SQLITE_IOERR_WRITE, True)], ids=["full", "failing"]
-)
-def test_a_wal_that_cannot_be_copied(storage, tmp_path, monkeypatch, after_power_loss, code, fatal):
-    """Full: the commit is durable all the same, and the WAL grows. Failing: SQLite would keep silent; we do not."""
-    monkeypatch.setattr(log_database, "WAL_PAGES", 5)
-    original = apsw.VFSFile.xWrite
-    refused = []
-
-    def write_at(base, offset, data):
-        if len(data) == log_database.PAGE_BYTES and offset % log_database.PAGE_BYTES == 0:
-            refused.append(offset)
-            raise apsw.exception_for(code)
-        original(base._file, data, offset)
-
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("dkv.faults.disk_sqlite._Base.write_at", write_at)
-        if fatal:
-            with pytest.raises(FatalError):
-                append(storage, 20, 3000)
-        else:
-            for _ in range(10):
-                append(storage, 2, 3000)
-        assert refused
-        assert entries_in(after_power_loss(tmp_path)) == list(range(22))
-
-
 # ---- power loss
 
 TURNS = (1, 3, 1, 8, 1, 20, 1, 1, 1, 1)
@@ -197,6 +143,7 @@ class Life:
 
     def live(self, directory, faults):
         self.storage = Storage(directory, faults=faults)
+        self.storage.write_identity(b"n1")
         self.storage.found_group(1, [A])
         for count in TURNS:
             self.acknowledged = self.acknowledged + self.in_flight
@@ -215,10 +162,8 @@ def test_a_power_loss_at_every_fsync_of_a_life(
     faults,
     after_power_loss,
     PowerLoss,
-    monkeypatch,
     torn,
 ):
-    monkeypatch.setattr(log_database, "WAL_PAGES", 20)  # copied into the database every few commits
     faults.disk.set({"volatile": True, "torn": torn})
     for kill_at in range(1, 100):
         directory, life = tmp_path_factory.mktemp("life"), Life()
@@ -234,4 +179,4 @@ def test_a_power_loss_at_every_fsync_of_a_life(
         finally:
             if life.storage is not None:
                 life.storage.close()
-    assert 20 < kill_at < 60
+    assert 15 < kill_at < 60
