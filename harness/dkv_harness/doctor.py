@@ -27,7 +27,7 @@ from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape, Family, Fault, Injection
 from dkv_harness.faults.shaping import Shaping
-from dkv_harness.faults.world import View, World
+from dkv_harness.faults.world import World
 from dkv_harness.injectors import faketime
 from dkv_harness.injectors.network_kernel import KernelNetwork, inside
 from dkv_harness.system import CLIENTS, Link, Shape
@@ -175,12 +175,12 @@ class Doctor:
             await self._target.system.stop()
 
     async def _findings(self, world: World) -> list[Finding]:
-        n1, n2, n3 = world.view.nodes
+        n1, n2, n3 = world.survey.names
         self._say("cutting links")
         found = await asyncio.gather(*(self._try(world, kind, (n1, n2)) for kind in CUTS if kind not in PARTS))
         for kind in GENTLE:
             self._say(f"trying {kind}")
-            found.append(await self._try(world, kind, (n3 if n3 != world.view.leader else n2,)))
+            found.append(await self._try(world, kind, (n3 if n3 != world.survey.claimant else n2,)))
         for kinds in DEADLY:
             self._say(f"trying {', '.join(kinds)}")
             pairs = zip(kinds, (n1, n2, n3), strict=False)
@@ -253,24 +253,19 @@ class Doctor:
     async def _poll(self, world: World) -> None:
         while True:
             at_s = world.clock()
-            samples = await self._target.system.observe()
-            world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
+            world.survey, world.surveyed_s = await self._target.system.survey(), at_s
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _wait_ports(self, world: World) -> None:
         """Wait until the fault port (the HTTP port for injecting faults) of every restarted node answers again."""
         if world.hooks is not None:
-            for name in world.view.nodes:
+            for name in world.survey.names:
                 await world.tell(name, world.hooks.heal)
 
     async def _wait_ready(self, world: World) -> None:
         give_up = world.clock() + READY_S
-        while not _serves(world.view) and world.clock() < give_up:
+        while not world.survey.is_unanimous and world.clock() < give_up:
             await world.seen_since(world.clock())
-
-
-def _serves(view: View) -> bool:
-    return bool(view.leader) and all(sample.role in ("leader", "follower") for sample in view.samples.values())
 
 
 def examine_fuse() -> Finding:

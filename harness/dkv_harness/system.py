@@ -1,6 +1,6 @@
 """The interfaces between the testbed and a system under test.
 
-``systems.dkv`` implements them for dkv; other systems are connected through ``systems.adapter``. A system starts and
+``supervised.dkv`` implements them for dkv; other systems are connected through ``systems.adapter``. A system starts and
 stops its processes, reports the state of its nodes, and creates clients. Its ``abilities`` say which faults it
 supports; a fault that needs any other ability is never planned for it.
 """
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from dkv_harness.history.events import Event
-from dkv_harness.history.records import NodeSample
+from dkv_harness.survey.survey import Survey
 
 Link = tuple[str, str]
 """A directed pair of nodes: from the sender to the receiver."""
@@ -191,11 +191,10 @@ class System(Protocol):
         """Create a client that uses all nodes, in an order of its own."""
         ...
 
-    async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
-        """Sample the state of every node, which takes at most about a second.
+    async def survey(self, *, digests: bool = False) -> Survey:
+        """Return the present state of every node, which takes at most about a second.
 
-        ``time_s`` is left 0 for the caller to fill in. With ``digests``, the samples include a digest of the applied
-        state, which is extra work for the nodes.
+        With ``digests``, the nodes also hash their applied state, which is extra work for them.
         """
         ...
 

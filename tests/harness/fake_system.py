@@ -17,7 +17,10 @@ from typing import Any
 from dkv_harness.errors import Refused
 from dkv_harness.experiment.target import Target
 from dkv_harness.history.records import NodeSample
+from dkv_harness.survey.survey import Survey
 from dkv_harness.system import Ability, Link, Mismatch, NotApplied, Shape, Unknown, Version
+
+from tests.harness.surveys import survey_from
 
 ELECTION_S = 0.8
 POLL_S = 0.01
@@ -115,10 +118,10 @@ class FakeSystem:
     def client(self, timeout_s: float) -> FakeClient:
         return FakeClient(self, timeout_s, None)
 
-    async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
+    async def survey(self, *, digests: bool = False) -> Survey:
         self.turn()
         await asyncio.sleep(0.001)
-        return [self._sample(node, digests) for node in self.members.values()]
+        return survey_from(self._sample(node, digests) for node in self.members.values())
 
     async def kill(self, names: Sequence[str]) -> None:
         self.told.append(f"kill {','.join(names)}")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from dkv_harness.cluster.shards import Group, Replica, Table
-from dkv_harness.cluster.status import NodeStatus
-from dkv_harness.cluster.survey import Member, State, Survey
 from dkv_harness.history.records import NodeSample, ReplicaSample
+from dkv_harness.survey.shards import Group, Replica, Table
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import Member, State, Survey
 from msgspec.structs import replace
 
 NODES = ("n1", "n2", "n3", "n4", "n5")

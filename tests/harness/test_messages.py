@@ -41,7 +41,7 @@ VERBS = {
     "report": ("report", "chaos"),
     "sweep": ("sweep",),
     "cli/sweep.py": ("sweep",),
-    "systems": ("chaos", "sweep"),
+    **dict.fromkeys(("systems", "supervised", "clients", "injectors"), ("chaos", "sweep")),
     "workloads": ("chaos",),
 }
 """Part of the harness → whose users read its messages; of all others, those who start and break clusters."""

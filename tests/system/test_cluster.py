@@ -12,7 +12,7 @@ from contextlib import suppress
 
 import pytest
 from dkv_harness.cluster import membership
-from dkv_harness.cluster.survey import Member
+from dkv_harness.survey.survey import Member
 
 from dkv.client import DkvError
 from tests.system.load import SHARED, Load

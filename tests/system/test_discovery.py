@@ -10,7 +10,8 @@ from collections.abc import Callable
 import psutil
 import pytest
 from dkv_harness.cluster import membership
-from dkv_harness.cluster.survey import Survey, described
+from dkv_harness.survey.gossip import described
+from dkv_harness.survey.survey import Survey
 
 from tests.system.testbed import PATIENCE_S, Testbed
 

@@ -19,7 +19,7 @@ from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Health, Member, Survey, health
+from dkv_harness.survey.survey import Health, Member, Survey, health
 
 from dkv.client import Client, Event
 from tests.system.load import Load

@@ -31,7 +31,6 @@ from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
-from dkv_harness.history.records import NodeSample
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.supervised.dkv import DkvSystem
@@ -98,10 +97,6 @@ class Contender(ABC):
         """Return the ports on which the nodes talk to each other."""
 
     @abstractmethod
-    def role(self, sample: NodeSample) -> str:
-        """Return a node's role: ``leader``, ``follower``, or any other string if it is neither."""
-
-    @abstractmethod
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
         """Send one write to this node, and return whether it was acknowledged within ``timeout_s``. Blocks."""
 
@@ -157,7 +152,7 @@ class Contender(ABC):
             beginning = pool.submit(begin_attempts)
             try:
                 while not await asyncio.to_thread(over.wait, CHECK_S):
-                    await self.system.observe()
+                    await self.system.survey()
                     self._raise_if_dead(names)
                     if deadline.is_over:
                         logs = f"its logs are in {self.system.run_dir.path}"
@@ -194,9 +189,11 @@ class Contender(ABC):
         raise Undecided(f"{self.name} has had no steady leader for {SETTLE_S:g} s; {logs}")
 
     async def leader(self) -> Leader | None:
-        """Return the leader if exactly one node leads and all others follow; otherwise None."""
-        others = [sample for sample in await self.system.observe() if self.role(sample) != "follower"]
-        return Leader(others[0].node, others[0].term) if [*map(self.role, others)] == ["leader"] else None
+        """Return the leader if all other nodes follow it, and else None. Without leaders, the first node is taken."""
+        survey = await self.system.survey()
+        is_whole = survey.is_leaderless and len(survey.statuses) == len(survey.members)
+        name = survey.names[0] if is_whole else survey.claimant if survey.is_unanimous else ""
+        return Leader(name, survey.statuses[name].term) if name else None
 
     def _raise_if_dead(self, names: Sequence[str]) -> None:
         for name in names:

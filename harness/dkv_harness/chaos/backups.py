@@ -124,7 +124,7 @@ class BackupTaker:
 
         The node that is furthest behind is asked first, because its backup is the most likely to be wrong.
         """
-        file, samples = self.path / FOLDER / f"{number}.backup", self.world.view.samples
+        file, samples = self.path / FOLDER / f"{number}.backup", self.world.survey.samples
         applied = {name: sample.applied for name, sample in samples.items() if sample.role}
         nodes = sorted(self.world.system.nodes, key=lambda name: (name not in applied, applied.get(name, 0)))
         for node in itertools.cycle(nodes):

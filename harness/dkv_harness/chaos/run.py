@@ -329,7 +329,7 @@ class Run:
 
     def _report_progress(self) -> None:
         experiment, report = self._experiment, self._checker.report
-        violations, view = experiment.violations(), experiment.world.view
+        violations, survey = experiment.violations(), experiment.world.survey
         self._watch(
             Progress(
                 phase=experiment.phase,
@@ -337,8 +337,8 @@ class Run:
                 duration_s=self._plan.duration_s,
                 counts={str(type): experiment.recorder.counts[type] for type in EventType},
                 faults=tuple(self._nemesis.active.values()),
-                leader=view.leader,
-                term=view.term,
+                leader=survey.claimant,
+                term=survey.term,
                 judged=report.judged,
                 recorded=len(experiment.events),
                 validity=Validity.INVALID if violations else report.validity,

@@ -46,7 +46,6 @@ from dkv_harness.cluster import (
     ports,
     rundir,
     security,
-    shards,
     startup,
     succession,
 )
@@ -57,10 +56,11 @@ from dkv_harness.cluster.operator import GRACE_S, Command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
 from dkv_harness.cluster.startup import PreparedCluster, Serving
-from dkv_harness.cluster.status import NodeStatus
-from dkv_harness.cluster.survey import Survey, serves
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError, in_words
+from dkv_harness.survey import shards
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import Survey, serves
 
 if TYPE_CHECKING:
     from dkv_harness.supervised.adapted_cluster import AdaptedCluster

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, TypeVar
 
 from dkv_harness.errors import AdapterBug
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import Answers
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Status, Transaction
 
@@ -210,3 +212,14 @@ async def why_silent(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> str
             return f"the adapter's status returned {await adapter.status(node, nodes)!r}"
     except FAILURES as error:
         return f"the adapter's status or connect raised {error!r}"
+
+
+async def ask_adapter(adapter: Adapter, nodes: Sequence[Node], names: Collection[str]) -> dict[str, Answers]:
+    """Ask the nodes of these names for their status, all at once, for a survey. Silent ones are left out."""
+    asked = [node for node in nodes if node.name in names]
+    statuses = await asyncio.gather(*(status_of(adapter, node, nodes) for node in asked))
+    return {
+        node.name: Answers(NodeStatus(str(status.role), status.term, status.commit, status.applied))
+        for node, status in zip(asked, statuses, strict=True)
+        if status is not None
+    }

@@ -24,8 +24,8 @@ from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
 from dkv_harness.cluster.roster import HERE, Places
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
-from dkv_harness.cluster.survey import Member, State, Survey, electing, quorum_runs
 from dkv_harness.errors import NodeDied, Refused, Undecided
+from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_runs
 
 LOG_LINES = 50
 """How many log lines are shown of a node that died while it was waited for."""

@@ -9,8 +9,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from dkv_harness.cluster.status import NodeStatus
-from dkv_harness.cluster.survey import Member, State, Survey, described
+from dkv_harness.survey.gossip import described
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import Member, State, Survey
 
 NONE = "–"
 

@@ -10,8 +10,8 @@ from dkv_harness.cluster.damage import Aim, Damage
 from dkv_harness.cluster.layout import REPLICAS
 from dkv_harness.cluster.roster import Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Survey, quorum
 from dkv_harness.errors import Refused
+from dkv_harness.survey.survey import Survey, quorum
 
 
 def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> tuple[Damage, list[str]]:

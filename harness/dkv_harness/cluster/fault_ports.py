@@ -17,8 +17,8 @@ from typing import Any
 from dkv_harness.cluster.exchange import PARALLEL_MAX, Reply, Unanswered, exchange
 from dkv_harness.cluster.links import Broken, documents, understood
 from dkv_harness.cluster.observe import state_of
-from dkv_harness.cluster.survey import State
 from dkv_harness.errors import Refused
+from dkv_harness.survey.survey import State
 from dkv_harness.system import Link
 
 FAULT_S = 1.0

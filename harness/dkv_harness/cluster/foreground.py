@@ -10,9 +10,10 @@ from dkv_harness.cluster import partitions, startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.operator import GRACE_S
-from dkv_harness.cluster.survey import Survey, changes
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError
+from dkv_harness.survey.survey import Survey
+from dkv_harness.survey.wording import changes
 
 WATCH_S = 0.5
 """The interval at which nodes are polled. The two requests, for status and for faults, cost a node next to nothing."""

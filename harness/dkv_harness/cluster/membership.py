@@ -14,8 +14,9 @@ from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.roster import HERE, Place
-from dkv_harness.cluster.survey import Member, Survey, described
 from dkv_harness.errors import Refused, Undecided
+from dkv_harness.survey.gossip import described
+from dkv_harness.survey.survey import Member, Survey
 
 CHANGE_S = 30.0
 """The timeout for a change of members. A new node first catches up, and a leader that leaves first hands over."""

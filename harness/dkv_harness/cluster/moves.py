@@ -10,12 +10,12 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dkv_harness.cluster import shards
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.exchange import Credentials, Unanswered, exchange
-from dkv_harness.cluster.shards import Table
-from dkv_harness.cluster.survey import Survey
 from dkv_harness.errors import Refused, Undecided
+from dkv_harness.survey import shards
+from dkv_harness.survey.shards import Table
+from dkv_harness.survey.survey import Survey
 
 MOVES = f"{shards.PATH}/moves"
 MOVE_S = 30.0

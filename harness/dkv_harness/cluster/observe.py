@@ -1,29 +1,28 @@
-"""``survey`` collects the state of a running cluster, for the subcommands and for the waits of ``Cluster``.
+"""Collects what a survey is made of: the supervisor's record of each process, and the answers of dkv's nodes.
 
-It combines what the supervisor (the nodes' parent process) knows about each process, each node's ``/status``, and the
-operating system's counters.
+The supervisor is the nodes' parent process. ``ask_nodes`` is dkv's counterpart of an adapter's ``status``.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from dkv_harness.cluster import security, shards
-from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Credentials, KeptConnections, body_of, get_all
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.status import NodeStatus, status_of
-from dkv_harness.cluster.survey import (
-    Member,
-    Sightings,
-    State,
-    Survey,
-    decisions,
-    sightings,
-)
+import msgspec
 
+from dkv_harness.cluster import security
+from dkv_harness.cluster.control import ask
+from dkv_harness.cluster.exchange import Credentials, KeptConnections, Reply, body_of, get_all
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.survey import shards
+from dkv_harness.survey.status import Digest, NodeStatus
+from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
+
+DIGESTS, GOSSIP = "/hashkv", "/nodes"
+"""The routes that a poll may ask for besides the status."""
 STATUS_S = 1.0
 """The timeout for ``/status``. A running node answers within milliseconds, and a paused one is not asked."""
 TABLE_S = 5.0
@@ -38,29 +37,57 @@ def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | N
     ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer. A caller that polls passes
     ``kept``, which is used with TLS: a handshake with each node for each poll would take most of a core.
     """
-    facts = ask(run_dir, "state")["nodes"]
-    running = [node for node in facts if state_of(node) is State.RUNNING]
-    paths = ("/status", "/nodes") if detailed else ("/status",)
     credentials = security.credentials(run_dir)
     kept = kept if credentials.ca else None
-    replies = get_all([(node["rest"], path) for path in paths for node in running], STATUS_S, credentials, kept)
-    statuses = {node["name"]: status_of(reply, pid=node["pid"]) for node, reply in zip(running, replies, strict=False)}
-    views = zip(running, replies[len(running) :], strict=False)
-    bodies = {node["name"]: body_of(reply) for node, reply in views if statuses[node["name"]]}
-    seen = sightings([node["name"] for node in facts], bodies)
-    usage = usage_of([node["pid"] for node in facts if node["running"]]) if detailed else {}
-    members = (
-        member_of(node, state_of(node), statuses.get(node["name"]), seen, usage.get(node["pid"])) for node in facts
-    )
-    found = Survey(tuple(replace(member, scheme=credentials.scheme) for member in members), strangers=seen.strangers)
-    autopilot = decisions(bodies.get(found.leader.name)) if found.leader else ()
-    return replace(found, autopilot=autopilot, table=_table(found, credentials, kept))
+    members = processes(run_dir, credentials.scheme).members
+    answers = ask_nodes(members, [GOSSIP] if detailed else [], credentials, kept)
+    found = survey_of(members, with_usage(members, answers) if detailed else answers)
+    return replace(found, table=_table(found, credentials, kept))
 
 
-def processes(run_dir: RunDir) -> Survey:
+def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
     """Return a survey of the processes alone. No node is asked, so none can delay it."""
-    facts = ask(run_dir, "state")["nodes"]
-    return Survey(tuple(member_of(node, state_of(node), None, Sightings(), None) for node in facts))
+    return Survey(tuple(process_of(node, scheme) for node in ask(run_dir, "state")["nodes"]))
+
+
+def ask_nodes(
+    members: Sequence[Member], also: Collection[str], credentials: Credentials, kept: KeptConnections | None
+) -> dict[str, Answers]:
+    """Ask the running nodes, all at once, for their status and for the routes in ``also``: DIGESTS, GOSSIP."""
+    running = [member for member in members if member.state is State.RUNNING]
+    requests = [(member.rest, path) for path in ("/status", *also) for member in running]
+    replies = dict(zip(requests, get_all(requests, STATUS_S, credentials, kept), strict=True))
+    return {
+        member.name: Answers(
+            status_of(replies[member.rest, "/status"], pid=member.pid),
+            digest_of(replies.get((member.rest, DIGESTS))),
+            body_of(replies.get((member.rest, GOSSIP))),
+        )
+        for member in running
+    }
+
+
+def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
+    """Decode a reply of ``/status``. Return None if it is not a status, or if a field differs from ``expected``.
+
+    Call it as soon as the reply arrives, because the node's clock is compared with the present time.
+    """
+    if not (body := body_of(reply, **expected)):
+        return None
+    try:
+        status = msgspec.convert(body, NodeStatus)
+    except msgspec.ValidationError:
+        return None
+    clock_s = None if status.wall_ms is None else status.wall_ms / 1000 - time.time()
+    return msgspec.structs.replace(status, voters=tuple(sorted(status.voters)), clock_s=clock_s)
+
+
+def digest_of(reply: Reply | None) -> Digest | None:
+    """Decode a reply of ``/hashkv``, or return None if it is not a digest."""
+    try:
+        return msgspec.convert(body_of(reply), Digest)
+    except msgspec.ValidationError:
+        return None
 
 
 def _table(found: Survey, credentials: Credentials, kept: KeptConnections | None) -> shards.Table | None:
@@ -76,25 +103,18 @@ def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
     return status_of(reply, pid=node["pid"]) is not None
 
 
-def member_of(
-    node: dict[str, Any], state: State, status: NodeStatus | None, seen: Sightings, usage: tuple[int, float] | None
-) -> Member:
-    """Build a ``Member``. ``node`` is the supervisor's record of it, and ``usage`` is (resident bytes, % of a core)."""
-    memory_bytes, cpu_percent = usage or (None, None)
+def process_of(node: dict[str, Any], scheme: str = "http") -> Member:
+    """Return what is known of a node without asking it. ``node`` is the supervisor's record of it."""
     return Member(
         name=node["name"],
         rest=node["rest"],
-        state=state,
+        state=state_of(node),
         pid=node["pid"],
         exit_code=node["exit_code"],
-        status=status if status and status.role else None,
-        memory_bytes=memory_bytes,
-        cpu_percent=cpu_percent,
         log_start=node["log_start"],
         gossip_rpc=node["gossip_rpc"],
-        gossip=seen.nodes.get(node["name"], {}),
+        scheme=scheme,
         zone=node.get("zone", ""),
-        damage=str(status.damage) if status and status.damage else "",
     )
 
 
@@ -122,23 +142,19 @@ def is_paused(pid: int) -> bool:
         return False
 
 
-def usage_of(pids: list[int]) -> dict[int, tuple[int, float]]:
-    """Measure the processes, and return process id → (resident bytes, per cent of one core)."""
+def with_usage(members: Sequence[Member], answers: dict[str, Answers]) -> dict[str, Answers]:
+    """Return ``answers`` with the memory and processor use of each process, which takes CPU_SAMPLE_S to measure."""
     import psutil
 
-    found: dict[int, tuple[int, float]] = {}
-    processes = []
-    for pid in pids:
-        try:
-            process = psutil.Process(pid)
-            process.cpu_percent()
-            processes.append(process)
-        except psutil.Error:
-            continue
+    found, watched = dict(answers), {}
+    for member in members:
+        if member.pid is not None:
+            with suppress(psutil.Error):
+                watched[member.name] = psutil.Process(member.pid)
+                watched[member.name].cpu_percent()
     time.sleep(CPU_SAMPLE_S)
-    for process in processes:
-        try:
-            found[process.pid] = (process.memory_info().rss, process.cpu_percent())
-        except psutil.Error:
-            continue
+    for name, process in watched.items():
+        with suppress(psutil.Error):
+            usage = process.memory_info().rss, process.cpu_percent()
+            found[name] = replace(found.get(name, Answers()), usage=usage)
     return found

@@ -27,8 +27,8 @@ from dkv_harness.cluster.flood import Flood
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.observe import cpu_share, state_of
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
+from dkv_harness.survey.survey import State
 from dkv_harness.system import Link
 
 GRACE_S = 10.0

@@ -15,8 +15,8 @@ from dkv_harness.cluster.exchange import KeptConnections
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import State, Survey
 from dkv_harness.errors import Refused, UsageError
+from dkv_harness.survey.survey import State, Survey
 from dkv_harness.system import Link, Shape
 
 DELAY_S_MAX = 60.0

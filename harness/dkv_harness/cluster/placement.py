@@ -6,8 +6,8 @@ from collections.abc import Iterable
 
 import msgspec
 
-from dkv_harness.cluster.shards import Group
-from dkv_harness.cluster.survey import Member, Survey
+from dkv_harness.survey.shards import Group
+from dkv_harness.survey.survey import Member, Survey
 
 LEADER, FOLLOWER, ADDING, REMOVING, SILENT = "leader", "follower", "adding", "removing", "silent"
 MARKS = {LEADER: "L", FOLLOWER: "o", ADDING: "+", REMOVING: "-", SILENT: "x"}

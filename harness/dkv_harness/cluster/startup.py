@@ -27,8 +27,9 @@ from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.roster import Places, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import Survey, causes, quorum
 from dkv_harness.errors import Refused, Undecided, UsageError
+from dkv_harness.survey.survey import Survey, quorum
+from dkv_harness.survey.wording import causes
 
 NODE_COMMAND = (*module_command("dkv"), "serve")
 NODES_DEFAULT = 3

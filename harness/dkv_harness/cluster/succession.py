@@ -18,8 +18,8 @@ from dkv_harness.cluster import partitions
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.exchange import KeptConnections
-from dkv_harness.cluster.survey import Survey, electing
 from dkv_harness.errors import HarnessError
+from dkv_harness.survey.survey import Survey, electing
 
 SUCCESSOR_S = 5.0
 """How long a command waits for a successor. dkv notices a silent leader within 1.2 s, and etcd within 2 s."""

@@ -20,19 +20,10 @@ from dkv_harness.cluster.columns import CELLS, NUMBERS, node_row
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.placement import legend, lines, placement
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import (
-    Health,
-    Member,
-    State,
-    Stranger,
-    Survey,
-    described,
-    document,
-    headline,
-    health,
-    versions,
-)
 from dkv_harness.errors import HarnessError
+from dkv_harness.survey.gossip import Stranger, described
+from dkv_harness.survey.survey import Health, Member, State, Survey, health
+from dkv_harness.survey.wording import document, headline, versions
 from dkv_harness.terminal import clean
 
 _STATE_STYLE: dict[State, str | None] = {

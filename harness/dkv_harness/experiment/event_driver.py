@@ -17,10 +17,10 @@ from dkv_harness.cluster import commands
 from dkv_harness.cluster.cluster import ELECTION_S, Cluster
 from dkv_harness.cluster.flood import Flood
 from dkv_harness.cluster.operator import Command
-from dkv_harness.cluster.survey import Survey, electing
 from dkv_harness.errors import HarnessError, NodeDied
 from dkv_harness.experiment.event_list import Event, left_out
 from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.survey.survey import Survey, electing
 
 WARM_S = 1.0
 """The warm-up before the quiet window, while clients connect."""

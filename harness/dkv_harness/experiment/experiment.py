@@ -146,7 +146,8 @@ class Experiment:
         await self.target.system.start()
         give_up = self._now() + READY_S
         while True:
-            health = self._health["before"] = assumptions.healthy("healthy before", await self.target.system.observe())
+            samples = [*(await self.target.system.survey()).samples.values()]
+            health = self._health["before"] = assumptions.healthy("healthy before", samples)
             if health.held or self._now() > give_up:
                 break
             await asyncio.sleep(READY_POLL_S)
@@ -205,7 +206,7 @@ class Experiment:
         """
         if self.is_stopped:
             self.announce("frozen")
-            running = [sample.node for sample in self.world.view.samples.values() if sample.process != "dead"]
+            running = [sample.node for sample in self.world.survey.samples.values() if sample.process != "dead"]
             with suppress(HarnessError):
                 await self.target.system.pause(running)
             return

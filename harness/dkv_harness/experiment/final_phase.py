@@ -191,7 +191,7 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
             self._healing_s = self._clock()
         unmended = {name: its.what for name, its in damaged.unmended.items()}
-        return [checks.mended(unmended, self._world.view.samples, bound_s)] if damaged.hit else []
+        return [checks.mended(unmended, self._world.survey.samples, bound_s)] if damaged.hit else []
 
     async def _wait_healthy(self) -> None:
         give_up = self._give_up()
@@ -234,7 +234,7 @@ class FinalPhase:
         give_up, version = self._clock() + self._bound_s + may_drain * DRAINED_S, 0
         while system is not None and self._observer.invariants.groups:
             samples = await self._observer.poll(digests=True)
-            table, now = await system.table(self._world.view.leader), self._clock()
+            table, now = await system.table(self._world.survey.claimant), self._clock()
             if table is not None:
                 if 0 < version < table.version:
                     give_up = max(give_up, min(now + self._bound_s, self._healing_s + GROUPS_BOUND_S))

@@ -89,7 +89,7 @@ class Nemesis:
 
     def _has_recovered(self, healed_s: float) -> bool:
         return (
-            self.world.view.at_s > healed_s and self._is_healthy()
+            self.world.surveyed_s > healed_s and self._is_healthy()
         ) or self.world.clock() > healed_s + RECOVERY_TIMEOUT_S
 
     async def _run_fault(self, fault: Fault) -> None:
@@ -132,10 +132,12 @@ class Nemesis:
         """
         give_up, has_waited = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0), False
         while self.clock() < give_up:
-            view = self.world.view
-            if any(sample.role == Role.MEMBER for sample in view.samples.values()):
+            survey = self.world.survey
+            if any(sample.role == Role.MEMBER for sample in survey.samples.values()):
                 return
-            if any(sample.role == Role.LEADER for name, sample in view.samples.items() if name not in injection.nodes):
+            if any(
+                sample.role == Role.LEADER for name, sample in survey.samples.items() if name not in injection.nodes
+            ):
                 await self._until(min(give_up, self.clock() + has_waited * BOTH_LEAD_S))
                 return
             has_waited = True
@@ -195,12 +197,12 @@ class Nemesis:
         A fault that causes an outage waits until no node is in use and all have recovered: right after another outage
         there would be no new writes to lose.
         """
-        cluster = ClusterShape(len(self.world.view.nodes))
+        cluster = ClusterShape(len(self.world.survey.names))
         outage = kind.lost(fault, cluster) > cluster.spare
         give_up = self.clock() + (RECOVERY_TIMEOUT_S if outage else FREE_NODE_TIMEOUT_S)
         while True:
             taken = tuple(self.world.claims) if kind.claims else ()
-            nodes = resolve(fault.targets, self.world.view, taken, rng)
+            nodes = resolve(fault.targets, self.world.survey, taken, rng)
             is_time = not taken and self._is_healthy() if outage else nodes or not fault.targets
             if is_time or self.clock() > give_up:
                 return nodes
@@ -208,7 +210,7 @@ class Nemesis:
 
     def _is_healthy(self) -> bool:
         """Whether all nodes have started and, if the system has leaders, one of them leads."""
-        roles = {sample.role for sample in self.world.view.samples.values()}
+        roles = {sample.role for sample in self.world.survey.samples.values()}
         return roles == {Role.MEMBER} or (Role.LEADER in roles and "" not in roles)
 
     async def _probe(self, kind: Kind, fault: Fault, injection: Injection) -> None:

@@ -1,6 +1,6 @@
 """The ``Observer`` of an ``Experiment`` takes a sample of every node's status four times a second.
 
-The samples go to nodes.jsonl, to the ``View`` from which faults choose their nodes, and to the ``Invariants``.
+The samples go to nodes.jsonl and to the ``Invariants``. Faults choose their nodes from the survey.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.invariants import Invariants
-from dkv_harness.faults.world import View, World
+from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
 
 POLL_S = 0.25
@@ -52,19 +52,19 @@ class Observer:
         began, lives = self.clock(), self.world.lives.copy()
         at_s = self.world.clock()
         try:
-            seen = await self.world.system.observe(digests=digests)
+            survey = await self.world.system.survey(digests=digests)
         except HarnessError:
             return ()  # The supervisor is busy stopping or starting nodes. The next poll follows soon.
         now = self.clock()
-        samples = [msgspec.structs.replace(sample, time_s=now) for sample in seen]
+        samples = [msgspec.structs.replace(sample, time_s=now) for sample in survey.samples.values()]
         for sample in samples:
             self.record(sample)
             # If the node was restarted during the poll, it is unknown which process answered, so skip the sample.
             if self.world.lives[sample.node] == lives[sample.node]:
                 # Prefer the pid to identify the process, because ``lives`` counts only the restarts by faults.
                 self.invariants.feed(sample, sample.pid or lives[sample.node])
-        if self.world.view.at_s <= at_s:
-            self.world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
+        if self.world.surveyed_s <= at_s:
+            self.world.survey, self.world.surveyed_s = survey, at_s
         assert now >= began, "the run's clock went backwards"
         self.on_poll()
         return samples

@@ -13,8 +13,8 @@ from dataclasses import dataclass, field
 
 from dkv.notation import counted
 from dkv.slots import HOME
-from dkv_harness.cluster.shards import Table
 from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity
+from dkv_harness.survey.shards import Table
 
 EPOCHS, OWNERS, PLACEMENT = "slot epochs", "one owner a slot", "even placement"
 PREPARED, REPLICAS = "no transaction left", "equal replicas"

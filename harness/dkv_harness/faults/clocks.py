@@ -125,7 +125,7 @@ class HastyLeader(ClockRate):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         late = Shape(delay_s=fault.parameters["delay_s"])
-        await world.links.shape(fault.number, dict.fromkeys(permutations(world.view.nodes, 2), late))
+        await world.links.shape(fault.number, dict.fromkeys(permutations(world.survey.names, 2), late))
         clock = msgspec.structs.replace(fault, parameters={self.setting: fault.parameters[self.setting]})
         return await super().inject(world, clock, nodes, rng)
 

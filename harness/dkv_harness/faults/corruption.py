@@ -42,7 +42,7 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
     give_up = world.clock() + SPARE_S
     while True:
         await world.poll()
-        samples = world.view.samples
+        samples = world.survey.samples
         leaving = world.leaving if world.clock() < world.members_changed_s + UNDECIDED_S else ()
         free = [name for name in others if world.claims.get(name, fault.number) == fault.number]
         chosen = world.damaged.allowed(wanted, samples, leaving)
@@ -58,7 +58,7 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
 
 async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Random) -> str:
     """Damage a file of each of these stopped nodes, and return a description. Raises Refused if no file has changed."""
-    sentences, before = [], world.view.samples.values()
+    sentences, before = [], world.survey.samples.values()
     for name in names:
         try:
             what = await world.data_files.corrupt(name, aim, rng)
@@ -87,7 +87,7 @@ class Corruption(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         is_named = set(fault.targets) == set(nodes)
-        again = [] if is_named else [name for name in world.view.nodes if name in world.damaged.counted]
+        again = [] if is_named else [name for name in world.survey.names if name in world.damaged.counted]
         names = await victims(world, fault, nodes, again)
         if is_named and len(names) < len(nodes):
             raise Refused(f"{', '.join(nodes)} would not be a minority in some group: nothing was damaged")

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 
 from dkv.slots import HOME
 from dkv_harness.history.records import NodeSample, ReplicaSample
+from dkv_harness.survey.survey import claimant_among
 
 VOTING = ("leader", "follower", "member")
 """The roles in which a node votes under its current identity."""
@@ -117,4 +118,4 @@ def voters_min(groups: Groups, present: Collection[str]) -> int:
 
 
 def _leader(replicas: Mapping[str, NodeSample | ReplicaSample]) -> NodeSample | ReplicaSample | None:
-    return max((its for its in replicas.values() if its.role == "leader"), key=lambda its: its.term, default=None)
+    return replicas.get(claimant_among(replicas))

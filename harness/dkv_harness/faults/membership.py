@@ -57,9 +57,9 @@ async def take_out_member(world: World, name: str, change: Callable[[str], Await
 
 def agreed_voters(world: World) -> tuple[str, ...]:
     """Return the voters as the leader reports them, or () if there is no leader or a node is in a later term."""
-    view = world.view
-    leader = view.samples.get(view.leader)
-    return leader.voters if leader is not None and leader.term == view.term else ()
+    survey = world.survey
+    leader = survey.samples.get(survey.claimant)
+    return leader.voters if leader is not None and leader.term == survey.term else ()
 
 
 async def replace_removed(world: World, names: Iterable[str]) -> None:

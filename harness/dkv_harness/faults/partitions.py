@@ -10,7 +10,8 @@ from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.links import both_ways
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.world import View, World
+from dkv_harness.faults.world import World
+from dkv_harness.survey.survey import Survey
 from dkv_harness.system import Ability, Link
 
 if TYPE_CHECKING:
@@ -36,7 +37,7 @@ class Partition(Kind):
         return milli(rng.uniform(*rng.choice(CUT_S)))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        links = tuple(sorted(self.cuts(fault, nodes, world.view.nodes)))
+        links = tuple(sorted(self.cuts(fault, nodes, world.survey.names)))
         facts = await world.effects(links, of_cuts=True)
         await world.links.cut(fault.number, links)
         return Injection(nodes, links, facts=facts, at_s=world.clock())
@@ -50,14 +51,14 @@ class Partition(Kind):
         await world.links.release(fault.number)
 
 
-def shows_a_cut(view: View, injection: Injection) -> bool:
+def shows_a_cut(survey: Survey, injection: Injection) -> bool:
     """Whether a target is seen to be cut off: it has no leader, or its commit index is behind another node's.
 
     This is the probe for a network that cannot count what it drops.
     """
-    samples = [view.samples[name] for name in injection.nodes if name in view.samples]
+    samples = [survey.samples[name] for name in injection.nodes if name in survey.samples]
     return any(
-        sample.role not in ("leader", "follower") or not sample.leader or sample.commit < view.commit
+        sample.role not in ("leader", "follower") or not sample.leader or sample.commit < survey.commit
         for sample in samples
         if sample.role
     )

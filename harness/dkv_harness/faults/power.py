@@ -118,7 +118,7 @@ class PowerLoss(Kind):
             await world.require_disk(name, volatile)
         await world.sleep(fault.parameters["volatile_s"])
         detail = ""
-        if "voting_s" in fault.parameters and (leader := world.view.leader) in nodes:
+        if "voting_s" in fault.parameters and (leader := world.survey.claimant) in nodes:
             detail = f"{leader} first, which led"
             await self._vote(world, fault, leader, rng)
         return _with_detail(await cut_power(world, nodes, rng if fault.parameters["torn"] else None), detail)
@@ -169,13 +169,13 @@ class SlowDiskPowerLoss(PowerLoss):
         return Draft(milli(parameters["volatile_s"] + parameters["down_s"] + ALONE_S), ("all",), parameters)
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        quick = [name for name in nodes if name != world.view.leader][:1] if fault.parameters["uneven"] else []
+        quick = [name for name in nodes if name != world.survey.claimant][:1] if fault.parameters["uneven"] else []
         slow = {"volatile": True, "fsync_delay_s": fault.parameters["fsync_delay_s"]}
         for name in nodes:
-            if name not in (world.view.leader, *quick):
+            if name not in (world.survey.claimant, *quick):
                 await world.require_disk(name, slow)
         await world.sleep(fault.parameters["volatile_s"])
-        leader = world.view.leader if world.view.leader in nodes else nodes[-1]
+        leader = world.survey.claimant if world.survey.claimant in nodes else nodes[-1]
         others = [name for name in nodes if name != leader]
         injection = await cut_power(world, nodes)
         await world.sleep(fault.parameters["down_s"])
@@ -192,15 +192,15 @@ class SlowDiskPowerLoss(PowerLoss):
         await world.launch(then)
 
     def _answer(self, names: Sequence[str], world: World, since_s: float) -> bool:
-        view = world.view
-        return view.at_s > since_s and all(view.samples[name].role for name in names if name in view.samples)
+        survey = world.survey
+        return world.surveyed_s > since_s and all(survey.samples[name].role for name in names if name in survey.samples)
 
     async def _led_by(self, others: Sequence[str], world: World, since_s: float) -> bool:
         give_up = world.clock() + LAST_S
         while world.clock() < give_up:
-            view = world.view
-            has_no_leaders = any(sample.role == "member" for sample in view.samples.values())
-            if view.at_s > since_s and (view.leader in others or has_no_leaders):
+            survey = world.survey
+            has_no_leaders = any(sample.role == "member" for sample in survey.samples.values())
+            if world.surveyed_s > since_s and (survey.claimant in others or has_no_leaders):
                 return True
             await world.sleep(POLL_S)
         return False
@@ -232,7 +232,7 @@ class CrashPoint(Kind):
         at_s = world.clock()
         detail = f"{point} at hit {kill_at}"
         if fault.parameters.get("election") and world.members is not None:
-            candidates = [name for name in world.view.nodes if name not in (*nodes, world.view.leader)]
+            candidates = [name for name in world.survey.names if name not in (*nodes, world.survey.claimant)]
             try:
                 await world.members.transfer(rng.choice(candidates) if candidates else None)
             except HarnessError as refusal:
@@ -340,7 +340,9 @@ class KillAtInstall(CrashPoint):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         injection = await super().inject(world, fault, nodes, rng)
-        await world.links.cut(fault.number, both_ways(nodes, [name for name in world.view.nodes if name not in nodes]))
+        await world.links.cut(
+            fault.number, both_ways(nodes, [name for name in world.survey.names if name not in nodes])
+        )
         await world.sleep(fault.parameters["away_s"])
         await world.links.release(fault.number)
         return injection

@@ -50,8 +50,8 @@ async def all_dead(world: World, injection: Injection) -> bool:
 
 
 async def _all_are(process: str, world: World, nodes: Sequence[str], since_s: float) -> bool:
-    view = await world.seen_since(since_s)
-    return bool(nodes) and all(name in view.samples and view.samples[name].process == process for name in nodes)
+    survey = await world.seen_since(since_s)
+    return bool(nodes) and all(name in survey.samples and survey.samples[name].process == process for name in nodes)
 
 
 class Kill(Kind):
@@ -140,7 +140,7 @@ class LeaderHunt(SlowElection):
         at_s, end = world.clock(), world.clock() + fault.duration_s
         while world.clock() < end:
             await world.poll()
-            if len(killed) < len(nodes) and (leader := world.view.leader) and leader not in killed:
+            if len(killed) < len(nodes) and (leader := world.survey.claimant) and leader not in killed:
                 await world.system.kill([leader])
                 killed.append(leader)
             await world.sleep(ELECTION_POLL_S)
@@ -149,19 +149,19 @@ class LeaderHunt(SlowElection):
 
 async def slow_down(world: World, fault: Fault, delay_s: float, rng: random.Random) -> None:
     """Delay each directed link by its own random multiple of ``delay_s``, so some nodes get news long before others."""
-    nodes = world.view.nodes
+    nodes = world.survey.names
     slow = {(a, b): Shape(delay_s=milli(delay_s * rng.uniform(*SKEW))) for a in nodes for b in nodes if a != b}
     await world.links.shape(fault.number, slow)
 
 
 async def poll_for(world: World, seconds: float) -> None:
     """Poll the nodes for ``seconds`` to record short-lived votes and leaders. Each new leader is sent reads at once."""
-    end, led = world.clock() + seconds, world.view.term
+    end, led = world.clock() + seconds, world.survey.term
     while world.clock() < end:
         await world.poll()
-        if world.view.leader and world.view.term > led:
-            led = world.view.term
-            await world.read_at([world.view.leader])
+        if world.survey.claimant and world.survey.term > led:
+            led = world.survey.term
+            await world.read_at([world.survey.claimant])
         await world.sleep(ELECTION_POLL_S)
 
 
@@ -180,9 +180,9 @@ async def leader_among(world: World, names: Sequence[str], before: int) -> str |
     """Wait until one of ``names`` leads in a term after ``before``, and return its name, or None after ELECTED_S."""
 
     def leads() -> bool:
-        return world.view.leader in names and world.view.term > before
+        return world.survey.claimant in names and world.survey.term > before
 
-    return world.view.leader if await poll_until(world, ELECTED_S, leads) else None
+    return world.survey.claimant if await poll_until(world, ELECTED_S, leads) else None
 
 
 class Stop(Kill):

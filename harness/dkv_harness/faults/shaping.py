@@ -50,7 +50,7 @@ class Shaping(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         shape = msgspec.convert(fault.parameters["shape"], Shape)
-        links = {link: shape for node in nodes for link in self.links(node, world.view.nodes)}
+        links = {link: shape for node in nodes for link in self.links(node, world.survey.names)}
         facts = await world.effects(links)
         await world.links.shape(fault.number, links)
         return Injection(nodes, tuple(sorted(links)), at_s=world.clock(), facts=facts)

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dkv.slots import HOME, slot_of
 from dkv_harness.cluster.layout import GROUPS_MAX
-from dkv_harness.cluster.shards import Table, named
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.membership import retry_refused
 from dkv_harness.faults.partitions import IsolateLeader
 from dkv_harness.faults.process import DOWN_S, PAUSE_S, Kill, Pause
 from dkv_harness.faults.world import GROUP_LEADER, World
+from dkv_harness.survey.shards import Table, named
 from dkv_harness.system import Ability
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ class MoveRequest(NamedTuple):
 
 async def _table(world: World) -> Table:
     """Fetch the shard table from the leader of group 1. Raises Refused if it does not answer."""
-    table = await world.sharding.table(world.view.leader)
+    table = await world.sharding.table(world.survey.claimant)
     if table is None:
         raise Refused("no leader of group 1 answers")
     return table
@@ -132,7 +132,7 @@ class MoveReplica(Moves):
 
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice([group for group in table.groups if group.id != HOME])
-        free = [name for name in world.view.answering if name not in group.replicas]
+        free = [name for name in world.survey.statuses if name not in group.replicas]
         if not free or not group.replicas:
             raise Refused(f"every node that answers has a replica of group {group.id}")
         source, target = rng.choice(group.replicas), rng.choice(free)
@@ -147,7 +147,7 @@ class MoveLeader(Moves):
 
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice(table.groups)
-        able = sorted(set(group.replicas) & set(world.view.answering) - {world.view.group_leaders.get(group.id)})
+        able = sorted(set(group.replicas) & set(world.survey.statuses) - {world.survey.group_claimants.get(group.id)})
         if not able:
             raise Refused(f"no follower of group {group.id} answers")
         target = rng.choice(able)
@@ -209,7 +209,7 @@ class KillInMove(Kill):
         async def choose() -> tuple[str, MoveRequest, str]:
             table = await _sharded_table(world)
             request = _draw_slot_move(world, table, rng)
-            victim = world.view.group_leaders.get(rng.choice((HOME, *request.groups)))
+            victim = world.survey.group_claimants.get(rng.choice((HOME, *request.groups)))
             if victim is None or victim in world.claims:
                 raise Refused("the chosen group has no known leader, or another fault has claimed its leader")
             world.claims[victim] = fault.number

@@ -2,8 +2,8 @@
 
 A fault hook is code inside a dkv node that injects faults on request. It is controlled through the node's fault port.
 
-``World`` also holds the latest observation of the cluster (``View``), which ``resolve`` uses to turn a fault's roles,
-such as "leader", into nodes.
+``World`` also holds the latest ``Survey`` of the cluster, which ``resolve`` uses to turn a fault's roles, such as
+"leader", into nodes. That role means the claimant: a leader that is cut off is still worth a fault.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dkv.slots import HOME
 from dkv_harness.cluster.damage import Aim
-from dkv_harness.cluster.shards import Table
 from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.links import Links
-from dkv_harness.history.records import NodeSample
+from dkv_harness.survey.shards import Table
+from dkv_harness.survey.survey import Survey
 from dkv_harness.system import CLIENTS, Link, Members, System
 
 if TYPE_CHECKING:
@@ -34,47 +34,14 @@ GROUP_LEADER = "group-leader"
 """The role that selects the leader of any Raft group but the first."""
 
 
-@dataclass(frozen=True, slots=True)
-class View:
-    """The latest observation of the cluster. ``leader`` is the node that claims to lead in the highest term, or ""."""
-
-    nodes: tuple[str, ...] = ()
-    samples: Mapping[str, NodeSample] = field(default_factory=dict)
-    at_s: float = -1.0
-
-    @property
-    def leader(self) -> str:
-        led = [(sample.term, name) for name, sample in self.samples.items() if sample.role == "leader"]
-        return max(led)[1] if led else ""
-
-    @property
-    def group_leaders(self) -> dict[int, str]:
-        """The leader of the highest term in each group that has one."""
-        replicas = ((name, replica) for name, sample in self.samples.items() for replica in sample.replicas)
-        led = sorted((replica.term, replica.group, name) for name, replica in replicas if replica.role == "leader")
-        return {group: name for _, group, name in led}
-
-    @property
-    def answering(self) -> list[str]:
-        return [name for name, sample in self.samples.items() if sample.role]
-
-    @property
-    def term(self) -> int:
-        return max((sample.term for sample in self.samples.values()), default=0)
-
-    @property
-    def commit(self) -> int:
-        return max((sample.commit for sample in self.samples.values()), default=0)
-
-
-def resolve(roles: Sequence[str], view: View, taken: Collection[str], rng: random.Random) -> tuple[str, ...]:
+def resolve(roles: Sequence[str], survey: Survey, taken: Collection[str], rng: random.Random) -> tuple[str, ...]:
     """Choose a distinct node for each role, in order, from the nodes that are not in ``taken``.
 
     "all" selects every free node, and fewer nodes are returned if the free ones run out. If no free node has a role (no
     leader is known, or another fault has reserved it), any free node is chosen, so that a plan does the same amount of
     harm in every run. The function is pure, and is called when a fault is injected.
     """
-    free = [name for name in view.nodes if name not in taken]
+    free = [name for name in survey.names if name not in taken]
     if "all" in roles:
         return tuple(free)
     chosen: list[str] = []
@@ -82,15 +49,17 @@ def resolve(roles: Sequence[str], view: View, taken: Collection[str], rng: rando
         able = [name for name in free if name not in chosen]
         if not able:
             break
-        chosen.append(_pick(role, able, view, rng))
+        chosen.append(_pick(role, able, survey, rng))
     return tuple(chosen)
 
 
-def _pick(role: str, able: Sequence[str], view: View, rng: random.Random) -> str:
+def _pick(role: str, able: Sequence[str], survey: Survey, rng: random.Random) -> str:
     wanted = {
-        "leader": [name for name in able if name == view.leader],
-        "follower": [name for name in able if name != view.leader],
-        GROUP_LEADER: [name for group, name in sorted(view.group_leaders.items()) if group != HOME and name in able],
+        "leader": [name for name in able if name == survey.claimant],
+        "follower": [name for name in able if name != survey.claimant],
+        GROUP_LEADER: [
+            name for group, name in sorted(survey.group_claimants.items()) if group != HOME and name in able
+        ],
     }.get(role, [name for name in able if name == role])
     return rng.choice(wanted or list(able))
 
@@ -223,7 +192,7 @@ async def _press_nothing(_: str, __: int, ___: int) -> None:
 class World:
     """The system under test, the means of injecting faults into it, and the state that its faults share.
 
-    The observer keeps ``view`` up to date, and ``poll`` makes it observe at once.
+    The observer keeps ``survey`` up to date, and ``poll`` makes it observe at once.
 
     - ``claims``: for each reserved node, the number of the fault that has reserved it.
     - ``lives``: for each node, how often it has been restarted.
@@ -235,7 +204,9 @@ class World:
     hooks: FaultHooks | None = None
     members: Members | None = None
     clock: Callable[[], float] = field(default=lambda: asyncio.get_running_loop().time())
-    view: View = field(default_factory=View)
+    survey: Survey = field(default_factory=lambda: Survey(()))
+    surveyed_s: float = -1.0
+    """When the poll began that ``survey`` comes from."""
     read_at: ReadAt = _read_nothing
     poll: Callable[[], Awaitable[object]] = _poll_nothing
     press: Press = _press_nothing
@@ -259,19 +230,19 @@ class World:
     """
     kernel: Kernel | None = None
 
-    async def seen_since(self, time_s: float) -> View:
+    async def seen_since(self, time_s: float) -> Survey:
         """Wait for an observation that began after ``time_s``, and return it. After SEEN_S, return the latest one."""
         give_up = self.clock() + SEEN_S
-        while self.view.at_s < time_s and self.clock() < give_up:
+        while self.surveyed_s < time_s and self.clock() < give_up:
             await self.sleep(POLL_S)
-        return self.view
+        return self.survey
 
     async def sleep(self, seconds: float) -> None:
         await asyncio.sleep(seconds)
 
     async def dead(self, names: Sequence[str]) -> tuple[str, ...]:
         """Return those of ``names`` that have no process now."""
-        samples = {sample.node: sample for sample in await self.system.observe()}
+        samples = (await self.system.survey()).samples
         return tuple(name for name in names if name in samples and samples[name].process == "dead")
 
     async def silent(self, links: Sequence[Link]) -> bool | None:
@@ -379,16 +350,16 @@ class World:
 
         A node is replaced only while the rest of the cluster is serving.
         """
-        view = self.view
-        self.damaged.see(view.samples, view.at_s)
-        if not any(sample.role in ("leader", "member") for sample in view.samples.values()):
+        survey = self.survey
+        self.damaged.see(survey.samples, self.surveyed_s)
+        if not any(sample.role in ("leader", "member") for sample in survey.samples.values()):
             return
-        for name in sorted(self.damaged.hit.intersection(view.nodes) - self.claims.keys()):
-            if view.samples[name].process == "dead":
+        for name in sorted(self.damaged.hit.intersection(survey.names) - self.claims.keys()):
+            if survey.samples[name].process == "dead":
                 with suppress(HarnessError):  # The supervisor is busy; the next observation tries again.
                     if await self.data_files.replace_if_refusing(name):
                         self.lives[name] += 1
-                        self.damaged.note(name, "replaced it", self.clock(), view.samples.values())
+                        self.damaged.note(name, "replaced it", self.clock(), survey.samples.values())
 
     async def require_disk(self, name: str, state: Mapping[str, Any]) -> None:
         """Like ``System.set_disk``, but wait for the hook of a node that is starting. Raises Refused."""
@@ -436,7 +407,7 @@ class World:
         await self.links.heal()
         if self.disks is not None:
             await self.disks.heal_disks()
-        samples = await self.system.observe()
+        samples = (await self.system.survey()).samples.values()
         living = [sample.node for sample in samples if sample.process != "dead"]
         await self.system.resume(living)
         if (control := self.clocks or self.hooks) is not None:

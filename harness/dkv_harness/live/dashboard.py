@@ -12,10 +12,11 @@ import msgspec
 
 from dkv_harness.cluster.columns import NodeRow, node_row
 from dkv_harness.cluster.placement import Placement
-from dkv_harness.cluster.status import NO_LEADER, NO_VOTE, NodeStatus
-from dkv_harness.cluster.survey import Member, State, Survey, headline, health
 from dkv_harness.live.meters import Pace, Traffic
 from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Poll
+from dkv_harness.survey.status import NO_LEADER, NO_VOTE, NodeStatus
+from dkv_harness.survey.survey import Member, State, Survey, health
+from dkv_harness.survey.wording import headline
 from dkv_harness.terminal import duration
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
@@ -93,7 +94,7 @@ def answer(poll: Poll, writes: Pace) -> str:
     """
     if not poll.survey.members:
         return NOTHING
-    if poll.survey.leader is None or poll.adapted:
+    if poll.survey.leader is None or poll.survey.is_adapted:
         return headline(poll.survey)
     p99 = "" if writes.p99_s is None else f" p99 {duration(writes.p99_s)}"
     return headline(poll.survey, f"commits {rate(writes.per_s)}{p99}")
@@ -144,7 +145,7 @@ def wires(poll: Poll) -> tuple[Wire, ...]:
     """Return a ``Wire`` for every ordered pair of nodes."""
     names, found = poll.survey.names, []
     for source in names:
-        status = poll.statuses.get(source)
+        status = poll.survey.statuses.get(source)
         peers = {peer.name: peer for peer in status.peers.values()} if status else {}
         for target in names:
             if source == target:

@@ -11,21 +11,20 @@ import time
 from collections.abc import AsyncGenerator, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from dkv_harness.cluster import links, security, shards
+from dkv_harness.cluster import links, security
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.observe import member_of, state_of
+from dkv_harness.cluster.observe import process_of
 from dkv_harness.cluster.roster import NODES_MAX
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import State, Survey, decisions, sightings
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.poller import AskStatus, Poller
 from dkv_harness.live.polls import Poll
 from dkv_harness.live.timeline import Timeline
+from dkv_harness.survey.survey import Survey, survey_of
 
 POLL_S = 0.5
 ELECTION_POLL_S, ELECTION_POLLING_MAX_S = 0.05, 5.0
@@ -67,12 +66,12 @@ class Monitor:
             return Poll(self._now_s(), Survey(()))
         nodes = facts["nodes"]
         self._keep_pollers(nodes)
-        states = {node["name"]: state_of(node) for node in nodes}
-        pollers = [self._pollers[name] for name, state in states.items() if state is State.RUNNING]
+        processes = Survey(tuple(map(process_of, nodes)))
+        pollers = [self._pollers[name] for name in processes.running]
         if answers := [answer for poller in pollers if (answer := poller.ask(self._pool, self._now_s())) is not None]:
             await asyncio.wait(answers, timeout=self._timeout_s)
             self._timeout_s = WAIT_S
-        return self._composed(facts["pid"], nodes, states)
+        return self._composed(facts, processes)
 
     async def rest(self, pause_s: float) -> None:
         """Wait until the next poll is due, or until a node's process ends, so that a failover is seen at once."""
@@ -111,33 +110,19 @@ class Monitor:
             poller.close()
         self._pollers = kept
 
-    def _composed(self, supervisor: int, nodes: list[dict[str, Any]], states: dict[str, State]) -> Poll:
-        now_s = self._now_s()
-        pollers = {name: poller for name, poller in self._pollers.items() if states[name] is State.RUNNING}
-        statuses = {name: status for name, poller in pollers.items() if (status := poller.status(now_s)) is not None}
-        views = {name: pollers[name].view for name in statuses}
-        seen = sightings([node["name"] for node in nodes], views)
+    def _composed(self, facts: dict[str, Any], processes: Survey) -> Poll:
+        now_s, pollers = self._now_s(), {name: self._pollers[name] for name in processes.running}
+        answers = {name: poller.answers(now_s) for name, poller in pollers.items()}
         broken = links.understood({name: poller.links for name, poller in pollers.items()})
-        usage = {name: poller.usage for name, poller in pollers.items()}
-        named = {node["name"]: node for node in nodes}
-        members = tuple(
-            member_of(node, states[name], statuses.get(name), seen, usage.get(name)) for name, node in named.items()
-        )
-        survey = Survey(members, broken.cuts, seen.strangers)
-        if survey.leader is not None:
-            survey = replace(survey, autopilot=decisions(views[survey.leader.name]))
-        table = shards.newest((pollers[name].table for name in statuses), survey.leader.name if survey.leader else None)
+        is_adapted = any(poller.ask_status for poller in self._pollers.values())
         return Poll(
             now_s,
-            replace(survey, table=table),
-            supervisor,
-            statuses,
+            survey_of(processes.members, answers, broken.cuts, is_adapted=is_adapted),
+            facts["pid"],
             meters={name: poller.meters for name, poller in pollers.items() if poller.meters is not None},
-            digests={name: poller.digest for name, poller in pollers.items() if poller.digest is not None},
             broken=broken,
             ends=dict(self._ends),
-            can_cut=bool(nodes) and all(node["fault"] for node in nodes),
-            adapted=any(poller.ask_status for poller in self._pollers.values()),
+            can_cut=bool(facts["nodes"]) and all(node["fault"] for node in facts["nodes"]),
         )
 
 

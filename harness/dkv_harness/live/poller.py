@@ -14,12 +14,14 @@ from typing import Any
 import msgspec
 import psutil
 
-from dkv_harness.cluster import shards
 from dkv_harness.cluster.exchange import ANONYMOUS, Credentials, KeptConnections, Reply, Unanswered, body_of, exchange
+from dkv_harness.cluster.observe import digest_of, status_of
 from dkv_harness.cluster.process import watch
-from dkv_harness.cluster.status import Digest, NodeStatus, digest_of, status_of
 from dkv_harness.live import meters
 from dkv_harness.live.meters import Meters
+from dkv_harness.survey import shards
+from dkv_harness.survey.status import Digest, NodeStatus
+from dkv_harness.survey.survey import Answers
 
 ANSWER_S = 1.0
 DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
@@ -68,7 +70,11 @@ class Poller:
         self._unwatch = None if self.pid is None else watch(self.pid, self._on_process_end)
         """The function that stops watching the process, or None once the process has ended."""
 
-    def status(self, now_s: float) -> NodeStatus | None:
+    def answers(self, now_s: float) -> Answers:
+        """Return what the node has last answered."""
+        return Answers(self._fresh_status(now_s), self.digest, self.view, self.table, self.usage)
+
+    def _fresh_status(self, now_s: float) -> NodeStatus | None:
         """Return the last status, unless it is too old or the process has ended."""
         if self._status is None or self._unwatch is None or (age_s := now_s - self._heard_s) >= STATUS_AGE_MAX_S:
             return None

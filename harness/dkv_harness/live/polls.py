@@ -12,17 +12,9 @@ from itertools import pairwise
 import msgspec
 
 from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.status import Digest, NodeStatus
-from dkv_harness.cluster.survey import (
-    Member,
-    Survey,
-    headline,
-    leader_changes,
-    member_changes,
-    new_decisions,
-    trouble_changes,
-)
 from dkv_harness.live.meters import Meters
+from dkv_harness.survey.survey import Member, Survey
+from dkv_harness.survey.wording import headline, leader_changes, member_changes, new_decisions, trouble_changes
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,14 +32,10 @@ class Poll:
     at_s: float
     survey: Survey
     supervisor: int = 0
-    statuses: Mapping[str, NodeStatus] = field(default_factory=dict)
     meters: Mapping[str, Meters] = field(default_factory=dict)
-    digests: Mapping[str, Digest] = field(default_factory=dict)
     broken: Broken = field(default_factory=Broken)
     ends: Mapping[str, float] = field(default_factory=dict)
     can_cut: bool = False
-    adapted: bool = False
-    """Whether the system is not dkv but has an adapter. Its nodes report only their roles, terms and indexes."""
 
 
 # ---- what changed between two polls
@@ -166,7 +154,7 @@ def _last_sign_s(reign: Leadership, poll: Poll) -> float:
     """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended."""
     heard = [
         poll.at_s - (status.leader_contact_s or 0.0)
-        for status in poll.statuses.values()
+        for status in poll.survey.statuses.values()
         if status.leader is not None and (status.leader.id, status.term) == (reign.leader, reign.term)
     ]
     return max(reign.until_s, poll.ends.get(reign.leader, 0.0), *heard)

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from dkv_harness.cluster.placement import placement
-from dkv_harness.cluster.status import Digest
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
 from dkv_harness.live.meters import Meters, Traffic, traffic
 from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, gaps, happenings, updated_leaderships
+from dkv_harness.survey.status import Digest
 
 LASTING_S = 1.5
 """How long a disagreement must last to be shown. This is longer than an election."""
@@ -33,8 +33,8 @@ def opinions(poll: Poll) -> list[str]:
     if leader is None or leader.status is None:
         return []
     held: dict[str, list[str]] = {}
-    for name, status in poll.statuses.items():
-        if name == leader.name or not status.role or (poll.adapted and status.role == "follower"):
+    for name, status in poll.survey.statuses.items():
+        if name == leader.name or (poll.survey.is_adapted and status.role == "follower"):
             continue
         if status.role == "leader":
             held.setdefault(f"leads as well (term {status.term})", []).append(name)
@@ -124,14 +124,15 @@ class Timeline:
             happenings=self._happenings,
             disagreements=(*self._damage(), *self._lasting(poll.at_s)),
             placement=placement(poll.survey),
-            adapted=poll.adapted,
+            adapted=poll.survey.is_adapted,
         )
 
     def _remember(self, poll: Poll) -> None:
         heard: dict[int, dict[str, Digest]] = {}
-        for name, reported in poll.digests.items():
-            for digest in reported.groups or (reported,):
-                heard.setdefault(digest.id, {})[name] = digest
+        for member in poll.survey.members:
+            if member.digest is not None:
+                for digest in member.digest.groups or (member.digest,):
+                    heard.setdefault(digest.id, {})[member.name] = digest
         for group, digests in heard.items():
             self._digests[group] = remembered(self._digests.get(group, {}), digests)
 

@@ -15,6 +15,7 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import FaultRecord, NodeSample, Phase
 from dkv_harness.report.operations import answered
+from dkv_harness.survey.survey import claimant_among
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,12 +162,6 @@ def removals(samples: Iterable[NodeSample]) -> Mapping[str, float]:
     return gone
 
 
-def leader_of(samples: Iterable[NodeSample]) -> NodeSample | None:
-    """Return the running node that claims leadership in the highest term, if any."""
-    claims = [sample for sample in samples if sample.role == "leader" and sample.process == "running"]
-    return max(claims, key=lambda sample: sample.term, default=None)
-
-
 def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
     """Return the intervals without a leader, each from the first poll that found none to the next that found one.
 
@@ -177,7 +172,7 @@ def leaderless(samples: Sequence[NodeSample], end_s: float) -> tuple[Gap, ...]:
     gaps: list[Gap] = []
     since: float | None = None
     for poll in rounds(samples):
-        leads = leader_of(poll) is not None
+        leads = claimant_among({sample.node: sample for sample in poll if sample.process == "running"})
         if not leads and since is None:
             since = poll[0].time_s
         elif leads and since is not None:

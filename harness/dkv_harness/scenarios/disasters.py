@@ -18,13 +18,13 @@ from dkv.slots import HOME, SLOTS, slot_of
 from dkv_harness.cluster import membership, security
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.cluster.layout import ONE_GROUP
-from dkv_harness.cluster.shards import Table
-from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.experiment import copies
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.scenarios.steps import WAIT_S, Scenario, StepFailed
 from dkv_harness.supervised import dkv_backups
+from dkv_harness.survey.shards import Table
+from dkv_harness.survey.status import NodeStatus
 from dkv_harness.system import Client, NotApplied, Unknown
 
 SIDE_KEY = "witness"
@@ -211,7 +211,7 @@ async def _bring_back_lost(
     the old one.
     """
     system, first_event = scenario.system, len(scenario.events)
-    await system.observe()
+    await system.refresh()
     new = system.nodes
     async with AsyncExitStack() as stack:
 

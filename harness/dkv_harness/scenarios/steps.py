@@ -12,7 +12,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, contextmanager
 from typing import Any
 
-from dkv_harness.cluster.shards import Table
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.checks import SHOWN_MAX
 from dkv_harness.experiment.experiment import Experiment
@@ -20,6 +19,7 @@ from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.survey.shards import Table
 from dkv_harness.system import Unrestorable
 from dkv_harness.workloads.random_clients import RandomClients
 
@@ -111,8 +111,8 @@ class Scenario:
     async def leader(self) -> str:
         """Return the leader's name, after waiting for an election if necessary."""
         async for _ in self.polls():
-            if leaders := [sample for sample in await self.system.observe() if sample.role == "leader"]:
-                return max(leaders, key=lambda sample: sample.term).node
+            if leader := (await self.system.survey()).leader:
+                return leader.name
         raise StepFailed(f"there was no leader for {WAIT_S:g} s")
 
     async def settled(self) -> Table:

@@ -9,12 +9,12 @@ from dkv.client import DkvError, Set
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
-from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, pair
 from dkv_harness.scenarios.steps import Scenario
 from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.survey.status import NodeStatus
 
 CLIENT_S = 5.0
 """The default timeout of dkv's client, because a user with the default settings must see no error."""

@@ -10,20 +10,20 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from dkv_harness.clients.adapted_client import FAILURES, AdaptedClient, answer_of, plain, status_of, why_silent
+from dkv_harness.clients.adapted_client import FAILURES, AdaptedClient, answer_of, ask_adapter, plain, why_silent
 from dkv_harness.cluster import crashes, data_files, ports, roster, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.roster import HERE, Place, Places, Roster
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, Undecided, in_words
-from dkv_harness.history.records import NodeSample
 from dkv_harness.injectors.faketime import MONOTONIC, WALL, FakeClocks
 from dkv_harness.injectors.network_kernel import KernelNetwork
 from dkv_harness.supervised.base import Supervised
+from dkv_harness.survey.survey import Survey, survey_of
 from dkv_harness.system import Ability, NotApplied, Unknown
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapter import Adapter, Node, Role, Status, Unsupported
+from dkv_harness.systems.adapter import Adapter, Node, Role, Unsupported
 
 SERVE_S = 90.0
 """The timeout for a new cluster to serve. Five JVMs that start on a busy machine need a third of this time."""
@@ -189,20 +189,18 @@ class AdaptedSystem(Supervised):
         """Return a client that talks only to this node."""
         return AdaptedClient(self.adapter, self.layout, [node for node in self.layout if node.name == name], timeout_s)
 
-    async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
-        """Sample the state of every node.
+    async def survey(self, *, digests: bool = False) -> Survey:
+        """Ask every running node for its status.
 
         ``digests`` is ignored. An adapter's digests have no log index, so they can be compared only when the load has
         stopped (see the method ``digests``).
         """
-        copies = dict(self._copies)
-        processes = {name: process for name, (_, process) in (await self._processes()).items()}
-        running = [node for node in self.layout if processes.get(node.name) == "running"]
-        answers = await asyncio.gather(*(status_of(self.adapter, node, self.layout) for node in running))
-        statuses = {node.name: status for node, status in zip(running, answers, strict=True) if status}
-        for name in statuses.keys() & copies.keys():
+        copies, processes = dict(self._copies), await self._processes()
+        answers = await ask_adapter(self.adapter, self.layout, processes.running)
+        survey = survey_of(processes.members, answers, is_adapted=True)
+        for name in survey.statuses.keys() & copies.keys():
             self._copies.pop(name, None)  # The node serves again, and may have acknowledged writes that the copy lacks.
-        return [_sample(name, process, statuses) for name, process in processes.items()]
+        return survey
 
     async def digests(self) -> Mapping[str, str | None]:
         """Return a digest of each node's own copy of the data, or None for a node that gives none."""
@@ -291,11 +289,12 @@ class AdaptedSystem(Supervised):
 
     async def _lacking(self) -> str:
         """Return why the cluster does not serve yet, or "" if it does."""
-        for node, sample in zip(self.layout, await self.observe(), strict=True):
-            if not sample.role:
+        statuses = (await self.survey()).statuses
+        for node in self.layout:
+            if node.name not in statuses:
                 why = await why_silent(self.adapter, node, self.layout)
                 return f"{node.name} does not answer at {node.address} ({why})"
-            if sample.role == Role.CANDIDATE:
+            if statuses[node.name].role == Role.CANDIDATE:
                 return f"{node.name} knows no leader at {node.address}"
         if (error := await _first_write(self.client(WRITE_S))) is None:
             return ""
@@ -325,20 +324,3 @@ def _copied(source: Path, target: Path) -> Path:
         for path in target.iterdir() if target.exists() else ():
             shutil.rmtree(path) if path.is_dir() and not path.is_symlink() else path.unlink()
         return shutil.copytree(source, target, symlinks=True, dirs_exist_ok=True)
-
-
-def _sample(name: str, process: str, statuses: Mapping[str, Status]) -> NodeSample:
-    if (status := statuses.get(name)) is None:
-        return NodeSample(time_s=0.0, node=name, process=process)
-    leaders = [other for other, its in statuses.items() if its.role == Role.LEADER and its.term == status.term]
-    return NodeSample(
-        time_s=0.0,
-        node=name,
-        process=process,
-        role=str(status.role),
-        term=status.term,
-        leader=leaders[0] if len(leaders) == 1 and status.role != Role.CANDIDATE else "",
-        commit=status.commit,
-        applied=status.applied,
-        last=status.commit,
-    )

@@ -12,7 +12,7 @@ import subprocess
 from collections.abc import Sequence
 from dataclasses import replace
 
-from dkv_harness.clients.adapted_client import status_of
+from dkv_harness.clients.adapted_client import ask_adapter
 from dkv_harness.cluster import flood, observe, ports, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import READY_S, Cluster, Say
@@ -21,10 +21,10 @@ from dkv_harness.cluster.exchange import KeptConnections
 from dkv_harness.cluster.operator import NETWORK_VERBS
 from dkv_harness.cluster.roster import Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.status import NodeStatus
-from dkv_harness.cluster.survey import Sightings, State, Survey, quorum_runs
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.supervised.adapted import SERVE_S, AdaptedSystem, lay_out
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import Answers, Survey, quorum_runs, survey_of
 from dkv_harness.system import Ability
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role
@@ -82,20 +82,13 @@ class AdaptedCluster(Cluster):
 
     def status(self, name: str) -> NodeStatus | None:
         """Return one node's own status, or None if it does not answer. Blocks for a second at most."""
-        return asyncio.run(self._statuses([name]))[name]
+        return asyncio.run(ask_adapter(self._adapter, tuple(self._nodes.values()), [name])).get(name, Answers()).status
 
     def survey(self, *, detailed: bool = False, kept: KeptConnections | None = None) -> Survey:
-        facts = ask(self.run_dir, "state")["nodes"]
-        states = {node["name"]: observe.state_of(node) for node in facts}
-        statuses = asyncio.run(self._statuses([name for name, state in states.items() if state is State.RUNNING]))
-        usage = observe.usage_of([node["pid"] for node in facts if node["running"]]) if detailed else {}
-        members = (
-            observe.member_of(
-                node, states[node["name"]], statuses.get(node["name"]), Sightings(), usage.get(node["pid"])
-            )
-            for node in facts
-        )
-        return Survey(tuple(replace(member, scheme="tcp") for member in members))
+        processes = observe.processes(self.run_dir, "tcp")
+        answers = asyncio.run(ask_adapter(self._adapter, tuple(self._nodes.values()), processes.running))
+        answers = observe.with_usage(processes.members, answers) if detailed else answers
+        return survey_of(processes.members, answers, is_adapted=True)
 
     def start_named(self, names: Sequence[str]) -> list[str]:
         """Start these nodes, and wait until each answers and is not a candidate. Raises Undecided without a quorum."""
@@ -126,11 +119,3 @@ class AdaptedCluster(Cluster):
         asyncio.run(system.wait_serving(deadline, is_new=not self._roster.founded))
         ask(self.run_dir, "founded")
         return self._adapter.version()
-
-    async def _statuses(self, names: Sequence[str]) -> dict[str, NodeStatus | None]:
-        nodes = tuple(self._nodes.values())
-        answers = await asyncio.gather(*(status_of(self._adapter, self._nodes[name], nodes) for name in names))
-        return {
-            name: None if status is None else NodeStatus(str(status.role), status.term, status.commit, status.applied)
-            for name, status in zip(names, answers, strict=True)
-        }

@@ -23,7 +23,7 @@ from dkv_harness.cluster.control import ANSWER_S, ask
 from dkv_harness.cluster.crashes import Armed, Exits, Life, Sign
 from dkv_harness.cluster.fault_ports import Unreached
 from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.observe import cpu_share, is_paused
+from dkv_harness.cluster.observe import process_of
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.roster import Place, Roster
@@ -32,6 +32,7 @@ from dkv_harness.disk.mounts import LOG, Mount
 from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.masking import masked
+from dkv_harness.survey.survey import Member, State, Survey
 from dkv_harness.system import Link, Shape
 
 END_GRACE_S = 2.0
@@ -251,13 +252,12 @@ class Supervised:
         self._facts = {node["name"]: node for node in facts}
         return facts
 
-    async def _processes(self) -> dict[str, tuple[dict[str, Any], str]]:
-        """Return each node's facts and the state of its process: "running", "paused" or "dead"."""
+    async def _processes(self) -> Survey:
+        """Return a survey of the processes alone. Without a supervisor, all are dead."""
         try:
-            facts = await self.refresh()
+            return Survey(tuple(map(process_of, await self.refresh())))
         except HarnessError:
-            return {name: (node, "dead") for name, node in self._facts.items()}
-        return {node["name"]: (node, _process(node)) for node in facts}
+            return Survey(tuple(Member(name, node["rest"], State.DEAD) for name, node in self._facts.items()))
 
     async def _ask(self, verb: str, timeout_s: float = ANSWER_S, **arguments: Any) -> dict[str, Any]:
         return await asyncio.to_thread(ask, self.run_dir, verb, timeout_s, **arguments)
@@ -274,9 +274,3 @@ class Supervised:
             startup.give_up(supervisor, END_GRACE_S)
         for mount in mounts:
             mount.close()
-
-
-def _process(node: dict[str, Any]) -> str:
-    if not node["running"]:
-        return "dead"
-    return "paused" if cpu_share(node) == 1 and is_paused(node["pid"]) else "running"

@@ -19,7 +19,7 @@ from dkv.client.watches.watch_aio import AsyncWatch
 from dkv_harness.clients.dkv_client import DkvClient, MakeClient
 from dkv_harness.clients.dkv_default_clients import DefaultClients
 from dkv_harness.clients.dkv_pipeline import DkvPipeliner
-from dkv_harness.cluster import corruption, crashes, damage_log, membership, moves, observe, security, shards, startup
+from dkv_harness.cluster import corruption, crashes, damage_log, membership, moves, observe, security, startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.exchange import (
@@ -33,17 +33,19 @@ from dkv_harness.cluster.exchange import (
     get_all,
 )
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
+from dkv_harness.cluster.observe import status_of
 from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.status import Digest, NodeStatus, digest_of, status_of
-from dkv_harness.cluster.survey import statuses
 from dkv_harness.errors import Undecided, in_words
-from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.injectors import network_kernel
 from dkv_harness.injectors.dkv_hooks import DkvHooks
 from dkv_harness.injectors.network_kernel import KernelNetwork
 from dkv_harness.injectors.split_network import SplitNetwork
 from dkv_harness.supervised.base import OperatedNetwork, Supervised
+from dkv_harness.survey import shards
+from dkv_harness.survey.gossip import statuses
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import Survey, survey_of
 from dkv_harness.system import Ability, Change, NotApplied, Unknown
 
 CHANGE_S = 15.0
@@ -246,21 +248,13 @@ class DkvSystem(Supervised):
         async with self.session(self.nodes) as client:
             yield DkvPipeliner(client, lambda: {node.name: node.rest for node in self.roster.nodes}, self.user)
 
-    async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
-        """Sample every node through ``/status``, and with ``digests`` through ``/hashkv`` as well."""
-        processes = await self._processes()
-        asked = [name for name, (_, process) in processes.items() if process == "running"]
-        paths = ("/status", "/hashkv") if digests else ("/status",)
-        replies = await self._get_all((processes[name][0]["rest"], path) for path in paths for name in asked)
-        reply_by_node = dict(zip(asked, replies, strict=False))
-        hashes = dict(zip(asked, replies[len(asked) :], strict=False))
-        samples = []
-        for name, (facts, process) in processes.items():
-            status = status_of(reply_by_node.get(name), pid=facts["pid"]) or NodeStatus()
-            if status.config:
-                (self._refusing.discard if status.config.get("on_damage") == "mend" else self._refusing.add)(name)
-            samples.append(_sample(name, process, status, digest_of(hashes.get(name))))
-        return samples
+    async def survey(self, *, digests: bool = False) -> Survey:
+        members, also = (await self._processes()).members, [observe.DIGESTS] if digests else []
+        answers = await asyncio.to_thread(observe.ask_nodes, members, also, self.cluster.credentials, self._kept)
+        for name, its in answers.items():
+            if its.status is not None and its.status.config:
+                (self._refusing.discard if its.status.config.get("on_damage") == "mend" else self._refusing.add)(name)
+        return survey_of(members, answers)
 
     def crashes(self) -> Sequence[str]:
         """Return a sentence for each crash, and for each node that reported damage which the testbed did not cause.
@@ -324,8 +318,8 @@ class DkvSystem(Supervised):
     async def views(self) -> Mapping[str, Mapping[str, str]]:
         """Return each running node's view of the members, from ``/nodes``. A reply from another node is ignored."""
         processes = await self._processes()
-        asked = [name for name, (_, process) in processes.items() if process == "running"]
-        replies = await self._get_all((processes[name][0]["rest"], "/nodes") for name in asked)
+        asked = processes.running
+        replies = await self._get_all((processes.member(name).rest, observe.GOSSIP) for name in asked)
         bodies = {name: body_of(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
         return {name: statuses(body) for name, body in bodies.items() if body}
 
@@ -369,44 +363,3 @@ class DkvSystem(Supervised):
 
     def _place(self, number: int) -> Place:
         return self._on_disk(number, HERE if self.kernel is None else self.kernel.place(number))
-
-
-def _sample(name: str, process: str, status: NodeStatus, digest: Digest | None) -> NodeSample:
-    """Build a node's sample. The role is left empty if the node does not answer, is still starting or is damaged."""
-    if not status.role:
-        return NodeSample(time_s=0.0, node=name, process=process, damage=str(status.damage or ""))
-    digests = {each.id: each for each in digest.groups} if digest else {}
-    return NodeSample(
-        time_s=0.0,
-        node=name,
-        process=process,
-        role=status.role,
-        term=status.term,
-        leader=status.leader.id if status.leader else "",
-        commit=status.commit_index,
-        applied=digest.index if digest else status.applied_index,
-        last=status.last_index,
-        voters=status.voters,
-        digest=digest.digest if digest else "",
-        vote=status.vote or "",
-        settled=status.phase == "idle",
-        pid=status.pid,
-        identity=status.identity,
-        avoided=status.speed.avoided,
-        replicas=tuple(_replica_sample(replica, digests.get(replica.id)) for replica in status.groups),
-    )
-
-
-def _replica_sample(replica: shards.Replica, digest: Digest | None) -> ReplicaSample:
-    return ReplicaSample(
-        group=replica.id,
-        role=replica.role,
-        term=replica.term,
-        commit=replica.commit_index,
-        applied=digest.index if digest else replica.applied_index,
-        last=replica.last_index,
-        voters=tuple(sorted(replica.voters)),
-        digest=digest.digest if digest else "",
-        slots=replica.slots,
-        prepared=replica.prepared,
-    )

@@ -87,13 +87,13 @@ class CrashInjector:
 
     async def inject(self, number: int, crash: Crash) -> Finding:
         """Crash one node of a healthy cluster, restart it, and restore all links."""
-        clock, view = self.reads.recorder.clock, self.world.view
-        roles, began_s = assign_roles(crash, view.leader, view.nodes, self.world.lives), clock()
+        clock, survey = self.reads.recorder.clock, self.world.survey
+        roles, began_s = assign_roles(crash, survey.claimant, survey.names, self.world.lives), clock()
         self.current = Finding(number=number, crash=crash, began_s=began_s, ended_s=began_s, node=roles.victim)
         await self._prepare(crash, roles)
         armed_s = clock()
         await self.world.tell(roles.victim, lambda n: self.world.ports.points(n, {crash.point: crash.kill_at}))
-        if await self._dies(crash, view.leader, roles):
+        if await self._dies(crash, survey.claimant, roles):
             self.current = replace(self.current, died_s=clock() - armed_s)
             self.current = await self._restart(self.current, roles)
         else:
@@ -118,7 +118,7 @@ class CrashInjector:
         disk = {"volatile": crash.how != KILL, "torn": crash.how == TORN}
         await self.world.require_disk(roles.victim, disk)
         if crash.point not in INSTALL:
-            await self.world.links.cut(LINKS, around(roles.idle, self.world.view.nodes))
+            await self.world.links.cut(LINKS, around(roles.idle, self.world.survey.names))
             await self._wait_grown(lambda: self.reads.known.order.writes, AT_STAKE, STAKE_S)
 
     async def _dies(self, crash: Crash, leader: str, roles: Roles) -> bool:
@@ -130,8 +130,8 @@ class CrashInjector:
         if crash.point not in INSTALL:
             return await self._until(dead, DEATH_S)
         for entries in AWAY_ENTRIES:
-            await self.world.links.cut(LINKS, around([roles.victim], self.world.view.nodes))
-            await self._wait_grown(lambda: self.world.view.commit, entries, AWAY_S)
+            await self.world.links.cut(LINKS, around([roles.victim], self.world.survey.names))
+            await self._wait_grown(lambda: self.world.survey.commit, entries, AWAY_S)
             await self.world.links.release(LINKS)
             if await self._until(dead, INSTALL_S):
                 return True
@@ -161,7 +161,7 @@ class CrashInjector:
 
     async def _restart(self, current: Finding, roles: Roles) -> Finding:
         """Cut off the nodes that are ahead, restart the victim, and wait until it has served a read of every key."""
-        clock, nodes = self.reads.recorder.clock, self.world.view.nodes
+        clock, nodes = self.reads.recorder.clock, self.world.survey.names
         # Isolate the nodes that are ahead first, or the returning idle nodes would get the writes from them.
         await self.world.links.cut(LINKS, around((*roles.ahead, *roles.idle), nodes))
         await self.world.links.cut(LINKS, around(roles.ahead, nodes))

@@ -17,6 +17,9 @@ from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Undecided
 from dkv_harness.history.records import NodeSample
+from dkv_harness.survey.survey import Survey
+
+from tests.harness.surveys import survey_from
 
 pytestmark = pytest.mark.asyncio
 
@@ -32,12 +35,15 @@ class Told:
     def facts(self, name: str) -> dict[str, Any]:
         return {"rest": name, "exit_code": 1 if self.roles[self.nodes.index(name)] == "dead" else None}
 
-    async def observe(self) -> list[NodeSample]:
+    async def survey(self) -> Survey:
         self.observed += 1
-        return [
-            NodeSample(time_s=0, node=name, process="", role=role.strip("?"), term=7, leader="" if "?" in role else "x")
+        samples = [
+            NodeSample(
+                time_s=0, node=name, process="running", role=role.strip("?"), term=7, leader="" if "?" in role else "x"
+            )
             for name, role in zip(self.nodes, self.roles, strict=True)
         ]
+        return survey_from(samples, is_adapted=self.is_adapted)
 
     async def kill(self, names: Sequence[str]) -> None: ...
 
@@ -48,6 +54,7 @@ class Told:
 def contender(path: Path, roles: str, kind: type[Contender] = DkvNodes) -> Any:
     made: Any = kind.__new__(kind)
     made.name, made.system = "fake", Told(path, roles.split())
+    made.system.is_adapted = kind is AdaptedNodes
     return made
 
 

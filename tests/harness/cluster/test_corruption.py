@@ -10,9 +10,10 @@ from dkv_harness.cluster import corruption, roster
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.status import Damage, NodeStatus
-from dkv_harness.cluster.survey import Member, State, Survey, changes, headline, quorum_runs
 from dkv_harness.errors import Refused, UsageError
+from dkv_harness.survey.status import Damage, NodeStatus
+from dkv_harness.survey.survey import Member, State, Survey, quorum_runs
+from dkv_harness.survey.wording import changes, headline
 
 
 def stopped(path: Path, count: int, layout: Layout) -> RunDir:

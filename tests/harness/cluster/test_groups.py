@@ -6,16 +6,19 @@ import dataclasses
 import random
 
 import pytest
-from dkv_harness.cluster import layout, placement, roster, shards
+from dkv_harness.cluster import layout, placement, roster
 from dkv_harness.cluster.layout import ONE_GROUP, UNSAID, Layout
 from dkv_harness.cluster.moves import is_settled
 from dkv_harness.cluster.selectors import select
-from dkv_harness.cluster.shards import Decision, Group, Move
-from dkv_harness.cluster.survey import changes, headline, serves
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.live.polls import Digest, Poll
+from dkv_harness.live.polls import Poll
 from dkv_harness.live.screen import frame
 from dkv_harness.live.timeline import Timeline
+from dkv_harness.survey import shards
+from dkv_harness.survey.shards import Decision, Group, Move
+from dkv_harness.survey.status import Digest
+from dkv_harness.survey.survey import serves
+from dkv_harness.survey.wording import changes, headline
 from msgspec.structs import replace
 
 from tests.harness.sharded import NODES, TABLE, survey
@@ -72,7 +75,8 @@ def test_digests_are_compared_within_a_group() -> None:
     def seen(digest: str) -> tuple[str, ...]:
         told = {"n2": "b", "n3": digest}
         digests = {node: Digest(7, "a", groups=(Digest(7, "a", 1), Digest(7, its, 2))) for node, its in told.items()}
-        return Timeline().see(Poll(1.0, survey(), digests=digests)).disagreements
+        members = tuple(dataclasses.replace(each, digest=digests.get(each.name)) for each in survey().members)
+        return Timeline().see(Poll(1.0, dataclasses.replace(survey(), members=members))).disagreements
 
     assert seen("b") == ()
     assert seen("c")[0].startswith("DIFFERENT DATA at index 7 of group 2: n2 / n3")

@@ -13,8 +13,8 @@ from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.exchange import exchange
 from dkv_harness.cluster.observe import is_paused
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.survey import State
 from dkv_harness.errors import UsageError
+from dkv_harness.survey.survey import State
 
 from dkv.errors import VerbExit
 from tests.harness.command import Harness

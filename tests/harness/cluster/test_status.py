@@ -6,7 +6,7 @@ import time
 
 import pytest
 from dkv_harness.cluster.exchange import Reply
-from dkv_harness.cluster.status import status_of
+from dkv_harness.cluster.observe import status_of
 
 FIRST_RELEASE = {
     "pid": 7,

@@ -6,11 +6,11 @@ import re
 
 import pytest
 from dkv_harness.cli import examination
-from dkv_harness.cluster.status import NodeStatus
-from dkv_harness.cluster.survey import Member, State, Survey
 from dkv_harness.cluster.view import View
 from dkv_harness.doctor import Finding, counted
 from dkv_harness.doctor import State as Verdict
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import Member, State, Survey
 
 SURVEY = Survey(
     (

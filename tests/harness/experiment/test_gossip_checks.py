@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 import pytest
-from dkv_harness.cluster.survey import statuses
 from dkv_harness.experiment.gossip_checks import NAME, convergence, differences
 from dkv_harness.history.records import NodeSample, Validity
+from dkv_harness.survey.gossip import statuses
 
 A, F, LEFT = "alive", "failed", "left"
 

@@ -10,10 +10,11 @@ import pytest
 from dkv_harness.experiment import assumptions
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
-from dkv_harness.faults.world import View
 from dkv_harness.history.records import FaultRecord, NodeSample, Phase
+from dkv_harness.survey.survey import Survey
 
 from tests.harness.fake_system import FakeSystem
+from tests.harness.surveys import survey_from
 from tests.harness.virtual_time import run
 
 
@@ -33,8 +34,7 @@ def tormented(
     async def look(nemesis: Nemesis) -> None:
         while True:
             at_s = nemesis.world.clock()
-            samples = await system.observe()
-            nemesis.world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
+            nemesis.world.survey, nemesis.world.surveyed_s = await system.survey(), at_s
             await asyncio.sleep(0.1)
 
     async def body() -> None:
@@ -64,16 +64,16 @@ def tormented(
 def test_a_fault_may_last_until_another_node_leads(takeover_s: float, role: str, healed_s: float) -> None:
     records: list[FaultRecord] = []
 
-    def view(*roles: str) -> View:
+    def view(*roles: str) -> Survey:
         samples = [NodeSample(time_s=0, node=f"n{n}", process="running", role=its) for n, its in enumerate(roles, 1)]
-        return View(tuple(sample.node for sample in samples), {sample.node: sample for sample in samples}, 99)
+        return survey_from(samples)
 
     async def body() -> None:
         await (system := FakeSystem(3, 1)).start()
         loop = asyncio.get_running_loop()
         world, zero_s = system.target().world(loop.time), loop.time()
-        world.view = view("leader", role, role)
-        loop.call_later(takeover_s, setattr, world, "view", view("leader", "leader", role))
+        world.survey, world.surveyed_s = view("leader", role, role), 99
+        loop.call_later(takeover_s, setattr, world, "survey", view("leader", "leader", role))
         nemesis = Nemesis(world, 1, lambda: loop.time() - zero_s, records.append)
         await nemesis.run([fault(1, "isolate-leader", 1, 1, "leader", failover_s=10)])
 
@@ -111,9 +111,9 @@ def test_a_fault_that_is_stopped_between_its_steps_is_recorded_as_undecided() ->
 
     async def body() -> None:
         await (system := Stuck(3, 1)).start()
-        clock, samples = asyncio.get_running_loop().time, await system.observe()
+        clock, survey = asyncio.get_running_loop().time, await system.survey()
         world = system.target().world(clock)
-        world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, clock())
+        world.survey, world.surveyed_s = survey, clock()
         with pytest.raises(TimeoutError):
             await asyncio.wait_for(Nemesis(world, 1, clock, records.append).run(faults), 5.0)
 

@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
+from dkv_harness.survey.survey import Survey
 
 from tests.harness.fake_system import FakeSystem
+from tests.harness.surveys import survey_from
 from tests.harness.virtual_time import run
 
 
@@ -19,11 +20,11 @@ class Overtaken(FakeSystem):
 
     asked = 0
 
-    async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
+    async def survey(self, *, digests: bool = False) -> Survey:
         self.asked += 1
         said = NodeSample(time_s=0.0, node="n1", process="running", role="follower", term=self.asked)
         await asyncio.sleep(1.0 / self.asked)
-        return [said]
+        return survey_from([said])
 
 
 class Restarted(FakeSystem):
@@ -31,14 +32,16 @@ class Restarted(FakeSystem):
 
     asked = 0
 
-    async def observe(self, *, digests: bool = False) -> Sequence[NodeSample]:
+    async def survey(self, *, digests: bool = False) -> Survey:
         self.asked += 1
         commit = 100 // self.asked
-        return [
-            NodeSample(
-                time_s=0.0, node="n1", process="running", role="follower", commit=commit, last=100, pid=self.asked
-            )
-        ]
+        return survey_from(
+            [
+                NodeSample(
+                    time_s=0.0, node="n1", process="running", role="follower", commit=commit, last=100, pid=self.asked
+                )
+            ]
+        )
 
 
 def test_a_node_that_a_person_restarted_may_begin_with_less() -> None:

@@ -14,7 +14,7 @@ from dkv_harness.faults.catalog import KINDS, asked, chosen, possible
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection
 from dkv_harness.faults.schedules import lone_witness, overtaken, thin_majority
 from dkv_harness.faults.schedules.figure_eight import WRITES
-from dkv_harness.faults.world import View, World, resolve
+from dkv_harness.faults.world import World, resolve
 from dkv_harness.system import Ability
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -36,8 +36,7 @@ def as_fault(kind: str, draft: Draft) -> Fault:
 
 async def look(world: World) -> None:
     at_s = world.clock()
-    samples = await world.system.observe()
-    world.view = View(tuple(s.node for s in samples), {s.node: s for s in samples}, at_s)
+    world.survey, world.surveyed_s = await world.system.survey(), at_s
 
 
 async def watch(world: World) -> None:
@@ -69,7 +68,7 @@ async def life(
     background = [asyncio.ensure_future(watch(world)), asyncio.ensure_future(write(system))]
     await asyncio.sleep(0.5)
     fault = as_fault(kind, KINDS[kind].draw(rng, ClusterShape(len(system.nodes))))
-    nodes = resolve(fault.targets, world.view, (), rng)
+    nodes = resolve(fault.targets, world.survey, (), rng)
     injection = await KINDS[kind].inject(world, fault, nodes, rng)
     await asyncio.sleep(fault.duration_s)
     fired = await KINDS[kind].probe(world, fault, injection)

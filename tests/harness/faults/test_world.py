@@ -3,22 +3,27 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
-from dkv_harness.faults.world import View, resolve
+from dkv_harness.cluster.links import around
+from dkv_harness.faults.world import resolve
 from dkv_harness.history.records import NodeSample
+from dkv_harness.survey.survey import Survey
+
+from tests.harness.surveys import survey_from
 
 NODES = ("n1", "n2", "n3", "n4", "n5")
 
 
-def view(leader: str = "n2") -> View:
+def view(leader: str = "n2") -> Survey:
     samples = {
         name: NodeSample(
             time_s=0, node=name, process="running", role="leader" if name == leader else "follower", term=3
         )
         for name in NODES
     }
-    return View(NODES, samples, 0.0)
+    return survey_from(samples.values())
 
 
 @pytest.mark.parametrize(
@@ -42,8 +47,6 @@ def test_who_is_meant(roles: tuple[str, ...], taken: tuple[str, ...], allowed: l
         assert len(chosen) == len(set(chosen))
 
 
-def test_the_leader_is_that_of_the_newest_term() -> None:
-    old = NodeSample(time_s=0, node="n1", process="running", role="leader", term=2)
-    new = NodeSample(time_s=0, node="n3", process="running", role="leader", term=4)
-    assert View(NODES, {"n1": old, "n3": new}).leader == "n3"
-    assert View(NODES, {}).leader == ""
+def test_the_role_leader_means_the_claimant_also_while_it_is_cut_off() -> None:
+    survey = replace(view(), cuts=around(["n2"], NODES))
+    assert (survey.leader, resolve(("leader",), survey, (), random.Random(1))) == (None, ("n2",))

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import msgspec
 from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.shards import Leader
-from dkv_harness.cluster.status import Digest, NodeStatus, Peer
-from dkv_harness.cluster.survey import Member, State, Survey
 from dkv_harness.live.polls import Poll
+from dkv_harness.survey.shards import Leader
+from dkv_harness.survey.status import Digest, NodeStatus, Peer
+from dkv_harness.survey.survey import Member, State, Survey
 from dkv_harness.system import Link
 
 NAMES = ("n1", "n2", "n3")
@@ -57,9 +57,10 @@ def poll(
             ended.get(name, State.RUNNING),
             pid=None if name in ended else int(name[1:]),
             status=told.get(name),
+            digest=(digests or {}).get(name),
             gossip={"alive": ("n1",)},
         )
         for name in names
     )
-    found = Poll(at_s, Survey(members, cuts), supervisor=1, statuses=told, digests=digests or {}, can_cut=True)
+    found = Poll(at_s, Survey(members, cuts), supervisor=1, can_cut=True)
     return replace(found, broken=Broken(cuts), ends=ends or {})

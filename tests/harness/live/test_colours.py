@@ -8,13 +8,13 @@ from dataclasses import replace
 from importlib import resources
 
 import pytest
-from dkv_harness.cluster.status import Trouble
-from dkv_harness.cluster.survey import State
 from dkv_harness.live.dashboard import Condition, cards
 from dkv_harness.live.polls import Poll
 from dkv_harness.live.screen import table
 from dkv_harness.live.timeline import Timeline
 from dkv_harness.report import theme
+from dkv_harness.survey.status import Trouble
+from dkv_harness.survey.survey import State
 
 from tests.harness.live.polls import poll, status
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 from dkv_harness.cluster import links
-from dkv_harness.cluster.status import NodeStatus, Trouble
-from dkv_harness.cluster.survey import State
 from dkv_harness.live.screen import FOOT, frame
 from dkv_harness.live.timeline import Timeline
+from dkv_harness.survey.status import NodeStatus, Trouble
+from dkv_harness.survey.survey import State
 from rich.cells import cell_len
 
 from tests.harness.live.polls import NAMES, poll, status

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 from dkv_harness.cluster import links
-from dkv_harness.cluster.status import Digest
-from dkv_harness.cluster.survey import State, Survey
 from dkv_harness.live.dashboard import NOTHING, Dashboard
 from dkv_harness.live.polls import KEPT_S, Poll
 from dkv_harness.live.timeline import Timeline
+from dkv_harness.survey.status import Digest
+from dkv_harness.survey.survey import State, Survey
 
 from tests.harness.live.polls import poll, status
 

@@ -84,12 +84,6 @@ def look(time_s: float, *claims: tuple[str, str, int]) -> list[NodeSample]:
     ]
 
 
-def test_a_leader_is_who_claims_the_highest_term() -> None:
-    found = statistics.leader_of(look(0, ("n1", "leader", 1), ("n2", "leader", 2), ("n3", "candidate", 3)))
-    assert found is not None
-    assert found.node == "n2"
-
-
 def test_gaps_begin_and_end_with_looks() -> None:
     samples = [
         *look(0.0, ("n1", "leader", 1), ("n2", "follower", 1)),

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.cluster.status import NodeStatus
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.scenarios.disasters import strays
 from dkv_harness.scenarios.upgrade import errors
+from dkv_harness.survey.status import NodeStatus
 
 
 def test_a_lost_race_is_no_error_of_an_upgrade() -> None:

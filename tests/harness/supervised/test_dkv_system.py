@@ -32,7 +32,7 @@ Samples = Mapping[str, NodeSample]
 async def until(system: DkvSystem, condition: Callable[[Samples], bool]) -> Samples:
     """The first observation of which the condition holds."""
     deadline = AwakeDeadline(ANSWER_S)
-    while not condition(samples := {sample.node: sample for sample in await system.observe(digests=True)}):
+    while not condition(samples := (await system.survey(digests=True)).samples):
         assert not deadline.is_over, samples
         await asyncio.sleep(0.05)
     return samples
@@ -67,7 +67,7 @@ async def test_from_start_to_stop(tmp_path: Path) -> None:
     finally:
         await system.stop()
     assert system.crashes() == []
-    assert all(sample.process == "dead" for sample in await system.observe())
+    assert all(sample.process == "dead" for sample in (await system.survey()).samples.values())
     await system.stop()  # again: never raises
     with pytest.raises(Refused, match="a run needs an empty directory"):
         await DkvSystem(RunDir(tmp_path / "cluster"), 3).start()
@@ -93,13 +93,13 @@ async def _processes(system: DkvSystem) -> None:
     assert all(sample.voters == system.nodes and sample.last >= sample.commit > 0 for sample in whole.values())
     await system.kill(["n1"])
     await system.pause(["n2"])
-    samples = {sample.node: sample for sample in await system.observe()}
+    samples = (await system.survey()).samples
     assert [(sample.process, sample.role) for sample in samples.values()][:2] == [("dead", ""), ("paused", "")]
     await system.resume(["n2"])
     await system.launch(["n1"])
     await until(system, lambda samples: all(sample.leader for sample in samples.values()))
     await system.terminate(["n3"])
-    assert (await system.observe())[2].process == "dead"
+    assert (await system.survey()).samples["n3"].process == "dead"
     await system.launch(["n3"])
     await until(system, lambda samples: all(sample.leader for sample in samples.values()))
 

@@ -16,10 +16,12 @@ from dkv_harness.experiment.target import adapted_target, lacking
 from dkv_harness.history.records import NodeSample, Verdict
 from dkv_harness.plan.drawing import draw
 from dkv_harness.supervised.adapted import AdaptedSystem
+from dkv_harness.survey.survey import Survey
 from dkv_harness.systems import Adapter, Change, Conflict, Connection, Mismatch, Node, Transaction, Version
 
 from tests.harness.chaos.runs import MANIFEST
 from tests.harness.local_checker import LocalChecker
+from tests.harness.surveys import survey_from
 from tests.harness.virtual_time import run
 
 
@@ -140,8 +142,8 @@ class MemorySystem(AdaptedSystem):
         self.layout = tuple(Node(number, "nowhere", 0) for number in (1, 2, 3))
         self._rng = random.Random(1)
 
-    async def observe(self, *, digests: bool = False) -> list[NodeSample]:
-        return [NodeSample(time_s=0.0, node=name, process="running", role="member") for name in self.nodes]
+    async def survey(self, *, digests: bool = False) -> Survey:
+        return survey_from(NodeSample(time_s=0.0, node=name, process="running", role="member") for name in self.nodes)
 
     async def launch(self, names: Sequence[str]) -> None: ...
 

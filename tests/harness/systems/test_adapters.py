@@ -78,7 +78,7 @@ async def test_from_start_to_stop(name: str, tmp_path: Path) -> None:
         with pytest.raises(Mismatch):
             await client.cas("k", first, "3")
         assert await agreed_digest(system) != before
-        roles = {sample.node: sample.role for sample in await system.observe()}
+        roles = {sample.node: sample.role for sample in (await system.survey()).samples.values()}
         is_old_nats = isinstance(adapter, Nats) and not adapter.can_sync  # It has no page that tells terms.
         assert sorted(roles.values()) == (["member"] * 3 if is_old_nats else ["follower", "follower", "leader"])
         victim = min(roles, key=roles.__getitem__)

@@ -1,9 +1,9 @@
 """When a temporary cluster is ready for its load."""
 
 import pytest
-from dkv_harness.cluster.status import NO_VOTE, NodeStatus, Trouble
-from dkv_harness.cluster.survey import Member, State, Survey
 from dkv_harness.load.cluster.temporary import all_vote
+from dkv_harness.survey.status import NO_VOTE, NodeStatus, Trouble
+from dkv_harness.survey.survey import Member, State, Survey
 
 
 @pytest.mark.parametrize(

@@ -23,10 +23,9 @@ from dkv_harness.bench.wires.wire import Wire
 from dkv_harness.clients.adapted_client import answer_of
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
-from dkv_harness.history.records import NodeSample
 from dkv_harness.measures.measurements import Cell, Loop
 from dkv_harness.supervised.adapted import PROBE_KEY, AdaptedSystem
-from dkv_harness.systems.adapter import Adapter, Connection, Node, Role
+from dkv_harness.systems.adapter import Adapter, Connection, Node
 
 T = TypeVar("T")
 
@@ -59,12 +58,6 @@ class AdaptedNodes(Contender):
 
     def peer_ports(self) -> frozenset[int]:
         return frozenset(port for node in self.system.layout for port in (node.peer_port, node.spare_port))
-
-    def role(self, sample: NodeSample) -> str:
-        """Return the node's role. In a leaderless system, the first node is treated as the leader."""
-        if sample.role == Role.MEMBER:
-            return Role.LEADER if sample.node == self.system.nodes[0] else Role.FOLLOWER
-        return sample.role
 
     def acknowledges(self, address: str, timeout_s: float = STATUS_S) -> bool:
         return self._once(address, lambda connection: connection.write(PROBE_KEY, "serving"), timeout_s) is not None

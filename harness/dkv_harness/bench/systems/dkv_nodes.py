@@ -11,7 +11,6 @@ from dkv_harness.bench.http_contender import HttpContender
 from dkv_harness.cluster.builds import Build
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.history.records import NodeSample
 from dkv_harness.supervised.dkv import DkvSystem
 
 OBSERVED = ('route="/metrics"', 'route="/status"', 'route="/v1/shards"')
@@ -44,7 +43,3 @@ class DkvNodes(HttpContender):
 
     def peer_ports(self) -> frozenset[int]:
         return frozenset(int(self.system.facts(name)["raft"].rpartition(":")[2]) for name in self.system.nodes)
-
-    def role(self, sample: NodeSample) -> str:
-        """Return the node's role, or "" while it knows no leader: a new node calls itself a follower before that."""
-        return sample.role if sample.leader else ""

@@ -49,10 +49,10 @@ class DamagedElection(Corruption):
         return Draft(milli(behind_s + ELECTION_S + SERVING_S), ("all",), {"behind_s": behind_s})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
+        if len(nodes) < max(self.nodes_min, len(world.survey.names)):
             raise Refused("another fault is using some nodes")
         (victim,) = await victims(world, fault, (), rng.sample(nodes, len(nodes)))
-        followers = [name for name in nodes if name not in (victim, world.view.leader)]
+        followers = [name for name in nodes if name not in (victim, world.survey.claimant)]
         behind = rng.sample(followers, ClusterShape(len(nodes)).spare)
         others = [name for name in nodes if name not in (victim, *behind)]
         # With an even number of nodes, one more must start early to make a majority. That node has all the writes.
@@ -70,13 +70,13 @@ class DamagedElection(Corruption):
         """Wait for the election, and send reads to its winner. On a busy machine the nodes get extra time to start."""
 
         def have_started() -> bool:
-            samples = (world.view.samples[name] for name in injection.facts if name in world.view.samples)
+            samples = (world.survey.samples[name] for name in injection.facts if name in world.survey.samples)
             return all(sample.role or sample.damage or sample.process == "dead" for sample in samples)
 
         await world.poll()
         election_s = LAST_S if have_started() else ELECTION_S
         await poll_until(world, START_S, have_started)
-        if await poll_until(world, election_s, lambda: bool(world.view.leader)):
-            await world.read_at([world.view.leader])
+        if await poll_until(world, election_s, lambda: bool(world.survey.claimant)):
+            await world.read_at([world.survey.claimant])
             await poll_for(world, SERVING_S)
         return True  # ``damage`` raises unless a file has changed

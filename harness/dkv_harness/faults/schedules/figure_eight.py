@@ -64,9 +64,9 @@ class FigureEight(Kind):
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",), parameters)
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
+        if len(nodes) < max(self.nodes_min, len(world.survey.names)):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
-        first = world.view.leader if world.view.leader in nodes else nodes[0]
+        first = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = [name for name in nodes if name != first]
         second = await self._tails(world, fault, first, others)
         if second is None:
@@ -93,7 +93,7 @@ class FigureEight(Kind):
         slow = Shape(delay_s=fault.parameters["delay_s"])
         await world.links.shape(fault.number, dict.fromkeys(permutations(others, 2), slow))
         await _apart(world, fault, [first, *others], others)
-        before = world.view.term
+        before = world.survey.term
         await world.press(first, WRITES, WRITE_BYTES)
         # The node is busy writing to its disk, and would otherwise delay every poll of the nodes.
         await world.system.pause([first])
@@ -124,8 +124,8 @@ async def _leads_and_commits(world: World, first: str) -> bool:
     Returns False if it does not become the leader.
     """
     # Read this before ``first`` leads, so that entries which it commits at once also count as new.
-    known = world.view.commit
-    if await leader_among(world, [first], world.view.term) is None:
+    known = world.survey.commit
+    if await leader_among(world, [first], world.survey.term) is None:
         return False
-    await poll_until(world, REPLICATE_S, lambda: world.view.commit > known)
+    await poll_until(world, REPLICATE_S, lambda: world.survey.commit > known)
     return True

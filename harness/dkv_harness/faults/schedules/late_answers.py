@@ -46,15 +46,15 @@ class LateAnswers(Kind):
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
+        if len(nodes) < max(self.nodes_min, len(world.survey.names)):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
-        first = world.view.leader if world.view.leader in nodes else nodes[0]
+        first = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         witness, *others = rng.sample([name for name in nodes if name != first], len(nodes) - 1)
         second = await self._force_new_leader(world, fault, first, witness, others)
         # The nodes that get no appends elect another leader after an election timeout.
         behind = {(first, name): APPENDS_DROPPED for name in (witness, *others) if name != second}
         await world.links.shape(fault.number, {(witness, first): HELD, **behind})
-        before = world.view.term
+        before = world.survey.term
         handing = asyncio.create_task(world.changes.transfer(first))
         try:
             if await leader_among(world, [first], before) is None:
@@ -72,7 +72,7 @@ class LateAnswers(Kind):
 
         Returns the leader that the ``others`` elect. Raises Refused if they elect none.
         """
-        before = world.view.term
+        before = world.survey.term
         await world.links.shape(fault.number, {(witness, first): HELD})
         await world.links.cut(fault.number, sorted(both_ways([first, witness], others)))
         async with asyncio.TaskGroup() as group:

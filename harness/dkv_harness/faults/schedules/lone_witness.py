@@ -59,9 +59,9 @@ class LoneWitness(Kind):
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        if len(nodes) < max(self.nodes_min, len(world.view.nodes)) or world.view.leader not in nodes:
+        if len(nodes) < max(self.nodes_min, len(world.survey.names)) or world.survey.claimant not in nodes:
             raise Refused("there is no leader, or another fault is using some nodes")
-        first = world.view.leader
+        first = world.survey.claimant
         others = [name for name in nodes if name != first]
         second = await self._overtake(world, fault, first, others)
         company = [first, second, *rng.sample([name for name in others if name != second], len(nodes) // 2 - 1)]
@@ -75,7 +75,7 @@ class LoneWitness(Kind):
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: list[str]) -> str:
         """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
-        before = world.view.term
+        before = world.survey.term
         await world.links.shape(fault.number, {(name, first): SILENCE for name in others})
         async with asyncio.TaskGroup() as group:
             pressing = [group.create_task(world.press(first, WRITES, WRITE_BYTES)) for _ in range(AT_ONCE)]

@@ -53,7 +53,7 @@ class Overtaken(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         (first,) = nodes
-        second = await self._overtake(world, fault, first, [name for name in world.view.nodes if name != first])
+        second = await self._overtake(world, fault, first, [name for name in world.survey.names if name != first])
         await world.press(second, MORE_WRITES, WRITE_BYTES)
         await world.links.release(fault.number)
         await poll_for(world, AFTER_S)
@@ -61,7 +61,7 @@ class Overtaken(Kind):
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str:
         """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
-        before, inwards = world.view.term, list(product(others, [first]))
+        before, inwards = world.survey.term, list(product(others, [first]))
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(delay_s=INBOUND_DELAY_S)))
         async with asyncio.TaskGroup() as group:
             group.create_task(world.press(first, SENT_WRITES, WRITE_BYTES))

@@ -44,8 +44,8 @@ class Purge(MembersKind):
         return cluster.nodes
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        leader = world.view.leader
-        if leader not in nodes or len(nodes) < max(self.nodes_min, len(world.view.nodes)):
+        leader = world.survey.claimant
+        if leader not in nodes or len(nodes) < max(self.nodes_min, len(world.survey.names)):
             raise Refused("there is no leader, or another fault is using some nodes")
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         spare = ClusterShape(len(nodes)).spare

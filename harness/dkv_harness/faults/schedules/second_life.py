@@ -49,8 +49,8 @@ class SecondLife(Kind):
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        leader = world.view.leader
-        if leader not in nodes or len(nodes) < len(world.view.nodes):
+        leader = world.survey.claimant
+        if leader not in nodes or len(nodes) < len(world.survey.names):
             raise Refused("there is no leader, or another fault is using some nodes")
         voters = [(leader, other) for other in nodes if other != leader]
         _, name = rng.choice(voters)
@@ -64,7 +64,7 @@ class SecondLife(Kind):
         await world.system.kill([name])
         await self._restart(world, name, leader, 0)
         await world.sleep(ASKED_S)
-        known = world.view.commit
+        known = world.survey.commit
         await shape(HELD, {MessageKind.READ_INDEX_REPLY: LOST})
         await world.system.kill([name])
         await shape(HELD, {MessageKind.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
@@ -82,7 +82,7 @@ class SecondLife(Kind):
         await world.launch([name])
 
         def follows() -> bool:
-            sample = world.view.samples.get(name)
+            sample = world.survey.samples.get(name)
             return sample is not None and sample.leader == leader and bool(sample.role) and sample.applied >= applied
 
         if not await poll_until(world, FOLLOWS_S, follows):

@@ -56,7 +56,7 @@ class SplitChange(MembersKind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < self.nodes_min:
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
-        old = world.view.leader if world.view.leader in nodes else nodes[0]
+        old = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = [name for name in nodes if name != old]
         slow = Shape(delay_s=fault.parameters["delay_s"])
         await world.links.shape(fault.number, {(a, b): slow for a in others for b in others if a != b})

@@ -47,9 +47,9 @@ class SplitVote(Kind):
         return Draft(milli(rng.uniform(2.0, 3.0)), ("all",))
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
+        if len(nodes) < max(self.nodes_min, len(world.survey.names)):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
-        leader = world.view.leader if world.view.leader in nodes else nodes[0]
+        leader = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         halves = others[::2], others[1::2]
         candidates = tuple(half[0] for half in halves)

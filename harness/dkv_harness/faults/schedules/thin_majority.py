@@ -66,9 +66,9 @@ class ThinMajority(Kind):
         return Draft(milli(rng.uniform(3.0, 4.0)), ("all",), {"delay_s": milli(rng.uniform(*ANSWERS_S))})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        if len(nodes) < max(self.nodes_min, len(world.view.nodes)):
+        if len(nodes) < max(self.nodes_min, len(world.survey.names)):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
-        first = world.view.leader if world.view.leader in nodes else nodes[0]
+        first = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = [name for name in nodes if name != first]
         away = rng.sample(others, ClusterShape(len(nodes)).spare)
         near = [name for name in others if name not in away]
@@ -119,11 +119,11 @@ async def _press(world: World, node: str, at_once: int, seconds: float, is_enoug
 
 def _last(world: World, name: str) -> int:
     """Return the node's last log index, or 0 if it reports none."""
-    sample = world.view.samples.get(name)
+    sample = world.survey.samples.get(name)
     return sample.last if sample is not None else 0
 
 
 def _commit(world: World, name: str) -> int:
     """Return the node's commit index, or 0 if it reports none."""
-    sample = world.view.samples.get(name)
+    sample = world.survey.samples.get(name)
     return sample.commit if sample is not None else 0

@@ -17,11 +17,11 @@ import psutil
 from dkv_harness.cluster import observe, partitions
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.status import NO_LEADER
-from dkv_harness.cluster.survey import State
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
 from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage
+from dkv_harness.survey.status import NO_LEADER
+from dkv_harness.survey.survey import State
 
 STATUS_S = 1.0
 """The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""

@@ -13,10 +13,10 @@ from dkv_harness.cluster import startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.operator import GRACE_S
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.status import NO_VOTE
-from dkv_harness.cluster.survey import Survey
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import OPEN, NoCluster, Target
+from dkv_harness.survey.status import NO_VOTE
+from dkv_harness.survey.survey import Survey
 
 PORT_OFFSET = 4_000
 """The first port offset that is tried, so that the default ports stay free for ``dkv-harness up``."""

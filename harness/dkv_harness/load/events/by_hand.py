@@ -14,11 +14,11 @@ from itertools import pairwise
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.crashes import Crash
 from dkv_harness.cluster.operator import DISK_VERBS
-from dkv_harness.cluster.survey import State
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.experiment.event_list import ENDED_BY, Event
 from dkv_harness.load.measurements.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
 from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.survey.survey import State
 
 POLLED_LEAD_S = 0.5
 """A polled event's window opens this long before it was seen, because the cluster is polled four times per second."""

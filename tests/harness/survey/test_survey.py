@@ -7,24 +7,10 @@ from typing import Any
 
 import pytest
 from dkv_harness.cluster import links
-from dkv_harness.cluster.status import NodeStatus, Trouble
-from dkv_harness.cluster.survey import (
-    Health,
-    Member,
-    State,
-    Stranger,
-    Survey,
-    changes,
-    described,
-    document,
-    electing,
-    headline,
-    health,
-    quorum,
-    serves,
-    sightings,
-    versions,
-)
+from dkv_harness.survey.gossip import Stranger, described, sightings
+from dkv_harness.survey.status import NodeStatus, Trouble
+from dkv_harness.survey.survey import Health, Member, State, Survey, electing, health, quorum, serves
+from dkv_harness.survey.wording import changes, document, headline, versions
 from dkv_harness.system import Link
 from msgspec import structs
 

@@ -1,19 +1,17 @@
-"""``NodeStatus`` is a dkv node's answer to ``GET /status``, and ``status_of`` is the testbed's only decoder of it.
+"""``NodeStatus`` is what a node says of itself: dkv's answer to ``GET /status``, or an adapter's few fields of it.
 
-The subcommands (through ``observe``), the live views and ``DkvSystem`` all use it. Every field has a default, because a
-node that is starting sends few of them, and a node of an older release lacks the newer ones.
+Every field has a default, because a node that is starting sends few of them, and a node of an older release lacks the
+newer ones.
 """
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 import msgspec
 
 from dkv.slots import HOME
-from dkv_harness.cluster.exchange import Reply, body_of
-from dkv_harness.cluster.shards import Leader, Replica
+from dkv_harness.survey.shards import Leader, Replica
 
 DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
 """Codes of troubles that nodes report. Every election causes NO_LEADER, and every new member causes NO_VOTE."""
@@ -95,7 +93,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     config: dict[str, Any] = {}
     wall_ms: float | None = None
     clock_s: float | None = None
-    """How far the node's clock is ahead of ours. ``status_of`` computes it from ``wall_ms``."""
+    """How far the node's clock is ahead of ours. ``observe.status_of`` computes it from ``wall_ms``."""
 
     def in_group(self, group: int) -> NodeStatus | None:
         """Return the status of the node's replica of that group, or None if it has no such replica."""
@@ -118,26 +116,3 @@ class Digest(msgspec.Struct, frozen=True):
     digest: str
     id: int = HOME
     groups: tuple[Digest, ...] = ()
-
-
-def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
-    """Decode a reply of ``/status``. Return None if it is not a status, or if a field differs from ``expected``.
-
-    Call it as soon as the reply arrives, because the node's clock is compared with the present time.
-    """
-    if not (body := body_of(reply, **expected)):
-        return None
-    try:
-        status = msgspec.convert(body, NodeStatus)
-    except msgspec.ValidationError:
-        return None
-    clock_s = None if status.wall_ms is None else status.wall_ms / 1000 - time.time()
-    return msgspec.structs.replace(status, voters=tuple(sorted(status.voters)), clock_s=clock_s)
-
-
-def digest_of(reply: Reply | None) -> Digest | None:
-    """Decode a reply of ``/hashkv``, or return None if it is not a digest."""
-    try:
-        return msgspec.convert(body_of(reply), Digest)
-    except msgspec.ValidationError:
-        return None

@@ -1,0 +1,417 @@
+"""A ``Survey`` is a snapshot of a whole cluster: the state of each node's process, and what each node has answered.
+
+Whoever polls nodes, at whatever pace, passes the answers to ``survey_of``. So commands, live views, faults, scenarios,
+benchmarks and load tests all judge a cluster by the same rules:
+
+- The *claimant* is the node that answers as leader in the highest term. Faults aim at it, also while it is cut off.
+- The *leader* is the claimant, if a majority can still follow it. The voters are those that it names.
+- A node reports its own *troubles*, such as a full disk. Lag and clock skew need all nodes, and are found here.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from enum import StrEnum
+from functools import cached_property
+from typing import Any, Protocol
+
+from dkv.slots import HOME
+from dkv_harness.errors import Refused
+from dkv_harness.history.records import NodeSample
+from dkv_harness.survey.gossip import Seen, Stranger, decisions, sightings
+from dkv_harness.survey.samples import adapted_sample, dkv_sample
+from dkv_harness.survey.shards import Group, Replica, Table, newest
+from dkv_harness.survey.status import Digest, NodeStatus, Trouble
+
+
+class State(StrEnum):
+    """The state of a node's process.
+
+    KILLED: a command sent it a signal. STOPPED: a command stopped it, or it left the cluster. DEAD: it failed by
+    itself.
+    """
+
+    RUNNING = "running"
+    PAUSED = "paused"
+    STOPPED = "stopped"
+    KILLED = "killed"
+    DEAD = "dead"
+
+
+LED_SHOWN_MAX = 4
+LAG_MAX = 10_000
+"""The most entries by which a node may lag without a trouble. Under the heaviest load it lags by a few hundred."""
+DAMAGED = "damaged"
+"""The trouble code of a node with damaged files, which is also shown as its role."""
+CLOCK_S_MAX = 5.0
+"""The most by which a node's clock may differ from the median of all clocks without a trouble.
+
+It is generous, because the polls of a busy cluster's nodes may be a second or two apart.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Member:
+    """One node of a survey.
+
+    ``status`` is None if the node did not answer or has no role yet. Memory and CPU are None if they were not measured.
+    ``gossip`` is its state as the other nodes see it, and is empty if that is not known.
+    """
+
+    name: str
+    rest: str
+    state: State
+    pid: int | None = None
+    exit_code: int | None = None
+    status: NodeStatus | None = None
+    memory_bytes: int | None = None
+    cpu_percent: float | None = None
+    log_start: int = 0
+    gossip_rpc: str = ""
+    gossip: Seen = field(default_factory=dict)
+    scheme: str = "http"
+    zone: str = ""
+    damage: str = ""
+    """The damage to its files that the node reports.
+
+    A damaged node has no ``status``, and counts towards no majority.
+    """
+    digest: Digest | None = None
+
+    @property
+    def url(self) -> str:
+        return f"{self.scheme}://{self.rest}"
+
+
+@dataclass(frozen=True, slots=True)
+class Answers:
+    """What a poll has learnt of one running node. What was not asked, or not answered, is None.
+
+    ``gossip`` is the body of its ``/nodes``, and ``usage`` is (resident bytes, per cent of one core).
+    """
+
+    status: NodeStatus | None = None
+    digest: Digest | None = None
+    gossip: Any = None
+    table: Table | None = None
+    usage: tuple[int, float] | None = None
+
+
+class Report(Protocol):
+    """What a node, or its replica of one group, says of itself: live, or in a run's files."""
+
+    @property
+    def role(self) -> str: ...
+
+    @property
+    def term(self) -> int: ...
+
+
+def claimant_among(reports: Mapping[str, Report]) -> str:
+    """Return the name of the node that claims to lead in the highest term, or "".
+
+    Of two in one term, as in a system that reports no terms, the later name is taken. Kept plans rely on that.
+    """
+    return max(((its.term, name) for name, its in reports.items() if its.role == "leader"), default=(0, ""))[1]
+
+
+@dataclass(frozen=True)
+class Survey:
+    """The state of all nodes at nearly one moment.
+
+    ``cuts`` has (sender, receiver) of every cut link. ``strangers`` are the other members that gossip knows.
+    ``autopilot`` has the leader's decisions (at, member, decision, reason). In a sharded cluster the leader, the term
+    and the voters are those of group 1. ``is_adapted`` says that the system is not dkv, so that its nodes report only
+    roles, terms and indexes.
+    """
+
+    members: tuple[Member, ...]
+    cuts: frozenset[tuple[str, str]] = frozenset()
+    strangers: tuple[Stranger, ...] = ()
+    autopilot: tuple[Mapping[str, Any], ...] = ()
+    table: Table | None = None
+    is_adapted: bool = False
+
+    @cached_property
+    def statuses(self) -> dict[str, NodeStatus]:
+        """The status of each node that has answered with a role, by its name."""
+        return {member.name: member.status for member in self.members if member.status is not None}
+
+    @cached_property
+    def samples(self) -> dict[str, NodeSample]:
+        """Each node as a line of a run's nodes.jsonl, by its name. The times are left 0."""
+        processes = {
+            m.name: m.state.value if m.state in (State.RUNNING, State.PAUSED) else "dead" for m in self.members
+        }
+        if self.is_adapted:
+            return {name: adapted_sample(name, process, self.statuses) for name, process in processes.items()}
+        return {m.name: dkv_sample(m.name, processes[m.name], m.status, m.digest, m.damage) for m in self.members}
+
+    @cached_property
+    def groups(self) -> dict[int, Survey]:
+        """A survey of each Raft group, by the group's number. It is empty unless the cluster is sharded."""
+        if self.table is None or len(self.table.groups) < 2:
+            return {}
+        return {group.id: self._of_group(group) for group in self.table.groups}
+
+    def _of_group(self, group: Group) -> Survey:
+        named = {*group.replicas, *group.adding, *group.removing}
+        holders = (member for member in self.members if member.name in named)
+        return Survey(tuple(replace(m, status=m.status and m.status.in_group(group.id)) for m in holders), self.cuts)
+
+    @property
+    def group_leaders(self) -> dict[int, str | None]:
+        """The leader of each group. A cluster that is not sharded counts as group 1."""
+        groups = self.groups or {HOME: self}
+        return {number: its.leader.name if its.leader else None for number, its in groups.items()}
+
+    @property
+    def owners(self) -> dict[int, Survey]:
+        """The groups that own slots, and so keys. A group that is just being founded owns none."""
+        slots = self.table.slots if self.table else ()
+        return {number: its for number, its in self.groups.items() if number in slots}
+
+    @property
+    def stopped_groups(self) -> list[int]:
+        """The groups whose keys cannot be written at the moment."""
+        return [number for number, its in self.owners.items() if its.leader is None or its.can_lose < 0]
+
+    @cached_property
+    def claimant(self) -> str:
+        """The name of the node that answers as leader in the highest term, or "". It may be cut off, or deposed."""
+        return claimant_among(self.statuses)
+
+    @property
+    def group_claimants(self) -> dict[int, str]:
+        """The claimant of each group that has one. Unlike ``group_leaders``, this needs no table of shards."""
+        replicas: dict[int, dict[str, Replica]] = {}
+        for name, status in self.statuses.items():
+            for replica in status.groups:
+                replicas.setdefault(replica.id, {})[name] = replica
+        return {group: name for group, its in replicas.items() if (name := claimant_among(its))}
+
+    @cached_property
+    def leader(self) -> Member | None:
+        """The claimant, unless it is cut off from a majority, or so many voters have a later term that it has none."""
+        if not self.claimant or self._is_cut_off_leader(member := self.member(self.claimant)):
+            return None
+        status = self.statuses[member.name]
+        voters = status.voters or self.names
+        ahead = [name for name, its in self.statuses.items() if name in voters and its.term > status.term]
+        # Other systems' terms need not be of the same moment as their roles.
+        return member if self.is_adapted or len(voters) - len(ahead) >= quorum(len(voters)) else None
+
+    @property
+    def is_unanimous(self) -> bool:
+        """Whether one node leads and all others follow. A new node of dkv is a follower before it knows a leader."""
+        return self.leader is not None and all(
+            member.status is not None and member.status.role == "follower" and (self.is_adapted or member.status.leader)
+            for member in self.members
+            if member.name != self.claimant
+        )
+
+    def _is_cut_off_leader(self, member: Member) -> bool:
+        """Whether the node answers as leader although cuts keep it from a majority. It takes a second to notice."""
+        if not self.cuts or member.status is None or member.status.role != "leader":
+            return False
+        voters = member.status.voters or self.names
+        return self._reach(member.name, voters) < quorum(len(voters))
+
+    @property
+    def is_leaderless(self) -> bool:
+        """Whether the system (never dkv) has no leader, or reports none. Then ``can_lose`` has no meaning."""
+        return {status.role for status in self.statuses.values()} == {"member"}
+
+    @property
+    def term(self) -> int:
+        """The highest term that any node reports, or 0 if none answers."""
+        return max((status.term for status in self.statuses.values()), default=0)
+
+    @property
+    def commit(self) -> int:
+        """The highest commit index that any node reports, or 0 if none answers."""
+        return max((status.commit_index for status in self.statuses.values()), default=0)
+
+    @property
+    def running(self) -> tuple[str, ...]:
+        """The names of the nodes whose processes run and are not paused."""
+        return tuple(member.name for member in self.members if member.state is State.RUNNING)
+
+    @property
+    def voters(self) -> tuple[str, ...]:
+        """The voters according to the leader, or else to the node that has applied most, or else all nodes."""
+        leader = self.leader
+        known = [m.status for m in self.members if m.status is not None and m.status.voters]
+        if leader is not None and leader.status is not None and leader.status.voters:
+            return leader.status.voters
+        if known:
+            return max(known, key=lambda status: status.applied_index).voters
+        return self.names
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The names of all nodes, in order."""
+        return tuple(member.name for member in self.members)
+
+    @property
+    def can_lose(self) -> int:
+        """How many more voters may fail while writes still succeed. A result of -n means that n voters must come back.
+
+        It assumes the worst: the best connected voter fails first. With several groups, the weakest one counts.
+        """
+        return min(its._spare_voters for its in (self, *self.owners.values()))
+
+    @cached_property
+    def _spare_voters(self) -> int:
+        voters, reaches = self.voters, list[int]()
+        there = [m.name for m in self.members if m.name in voters and m.status is not None and not m.status.is_silent]
+        while there:
+            reach, best = max((self._reach(name, there), name) for name in there)
+            reaches.append(reach)
+            there.remove(best)
+        needed = quorum(len(voters))
+        able = sum(reach >= needed for reach in reaches)
+        return able - 1 if able else max(reaches, default=0) - needed
+
+    def _reach(self, name: str, among: Collection[str]) -> int:
+        """Count the nodes in ``among`` whose links with ``name`` work both ways, including ``name`` itself.
+
+        A node can lead only if this count is a quorum.
+        """
+        return sum(1 for other in among if not {(name, other), (other, name)} & self.cuts)
+
+    def member(self, name: str) -> Member:
+        """Return the node of this name. Raises Refused if there is none, as after another command has removed it."""
+        for member in self.members:
+            if member.name == name:
+                return member
+        raise Refused(f"no node is called {name} (any more): there are {', '.join(self.names)}")
+
+    def role(self, member: Member) -> str:
+        """Describe a node's role. In a sharded cluster, a leader's role names its groups."""
+        led = [str(group) for group, name in self.group_leaders.items() if name == member.name]
+        if self.groups and led:
+            return f"leads {','.join(led)}" if len(led) <= LED_SHOWN_MAX else f"leads {len(led)} groups"
+        if self._is_cut_off_leader(member):
+            return "cut off"
+        return member.status.role if member.status else DAMAGED if member.damage else ""
+
+    def lag(self, member: Member) -> int | None:
+        """Count the entries that are committed but not yet applied at this node, over all its groups."""
+        others = (its for number, its in self.groups.items() if number != HOME and member.name in its.names)
+        elsewhere = sum(its.lag(its.member(member.name)) or 0 for its in others)
+        return None if member.status is None else max(0, self.commit - member.status.applied_index) + elsewhere
+
+    @cached_property
+    def troubles(self) -> list[tuple[str, Trouble]]:
+        """All troubles as (node, trouble), with the leader's first."""
+        clocks = sorted(m.status.clock_s for m in self.members if m.status is not None and m.status.clock_s is not None)
+        usual_s = clocks[(len(clocks) - 1) // 2] if clocks else 0.0
+        found = [(m.name, trouble) for m in self.members for trouble in self._troubles(m, usual_s)]
+        leader = self.leader.name if self.leader is not None else None
+        return sorted(found, key=lambda pair: pair[0] != leader)
+
+    def _troubles(self, member: Member, usual_s: float) -> Iterator[Trouble]:
+        if member.damage:
+            yield Trouble(DAMAGED, f"{member.name} is damaged: {member.damage}", check="started")
+        if member.status is None:
+            return
+        yield from member.status.troubles
+        lag = self.lag(member) or 0
+        if lag > LAG_MAX:
+            yield Trouble("lag", f"{member.name} is {lag} entries behind")
+        apart_s = 0.0 if member.status.clock_s is None else member.status.clock_s - usual_s
+        if abs(apart_s) > CLOCK_S_MAX:
+            side = "ahead of" if apart_s > 0 else "behind"
+            yield Trouble("clock", f"{member.name}'s clock is {abs(apart_s):.0f} s {side} the others'")
+
+
+def survey_of(
+    processes: Sequence[Member],
+    answers: Mapping[str, Answers],
+    cuts: frozenset[tuple[str, str]] = frozenset(),
+    *,
+    is_adapted: bool = False,
+) -> Survey:
+    """Combine what is known of the nodes' processes with their answers.
+
+    Only a node with a status is believed in the rest, since another process may have got its port.
+    """
+    heard = {name: its for name, its in answers.items() if its.status is not None}
+    seen = sightings([member.name for member in processes], {name: its.gossip for name, its in heard.items()})
+    members = (
+        _with_answers(each, answers.get(each.name, Answers()), seen.nodes.get(each.name, {})) for each in processes
+    )
+    survey = Survey(tuple(members), cuts, seen.strangers, is_adapted=is_adapted)
+    leader = survey.leader.name if survey.leader else None
+    table = newest((its.table for its in heard.values()), leader)
+    return replace(survey, autopilot=decisions(heard[leader].gossip) if leader else (), table=table)
+
+
+def _with_answers(process: Member, answers: Answers, gossip: Seen) -> Member:
+    status, (memory_bytes, cpu_percent) = answers.status, answers.usage or (None, None)
+    return replace(
+        process,
+        status=status if status and status.role else None,
+        damage=str(status.damage) if status and status.damage else "",
+        digest=answers.digest if status else None,
+        gossip=gossip,
+        memory_bytes=memory_bytes,
+        cpu_percent=cpu_percent,
+    )
+
+
+class Health(StrEnum):
+    """The health of a cluster, which is the first word of the headline."""
+
+    HEALTHY = "healthy"
+    DEGRADED = "degraded"
+    NO_LEADER = "no leader"
+    NO_QUORUM = "no quorum"
+    DOWN = "down"
+
+
+def quorum(voters: int) -> int:
+    """Return the size of the smallest majority of ``voters`` voters."""
+    return voters // 2 + 1
+
+
+def health(survey: Survey) -> Health:
+    """Return the cluster's health. DEGRADED means that it has a leader and a quorum, but a node or link is faulty."""
+    if all(member.status is None for member in survey.members):
+        return Health.DOWN
+    if survey.is_leaderless:
+        return Health.HEALTHY if all(member.status for member in survey.members) else Health.DEGRADED
+    if survey.can_lose < 0:
+        return Health.NO_QUORUM
+    if survey.leader is None or survey.stopped_groups:
+        return Health.NO_LEADER
+    whole = (
+        not survey.cuts
+        and not survey.troubles
+        and all(member.status is not None and member.name in survey.voters for member in survey.members)
+    )
+    return Health.HEALTHY if whole else Health.DEGRADED
+
+
+def serves(survey: Survey) -> bool:
+    """Whether the cluster accepts all kinds of reads and writes."""
+    leader = survey.leader
+    if survey.is_leaderless:
+        return True
+    if health(survey) not in (Health.HEALTHY, Health.DEGRADED) or leader is None:
+        return False
+    return all(trouble.serves for name, trouble in survey.troubles if name == leader.name)
+
+
+def quorum_runs(survey: Survey) -> bool:
+    """Whether a quorum of healthy voters is running, even if they do not answer yet. Without one no node can lead."""
+    voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING and not m.damage]
+    running = [voter for voter in voters if voter.status is None or not voter.status.is_silent]
+    return len(running) >= quorum(len(survey.voters))
+
+
+def electing(survey: Survey) -> bool:
+    """Whether there is no leader, but one may be elected in a moment."""
+    return survey.leader is None and not survey.is_leaderless and quorum_runs(survey)

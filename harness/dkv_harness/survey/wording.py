@@ -1,0 +1,186 @@
+"""A survey in words and in JSON: its headline, and what has changed between two."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from dkv.slots import SLOTS
+from dkv_harness.survey.status import NO_LEADER, NO_VOTE, Trouble
+from dkv_harness.survey.survey import Health, Member, State, Survey, health
+
+
+def causes(survey: Survey) -> list[str]:
+    """Describe the nodes' troubles, with one clause for all nodes that have the same trouble."""
+    found: dict[str, list[tuple[str, Trouble]]] = {}  # Keyed by the message without the node's name.
+    silent = [member.name for member in survey.members if member.status is not None and member.status.is_silent]
+    for name, trouble in survey.troubles:
+        # Leave out "no leader" if the headline says so, or if the node's full disk explains it.
+        if trouble.code != NO_LEADER or (survey.leader is not None and name not in silent):
+            found.setdefault(trouble.message.removeprefix(name), []).append((name, trouble))
+    return [
+        reports[0][1].message + (f"; likewise {', '.join(name for name, _ in reports[1:])}" if reports[1:] else "")
+        for reports in found.values()
+    ]
+
+
+def headline(survey: Survey, *figures: str) -> str:
+    """Return a line such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5``, then figures and troubles."""
+    state, voters, leader = health(survey), len(survey.voters), survey.leader
+    parts = [state.upper()]
+    if survey.is_leaderless:
+        return f"{parts[0]} · {sum(m.status is not None for m in survey.members)} of {voters} nodes answer"
+    if survey.groups:
+        parts.append(_groups_told(survey))
+    elif leader is not None and state is not Health.NO_QUORUM:
+        parts.append(f"leader {leader.name}")
+    if survey.term and not survey.groups:
+        parts.append(f"term {survey.term}")
+    if state is Health.NO_LEADER:
+        parts.append("an election is running, or the nodes cannot hear one another")
+    if state in (Health.NO_QUORUM, Health.DOWN):
+        back = "be heard again or come back" if survey.cuts else "come back"
+        parts.append(f"{-survey.can_lose} of {voters} voters must {back} before it can serve")
+    else:
+        parts.append(f"can lose {survey.can_lose} more of {voters}")
+    return " · ".join([*parts, *figures, *causes(survey)])
+
+
+def _groups_told(survey: Survey) -> str:
+    stopped, table = survey.stopped_groups, survey.table
+    assert table is not None, "the groups are described without a table of shards"
+    if not stopped:
+        return f"{len(survey.groups)} groups" + ("" if table.settled else ", not settled")
+    which = f"groups {', '.join(map(str, stopped))}" if stopped[1:] else f"group {stopped[0]}"
+    slots = sum(group in stopped for group in table.slots)
+    return f"in all {len(stopped)} groups" if slots == SLOTS else f"in {which}, with {slots} of {SLOTS} slots"
+
+
+def versions(survey: Survey) -> str:
+    """Say which versions run, and on which nodes if they differ. Return "" if no node reports one."""
+    known = {member.name: member.status for member in survey.members if member.status and member.status.version}
+    nodes: dict[str, list[str]] = {}
+    for name, status in known.items():
+        nodes.setdefault(status.version, []).append(name)
+    if not nodes:
+        return ""
+    level = f"feature level {max(status.feature_level for status in known.values())}"
+    if len(nodes) == 1:
+        return f"version {next(iter(nodes))} · {level}"
+    each = "; ".join(f"{version} on {', '.join(names)}" for version, names in nodes.items())
+    return f"mixed versions: {each} · {level}"
+
+
+def changes(before: Survey, after: Survey) -> list[str]:
+    """Return a sentence for each change between two surveys."""
+    sentences: list[str] = []
+    old = {member.name: member for member in before.members}
+    for member in after.members:
+        sentences += member_changes(old.get(member.name), member)
+    sentences += [f"{name} is no longer part of this cluster" for name in before.names if name not in after.names]
+    sentences += leader_changes(before, after) + new_decisions(before, after)
+    if health(before) != health(after):
+        return [*sentences, headline(after)]
+    return sentences + trouble_changes(before, after)
+
+
+def leader_changes(before: Survey, after: Survey) -> list[str]:
+    """Return a sentence for each change of leader."""
+    if after.groups:
+        led = before.group_leaders
+        return [
+            f"{name} leads group {group} now (term {after.groups[group].term})"
+            if name
+            else f"no leader of group {group} is known (it was {led[group]})"
+            for group, name in after.group_leaders.items()
+            if name != led.get(group)
+        ]
+    was, now = before.leader, after.leader
+    if (was and was.name) == (now and now.name):
+        return []
+    return [f"{now.name} leads now (term {after.term})" if now else f"no leader is known (it was {was and was.name})"]
+
+
+def new_decisions(before: Survey, after: Survey) -> list[str]:
+    """Return a sentence for each move that the balancer decided between two surveys."""
+    if before.table is None or after.table is None:
+        return []
+    return [decision.sentence for decision in after.table.decisions if decision not in before.table.decisions]
+
+
+def trouble_changes(before: Survey, after: Survey) -> list[str]:
+    """Return a sentence for each trouble that began or ended.
+
+    NO_LEADER and NO_VOTE are left out, because other sentences report those changes.
+    """
+    was, now = (
+        {
+            (name, trouble.code): trouble.message
+            for name, trouble in survey.troubles
+            if trouble.code not in (NO_LEADER, NO_VOTE)
+        }
+        for survey in (before, after)
+    )
+    begun = [message for key, message in now.items() if key not in was]
+    return begun + [f"over: {message}" for key, message in was.items() if key not in now and key[0] in after.names]
+
+
+def member_changes(was: Member | None, now: Member) -> list[str]:
+    """Describe what became of one node's process. ``was`` is None if the node is new."""
+    if was is None:
+        return [f"{now.name} was added"]
+    if was.pid is not None and now.pid is not None and was.pid != now.pid:
+        return [f"{now.name} was restarted (pid {was.pid} → {now.pid})"]
+    if was.status and now.status and was.status.identity != now.status.identity:
+        return [f"{now.name} has joined anew, as {now.status.identity}"]
+    if was.state == now.state:
+        return []
+    if now.state is State.RUNNING:
+        return [f"{now.name} {'goes on' if was.state is State.PAUSED else 'was started'} (pid {now.pid})"]
+    if now.state is State.DEAD:
+        return [f"{now.name} died (exit code {now.exit_code}): `dkv-harness logs {now.name}` tells why"]
+    return [f"{now.name} was {now.state}"]
+
+
+def document(survey: Survey) -> dict[str, Any]:
+    """Return the survey as the document of ``-o json``."""
+    leader = survey.leader
+    return {
+        "health": health(survey).value,
+        "headline": headline(survey),
+        "leader": leader.name if leader else None,
+        "term": survey.term,
+        "voters": list(survey.voters),
+        "can_lose": survey.can_lose,
+        "troubles": [
+            {"node": name, "code": its.code, "message": its.message, "serves": its.serves}
+            for name, its in survey.troubles
+        ],
+        "nodes": [_row(survey, member) for member in survey.members],
+        "strangers": [asdict(stranger) for stranger in survey.strangers],
+        "autopilot": [dict(decision) for decision in survey.autopilot],
+    }
+
+
+def _row(survey: Survey, member: Member) -> dict[str, Any]:
+    status = member.status
+    return {
+        "name": member.name,
+        "url": member.url,
+        "state": member.state.value,
+        "pid": member.pid,
+        "exit_code": member.exit_code,
+        "version": (status.version or None) if status else None,
+        "feature_level": status.feature_level if status else None,
+        "role": status.role if status else None,
+        "identity": (status.identity or None) if status else None,
+        "damage": member.damage or None,
+        "gossip": {status: list(names) for status, names in member.gossip.items()},
+        "gossip_rpc": member.gossip_rpc or None,
+        "term": status.term if status else None,
+        "commit": status.commit_index if status else None,
+        "applied": status.applied_index if status else None,
+        "lag": survey.lag(member),
+        "memory_bytes": member.memory_bytes,
+        "cpu_percent": member.cpu_percent,
+    }

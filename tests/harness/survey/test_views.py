@@ -1,0 +1,106 @@
+"""From the nodes' answers to the survey, and to its views: who claims, who leads, and what a run keeps."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from dkv_harness.cluster import links
+from dkv_harness.fixtures.fault_blocks import has_recovered
+from dkv_harness.history.records import NodeSample, ReplicaSample
+from dkv_harness.survey.shards import Leader, Replica
+from dkv_harness.survey.status import Damage, Digest, NodeStatus
+from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
+
+NAMES = ("n1", "n2", "n3")
+PROCESSES = [Member(name, "", State.RUNNING) for name in NAMES]
+
+
+def surveyed(told: str, *, cut_off: str = "", is_adapted: bool = False) -> Survey:
+    """``told`` has each node's role and term, as in ``leader:2``, or ``-`` for no answer."""
+    answers = {
+        name: Answers(NodeStatus(word.split(":")[0], int(word.split(":")[1]), leader=Leader("n1")))
+        for name, word in zip(NAMES, told.split(), strict=True)
+        if word != "-"
+    }
+    return survey_of(PROCESSES, answers, links.around(cut_off.split(), NAMES), is_adapted=is_adapted)
+
+
+@pytest.mark.parametrize(
+    ("survey", "claimant", "leader", "is_unanimous"),
+    [
+        (surveyed("leader:2 follower:2 follower:2"), "n1", "n1", True),
+        (surveyed("leader:2 follower:2 -"), "n1", "n1", False),
+        (surveyed("leader:2 follower:2 follower:2", cut_off="n1"), "n1", None, False),
+        (surveyed("leader:2 leader:4 follower:4", cut_off="n1"), "n2", "n2", False),
+        (surveyed("leader:2 follower:2 candidate:3"), "n1", "n1", False),
+        (surveyed("leader:2 follower:3 candidate:3"), "n1", None, False),
+        (surveyed("leader:2 follower:3 follower:3", is_adapted=True), "n1", "n1", True),
+        (surveyed("leader:0 leader:0 follower:0", is_adapted=True), "n2", "n2", False),
+        (surveyed("- candidate:3 follower:3"), "", None, False),
+        (surveyed("- - -"), "", None, False),
+    ],
+)
+def test_a_leader_is_a_claimant_that_a_majority_can_follow(survey, claimant, leader, is_unanimous):
+    assert (survey.claimant, survey.leader and survey.leader.name) == (claimant, leader)
+    assert survey.is_unanimous is is_unanimous
+
+
+def test_each_group_has_the_claimant_of_its_highest_term():
+    def holding(*replicas: Replica) -> Answers:
+        return Answers(NodeStatus("follower", groups=replicas))
+
+    answers = {
+        "n1": holding(Replica(2, "leader", 5), Replica(3, "candidate", 9)),
+        "n2": holding(Replica(2, "leader", 4), Replica(4, "leader", 1)),
+    }
+    assert survey_of(PROCESSES, answers).group_claimants == {2: "n1", 4: "n2"}
+
+
+def test_what_a_run_keeps_of_dkv():
+    replica = Replica(2, "follower", 3, commit_index=8, applied_index=7, last_index=9, voters=("n2", "n1"))
+    status = NodeStatus("leader", 2, 10, 9, NAMES, last_index=11, leader=Leader("n1"), pid=7, groups=(replica,))
+    answers = {
+        "n1": Answers(status, Digest(10, "aa", groups=(Digest(8, "bb", 2),))),
+        "n2": Answers(NodeStatus(damage=Damage("a checksum is wrong"))),
+    }
+    samples = survey_of([*PROCESSES[:2], replace(PROCESSES[2], state=State.KILLED)], answers).samples
+    kept = ReplicaSample(
+        group=2, role="follower", term=3, commit=8, applied=8, last=9, voters=("n1", "n2"), digest="bb"
+    )
+    indexes = {"term": 2, "commit": 10, "applied": 10, "last": 11, "digest": "aa", "settled": False, "pid": 7}
+    assert [*samples.values()] == [
+        NodeSample(
+            time_s=0,
+            node="n1",
+            process="running",
+            role="leader",
+            leader="n1",
+            voters=NAMES,
+            replicas=(kept,),
+            **indexes,
+        ),
+        NodeSample(time_s=0, node="n2", process="running", damage="a checksum is wrong"),
+        NodeSample(time_s=0, node="n3", process="dead"),
+    ]
+
+
+def test_another_systems_node_is_kept_with_the_only_leader_of_its_term():
+    samples = surveyed("leader:2 follower:2 follower:1", is_adapted=True).samples.values()
+    assert [(sample.leader, sample.settled) for sample in samples] == [("n1", True), ("n1", True), ("", True)]
+
+
+@pytest.mark.parametrize(
+    ("survey", "after_last", "after_another"),
+    [
+        (surveyed("leader:2 follower:2 follower:2"), True, True),
+        (surveyed("leader:2 follower:2 follower:1"), False, True),
+        (surveyed("leader:2 follower:2 -"), False, False),
+        (surveyed("leader:2 follower:2 -", is_adapted=True), False, True),
+        (surveyed("leader:2 follower:2 candidate:2", is_adapted=True), False, True),
+        (surveyed("member:0 member:0 member:0", is_adapted=True), True, True),
+        (surveyed("member:0 member:0 -", is_adapted=True), False, True),
+    ],
+)
+def test_when_a_test_goes_on_after_a_fault_of_n3(survey, after_last, after_another):
+    assert [has_recovered(survey, ("n3",), is_last=is_last) for is_last in (True, False)] == [after_last, after_another]
