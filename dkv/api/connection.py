@@ -43,7 +43,11 @@ def descriptors_for_clients() -> int:
 
 
 class Places:
-    """Counts open connections against their limit, and watchers' connections against a separate one."""
+    """Counts open connections against their limit, and watchers' connections against a separate one.
+
+    A connection either has a place or is in the reserve. One in the reserve takes no place, so however many clients are
+    being refused, ``limit`` others are served.
+    """
 
     def __init__(self, connections_max: int, watchers_max: int = 0) -> None:
         self._descriptors = descriptors_for_clients() or connections_max + watchers_max
@@ -52,21 +56,37 @@ class Places:
         """Watchers may use at most three quarters of the descriptors, so that some are left for ordinary requests."""
         self._spare = min(RESERVE_DESCRIPTORS_MAX, self._descriptors // RESERVE_DESCRIPTORS_MAX)
         self.taken = 0
+        self.reserved = 0
         self.watching = 0
 
-    def take(self) -> None:
-        """Count a new connection, even beyond the limit. ``free`` must follow."""
-        self.taken += 1
+    @property
+    def are_all_taken(self) -> bool:
+        return self.taken >= min(self.limit, self._descriptors - self.watching)
 
-    def is_beyond_limit(self) -> bool:
-        return self.taken > min(self.limit, self._descriptors - self.watching)
+    def take(self) -> bool:
+        """Count a new connection, and return whether it has a place. ``free`` must follow."""
+        self.reserved += 1
+        return self.move_in()
+
+    def move_in(self) -> bool:
+        """Give a connection of the reserve a place. Return False if there is none."""
+        if self.are_all_taken:
+            return False
+        self.reserved -= 1
+        self.taken += 1
+        return True
 
     def is_beyond_reserve(self) -> bool:
-        return self.taken > min(self.limit + RESERVE_MAX, self._descriptors + self._spare - self.watching)
+        open_connections = self.taken + self.reserved + self.watching
+        return self.reserved > RESERVE_MAX or open_connections > self._descriptors + self._spare
 
-    def free(self) -> None:
-        self.taken -= 1
+    def free(self, is_reserved: bool) -> None:
+        if is_reserved:
+            self.reserved -= 1
+        else:
+            self.taken -= 1
         assert self.taken >= 0, "a connection was lost twice"
+        assert self.reserved >= 0, "a connection of the reserve was lost twice"
 
 
 def pass_eof_on(transport: asyncio.Transport) -> None:
@@ -163,7 +183,7 @@ class Connection(ContainedHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Stop counting the connection in ``Places``, where the lane counted it when it was accepted."""
-        self._places.free()
+        self._places.free(self.is_reserved)
         super().connection_lost(exc)
         if self.on_hang_up is not None:
             self.on_hang_up()

@@ -228,7 +228,9 @@ class ApiServer:
         metrics.watch_watchers(lambda: len(self._watches.streams))
 
     def _resources(self, metrics: Metrics) -> list[Resource]:
-        admin = AdminRoutes(self._operations, self._envelope, self._admission, self._limits, metrics, self._clock)
+        admin = AdminRoutes(
+            self._operations, self._envelope, self._admission, self._limits, metrics, self._clock, self._is_full
+        )
         root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting}, need=Need.TOKEN)
         writing = self._store, self._guard, self._ids, self._envelope, self._limits
         locks = LockRoutes(*writing, self._long_requests, self._clock)
@@ -389,6 +391,12 @@ class ApiServer:
             raise self._no_place()
         if route.need is Need.PROBE:
             exchange.query = f"wait=0&{exchange.query}"  # Of two such parameters, the first counts.
+
+    def _is_full(self) -> bool:
+        """Whether a client was refused lately, or one waits in the reserve while no place is free."""
+        places = None if self._lanes is None else self._lanes.places
+        has_no_place = places is not None and places.reserved > 0 and places.are_all_taken
+        return has_no_place or self._clock.now() < self._metrics.refusing_until
 
     def _turn_away(self) -> bytes:
         exchange = Exchange("", "", {}, self._handling.request_id(None), self._clock.now(), self._routes.unmatched)

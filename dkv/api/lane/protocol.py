@@ -11,6 +11,7 @@ had any effect.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from typing import Final, cast
 
@@ -51,6 +52,14 @@ SWEEP_S: Final = 0.5
 cost more than serving a request.
 """
 
+REFUSALS_PER_SWEEP: Final = 100
+"""How many requests for data from beyond the limit are answered at once between two sweeps. Further ones wait for the
+next sweep. A refusal costs as much as ten gets, so clients that ask again without a pause would take most of the time.
+"""
+
+_FOR_DATA: Final = re.compile(rb"\s*[A-Z]+ /(v1/|[ ?])")
+"""The beginning of a request that is no probe. Whether it may use the reserve is decided later, by its route."""
+
 _END: Final = b"\r\n\r\n"
 _ANNOUNCEMENT: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: {pipelining.ANNOUNCEMENT}\r\n"
 
@@ -77,7 +86,8 @@ class Lanes:
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.reserved: dict[Lane, float] = {}
-        """The connections beyond the limit that have sent no request yet, with their times, oldest first."""
+        """The connections beyond the limit whose request has not begun, with their times, oldest first."""
+        self.refusals_left = REFUSALS_PER_SWEEP
         self.now = 0.0
         """The time of the last sweep, which is exact enough for timeouts of seconds."""
         self._loop = loop
@@ -122,6 +132,7 @@ class Lanes:
                 lane.check_timeouts(self.now)
             except Exception as error:
                 lane.fail(error)
+        self.refusals_left = REFUSALS_PER_SWEEP
         if self.open:
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
@@ -147,6 +158,7 @@ class Lane(asyncio.Protocol):
         "_is_due",
         "_is_over",
         "_is_reading_paused",
+        "_is_reserved",
         "_is_serving",
         "_lanes",
         "_pipeline",
@@ -167,6 +179,7 @@ class Lane(asyncio.Protocol):
         self._replies: list[bytes] = []
         self._replies_bytes = 0
         self._is_serving = self._is_reading_paused = self._is_due = self._is_over = self._unread = False
+        self._is_reserved = False
         self._has_ended = False
         """The client has closed its side."""
         self._since = 0.0
@@ -188,14 +201,14 @@ class Lane(asyncio.Protocol):
         self._transport = cast(asyncio.Transport, transport)  # uvloop's transport has the methods, but not the type.
         with contained(self._transport):
             lanes = self._lanes
-            lanes.places.take()
+            self._is_reserved = not lanes.places.take()
             self._transport.set_write_buffer_limits(high=UNREAD_BYTES_MAX)
             lanes.begin(self)
             self._since = lanes.now
-            if lanes.places.is_beyond_limit():
+            if self._is_reserved:
                 lanes.reserved[self] = lanes.now
-                if lanes.places.is_beyond_reserve():
-                    next(iter(lanes.reserved)).turn_away()
+            if lanes.reserved and lanes.places.is_beyond_reserve():
+                next(iter(lanes.reserved)).turn_away()
 
     def turn_away(self) -> None:
         """Refuse a connection before any request is read, so that the client knows that nothing was done."""
@@ -205,7 +218,7 @@ class Lane(asyncio.Protocol):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         """Stop counting the connection. A request in flight continues, and its reply is dropped."""
-        self._lanes.places.free()
+        self._lanes.places.free(self._is_reserved)
         self._lanes.open.discard(self)
         self._lanes.reserved.pop(self, None)
         self._end()
@@ -260,10 +273,8 @@ class Lane(asyncio.Protocol):
     def _begin_next(self) -> bool:
         """Begin the next request, and return True, if it is complete, is hot, and need not wait."""
         hot, pipeline = self._lanes.hot, self._pipeline
-        if self._lanes.reserved and self in self._lanes.reserved:
-            if self._lanes.places.is_beyond_limit():
-                return _END in self._buffer.lstrip() and self._leave_lane()
-            del self._lanes.reserved[self]
+        if self._is_reserved and not self._move_in():
+            return False
         if hot is None:
             return self._leave_lane()
         if pipeline.waiting:
@@ -293,6 +304,21 @@ class Lane(asyncio.Protocol):
             return True
         pipeline.waiting.append(exchange)
         return False
+
+    def _move_in(self) -> bool:
+        """Take a place, and return whether one was free. If not, have a complete request answered in the reserve."""
+        lanes = self._lanes
+        if lanes.places.move_in():
+            self._is_reserved = False
+            del lanes.reserved[self]
+            return True
+        if _END not in self._buffer.lstrip():
+            return False
+        if _FOR_DATA.match(self._buffer) and not self._has_ended:
+            if lanes.refusals_left <= 0:
+                return False
+            lanes.refusals_left -= 1
+        return self._leave_lane()
 
     def _leave_lane(self) -> bool:
         """Hand the connection to aiohttp if all earlier requests are answered; otherwise a later call will.
@@ -381,7 +407,7 @@ class Lane(asyncio.Protocol):
     def _give_away(self, response: StreamedResponse) -> None:
         """Hand the connection to a streamed response (a watch), which counts against a limit of its own."""
         self._lanes.open.discard(self)
-        self._lanes.places.free()
+        self._lanes.places.free(self._is_reserved)
         if self._is_reading_paused:
             self._resume_reading()
         response.begin(self._transport)
@@ -400,7 +426,8 @@ class Lane(asyncio.Protocol):
         if self._transport.is_closing():  # Even the write above may find the client gone. aiohttp needs it open.
             return
         self._lanes.open.discard(self)
-        full = self._lanes.full(self._lanes.reserved.pop(self, None) is not None)
+        self._lanes.reserved.pop(self, None)
+        full = self._lanes.full(self._is_reserved)
         self._transport.set_protocol(full)
         full.connection_made(self._transport)
         if self._unread:  # aiohttp must start paused, because the transport's next call is resume_writing.
@@ -422,7 +449,10 @@ class Lane(asyncio.Protocol):
         """Close or hand over the connection if it has been idle or stuck for too long."""
         waited_s, limits = now - self._since, self._lanes.limits
         if self in self._lanes.reserved:
-            if now - self._lanes.reserved[self] > RESERVED_S:
+            if _END in self._buffer.lstrip():  # It has waited for this sweep.
+                self._lanes.refusals_left += 1
+                self._serve_buffered()
+            elif now - self._lanes.reserved[self] > RESERVED_S:
                 self.turn_away()
         elif self._unread:
             if waited_s > limits.write_timeout_s:

@@ -422,7 +422,10 @@ NODE: Final[Mapping[str, OperationDoc]] = {
         summary="Whether this node can serve clients, by a real read",
         parameters=frozenset({"slow", "verbose", "wait"}),
         headers=("X-DKV-Timeout",),
-        answered={"verbose": {"status": "ok", "checks": {"leader": "ok", "read": "ok", "disk": "ok", "member": "ok"}}},
+        answered={
+            "verbose": {"status": "ok", "checks": {"leader": "ok", "read": "ok", "disk": "ok", "member": "ok"}},
+            "full": {"status": "ok", "checks": {"leader": "ok"}, "warnings": {"connections": "this node is full: …"}},
+        },
     ),
     "GET /status": OperationDoc(
         id="getStatus",

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import re
 import shlex
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -57,6 +58,8 @@ ENDPOINTS: Final = {
 _OF_AN_ELECTION: Final = frozenset({"leader", "read"})
 """The checks of ``/readyz`` that fail at every node during an election."""
 
+FULL: Final = "this node is full: it has all the connections that it may, and refuses further clients"
+
 RECHECK_S: Final = 0.1
 """How often ``/readyz?wait`` repeats its checks: a few times in an election."""
 
@@ -84,8 +87,11 @@ class AdminRoutes:
         limits: Limits,
         metrics: Metrics,
         clock: Clock,
+        is_full: Callable[[], bool],
     ) -> None:
+        """``is_full`` says whether the node has no place for further clients."""
         self._clock = clock
+        self._is_full = is_full
         self._operations = operations
         self._envelope = envelope
         self._admission = admission
@@ -128,6 +134,7 @@ class AdminRoutes:
         """``GET /readyz``: 200 if every check is ok, and otherwise 503 with the results of all checks.
 
         With ``wait``, an election may take that long, so that a balancer does not turn away from all nodes at once.
+        For the same reason a full node passes, with a warning: the others would get its clients, and be full too.
         """
         with suppress(BadRequest):  # A balancer may have a parameter of this name for itself.
             exchange.may_wait_s = parse_wait("wait", parameter_in(exchange.query, "wait") or "0", TIMEOUT_S_MAX)
@@ -141,8 +148,10 @@ class AdminRoutes:
             error = NotReady(f"This node does not serve now. {reasons}.")
             error.details["checks"] = checks
             raise error
-        verbose = flag_in(exchange.query, "verbose")
-        return self._envelope.json(exchange, {"status": "ok", **({"checks": checks} if verbose else {})})
+        if not flag_in(exchange.query, "verbose"):
+            return self._envelope.json(exchange, {"status": "ok"})
+        warnings = {"warnings": {"connections": FULL}} if self._is_full() else {}
+        return self._envelope.json(exchange, {"status": "ok", "checks": checks, **warnings})
 
     async def _checks(self, exchange: Exchange) -> dict[str, str]:
         checks = await self._operations.readiness(exchange.deadline(self._limits.request_timeout_s))

@@ -14,6 +14,7 @@ import pytest
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import Admission, Limits
 from dkv.api.connection import RESERVE_DESCRIPTORS_MAX, Places
+from dkv.api.lane import protocol
 from dkv.errors import Busy, ShuttingDown
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import QueueMeter
@@ -194,8 +195,8 @@ async def test_no_probe_waits_for_an_election_in_the_reserve(start_edge: Any) ->
 
 @pytest.mark.asyncio
 async def test_a_reply_that_is_not_read_gives_its_place_in_the_reserve_back(start_edge, monkeypatch) -> None:
-    def free(places: Places) -> None:
-        real_free(places)
+    def free(places: Places, is_reserved: bool) -> None:
+        real_free(places, is_reserved)
         freed.set()
 
     real_free, freed = Places.free, asyncio.Event()
@@ -207,3 +208,51 @@ async def test_a_reply_that_is_not_read_gives_its_place_in_the_reserve_back(star
             with closing(writer):
                 writer.write(b"GET /status HTTP/1.1\r\nHost: localhost\r\n\r\n")
                 await asyncio.wait_for(freed.wait(), 60)
+
+
+GET = b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n"
+
+
+def test_connections_in_the_reserve_take_no_place() -> None:
+    places = Places(2)
+    assert [places.take() for _ in range(8)] == [True] * 2 + [False] * 6
+    places.free(False)
+    assert (places.take(), places.move_in()) == (True, False)
+    places.free(False)
+    assert (places.move_in(), places.taken, places.reserved) == (True, 2, 5)
+
+
+@pytest.mark.asyncio
+async def test_a_free_place_is_used_however_many_clients_are_about_to_be_refused(start_edge: Any) -> None:
+    async with start_edge(limits=Limits(connections_max=1)) as edge:
+        places = edge.server._lanes.places
+        edge.server._lanes._every_s = 3600.0
+        with ExitStack() as stack:
+            first, second, *others = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(5)]
+            for _, writer in (first, second, *others):
+                stack.enter_context(closing(writer))
+            told = (await edge.ask("GET", "/readyz?verbose")).body
+            assert (told["status"], "is full" in told["warnings"]["connections"]) == ("ok", True)
+            for reader, writer in (first, second):  # The second is in the reserve until it asks.
+                writer.write(GET)
+                assert (await reader.read()).startswith(b"HTTP/1.1 404 ")
+            assert (await edge.ask("GET", "/v1/kv/k")).status == 404
+            assert places.reserved == len(others)
+
+
+@pytest.mark.asyncio
+async def test_a_flood_of_refusals_waits_for_the_sweep_and_probes_do_not(start_edge: Any) -> None:
+    async with start_edge(limits=Limits(connections_max=1)) as edge:
+        lanes = edge.server._lanes
+        lanes._every_s, lanes.refusals_left = 3600.0, 1
+        with closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]):
+            assert (await edge.ask("GET", "/v1/kv/k")).status == 429
+            reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+            with closing(writer):
+                writer.write(GET)
+                assert (await edge.ask("GET", "/readyz")).status == 200
+                assert len(lanes.reserved) == 1
+                lanes._timer.cancel()
+                lanes._sweep()
+                assert (await reader.read()).startswith(b"HTTP/1.1 429 ")
+                assert lanes.refusals_left == protocol.REFUSALS_PER_SWEEP
