@@ -75,7 +75,8 @@ sorted.
 SAVED_BYTES_MIN, SAVED_BYTES_MAX = 4 * 1024 * 1024, 16 * 1024 * 1024
 """A checkpoint includes history of up to a quarter of the state's size, but that limit is kept between
 ``SAVED_BYTES_MIN`` and ``SAVED_BYTES_MAX``. The maximum matters to an operator who deletes keys to make room on a disk:
-the deleted data must not all come back as history in the next checkpoint.
+the deleted data must not all come back as history in the next checkpoint. The groups of a sharded cluster share both
+limits, in proportion to their slots.
 """
 
 DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
@@ -175,6 +176,16 @@ class Segment:
             return start
         end = self.ends[at]
         return min(start + place.count, end) if place.count else end
+
+    def entries_beyond(self, size_bytes: int) -> int:
+        """How many of the oldest entries must go, one at least, for the others to fit into ``size_bytes``."""
+        keys, records = self.keys, self.records
+        for at in range(len(self.entries) - 1, 0, -1):
+            for offset in range(self.ends[at - 1], self.ends[at]):
+                size_bytes -= len(keys[offset]) + len(records[offset]) + CHANGE_OVERHEAD_BYTES
+                if size_bytes < 0:
+                    return at + 1
+        return 1
 
     def change(self, offset: int) -> Change:
         at = bisect_right(self.ends, offset)
@@ -378,21 +389,23 @@ class History:
 
     # Checkpoints
 
-    def saved(self, state_bytes: int, current: Callable[[str], bytes | None]) -> Iterator[HistoryBlock]:
+    def saved(self, state_bytes: int, share: float, current: Callable[[str], bytes | None]) -> Iterator[HistoryBlock]:
         """Return the newest changes as of this call, as blocks. The history may change while the blocks are read.
 
-        ``current`` returns a key's record among the rows of the same checkpoint. A change with that same record is
-        saved without it, so that the record is not stored twice.
+        ``share`` is this group's part of the limits. ``current`` returns a key's record among the rows of the same
+        checkpoint. A change with that same record is saved without it, so that the record is not stored twice.
         """
-        left = min(max(state_bytes // 4, SAVED_BYTES_MIN), SAVED_BYTES_MAX) - self._open.size_bytes
-        segments, oldest = [self._open], self.oldest
-        for segment in reversed(self._closed):
-            left -= segment.size_bytes
-            if left < 0:
-                oldest = segment.entries[-1]
-                break
+        left = int(min(max(state_bytes // 4, SAVED_BYTES_MIN * share), SAVED_BYTES_MAX * share))
+        segments: list[Segment] = []
+        oldest, skipped = self.oldest, 0
+        for segment in (self._open, *reversed(self._closed)):
             segments.append(segment)
-        return _blocks(oldest, segments[::-1], len(self._open.entries), current)
+            if segment.entries and segment.size_bytes > left:
+                skipped = segment.entries_beyond(left)
+                oldest = segment.entries[skipped - 1]
+                break
+            left -= segment.size_bytes
+        return _blocks(oldest, segments[::-1], skipped, len(self._open.entries), current)
 
     def restore(self, block: HistoryBlock, current: Callable[[str], bytes | None]) -> None:
         """Append the next block of a checkpoint. Raises ``BadBlocks``."""
@@ -527,17 +540,19 @@ def _barrier_in(record: bytes) -> Barrier:
 
 
 def _blocks(
-    oldest: int, segments: list[Segment], open_entries: int, current: Callable[[str], bytes | None]
+    oldest: int, segments: list[Segment], skipped: int, open_entries: int, current: Callable[[str], bytes | None]
 ) -> Iterator[HistoryBlock]:
     """Turn segments into blocks, without dividing an entry.
 
-    The last segment may grow meanwhile, so only its first ``open_entries`` entries are taken.
+    The first ``skipped`` entries are left out. The last segment may grow meanwhile, so only its first ``open_entries``
+    entries are taken.
     """
     # An empty history gets a block too, which carries ``oldest``. After a restart, a watch can resume from there.
-    if len(segments) == 1 and not open_entries:
+    if sum([len(segment.entries) for segment in segments[:-1]]) + open_entries == skipped:
         yield HistoryBlock(oldest, [], [], [], [])
     for segment in segments:
-        at, start = 0, 0
+        at = skipped if segment is segments[0] else 0
+        start = segment.ends[at - 1] if at else 0
         entries = open_entries if segment is segments[-1] else len(segment.entries)
         while at < entries:
             block = HistoryBlock(oldest, [], [], [], [])

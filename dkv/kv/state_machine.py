@@ -513,7 +513,9 @@ class KeyValue:
         waiting = deletions.described(rows.deletions)
         records, groups = rows.share(blocks.BLOCK_ITEMS), self._answered.groups()
         locks = blocks.locks_blocks(self.locks)
-        changes = rows.history.saved(rows.size_bytes, rows.current) if meta.format == blocks.FORMAT else iter(())
+        # A group without slots keeps a little history too: watches need the barrier of its last move.
+        share = 1.0 if self.shard is None else max(1, sum(self.shard.migration.ownership.owned)) / SLOTS
+        changes = rows.history.saved(rows.size_bytes, share, rows.current) if meta.format == blocks.FORMAT else iter(())
         self._freezing = True
         content = chain(
             [blocks.encode(meta)],

@@ -3,8 +3,8 @@
 A checkpoint begins when the log has grown enough since the last one, at a different index on each node. So as not to
 delay the log, it is written a little per *turn* (a pass of the node's Raft work, with one commit to disk) and flushed
 in a thread. Then the log that it covers is trimmed, except for a tail for peers that were briefly away or are catching
-up. Only a checkpoint frees the space of deleted keys, so one is also due when the state has halved, and on a nearly
-full disk as soon as it has shrunk.
+up. Only a checkpoint frees the space of deleted keys, so one is also due when the state has halved and it saves more
+than it writes, and on a nearly full disk as soon as the state has shrunk.
 
 Invariant: checkpoints are written after a turn's commit, so one at index i never becomes visible before the log up to i
 is durable.
@@ -45,6 +45,9 @@ SHRUNK_SHARE_MIN: Final = 1 / 32
 """On a nearly full disk, a checkpoint is written early once the state has shrunk by this fraction since the last
 one.
 """
+
+FIXED_COST_BYTES: Final = 512 * 1024
+"""What a checkpoint costs beyond its size: its flushes and the trim take about as long as writing this much."""
 
 PACE_FACTOR: Final = 2
 """A checkpoint is written at least this many times as fast as the log grows, with up to ``append_bytes`` in a turn. A
@@ -172,7 +175,7 @@ class Checkpointing:
         options, size_bytes = self._options, machine.size_bytes
         if self._was_short and size_bytes < self.written_bytes * (1 - SHRUNK_SHARE_MIN):
             return True
-        if self._has_halved(size_bytes):
+        if self._has_halved(size_bytes) and self._saves_more_than_it_writes(applied_index, size_bytes):
             return True
         later = 1 + options.checkpoint_lag
         if (beyond := entries - options.checkpoint_entries * later) >= 0:
@@ -185,6 +188,23 @@ class Checkpointing:
     def _has_halved(self, size_bytes: int) -> bool:
         least_bytes = self._options.checkpoint_bytes // 4  # Less is not worth a checkpoint.
         return max(self.written_bytes, self._peak_bytes) > 2 * size_bytes + least_bytes
+
+    def _saves_more_than_it_writes(self, applied_index: int, size_bytes: int) -> bool:
+        """Estimate that for a state that has halved.
+
+        Besides the keys, a checkpoint has two entries in its header, which also stay in the log, and about as much
+        history and as many ids as the last one had.
+        """
+        base_bytes = len(self._log.entry(applied_index - 1).command) + len(self._log.entry(applied_index).command)
+        extra_bytes = max(0, self._state_bytes - self._frozen_bytes)
+        new_bytes = size_bytes + extra_bytes + base_bytes
+        trimmed_bytes = max(0, self._log.size_bytes - max(base_bytes, self._short_tail_bytes(size_bytes)))
+        return self.written_bytes + extra_bytes + trimmed_bytes - new_bytes > new_bytes + FIXED_COST_BYTES
+
+    def _short_tail_bytes(self, size_bytes: int) -> int:
+        """The tail of a state that has halved: a snapshot now costs less than a tail of deleted keys."""
+        keep_bytes = self._options.keep_bytes
+        return min(keep_bytes, max(keep_bytes // 4, size_bytes))
 
     def _kept_bytes(self) -> int:
         """Return the allowance for entries that the last checkpoint covers but that are still kept in the log. They do
@@ -205,9 +225,8 @@ class Checkpointing:
         except DiskFull:
             self._has_no_room()
             return
-        self._tail_bytes = keep_bytes = self._options.keep_bytes
-        if self._has_halved(machine.size_bytes):  # A snapshot now costs less than a tail of deleted keys.
-            self._tail_bytes = min(keep_bytes, max(keep_bytes // 4, machine.size_bytes))
+        has_halved = self._has_halved(machine.size_bytes)
+        self._tail_bytes = self._short_tail_bytes(machine.size_bytes) if has_halved else self._options.keep_bytes
         self._frozen_bytes = self._peak_bytes = machine.size_bytes
         self._appended_before_bytes = self._log.appended_bytes
         self._header, self._blocks, self._state_bytes = header, machine.freeze(), 0
@@ -243,22 +262,28 @@ class Checkpointing:
             return  # A snapshot from the leader overtook this checkpoint, or it replaced a damaged one.
         self.index = index
         self._background(lambda: self._discard_older(index), _raise_unless_full)
-        self._trim(index)
+        self._trim(self._log.last_index)
 
     def _discard_older(self, index: int) -> None:
         # Only older ones: these background calls may run in any order, and the newest must survive all of them.
         self._store.discard([header.last.index for header in self._store.headers() if header.last.index < index])
 
-    def _trim(self, index: int) -> None:
-        """Trim the log that the checkpoint at ``index`` covers. Keep the checkpoint's last two entries, and the tail
-        that peers may still ask for (``Options.keep_entries``).
+    def finish_trim(self) -> None:
+        """Trim the log as the last process would have, had it not crashed after its checkpoint. Call after a start."""
+        if self.index:
+            self._trim(self.index)
+
+    def _trim(self, last_index: int) -> None:
+        """Trim the log that the newest checkpoint covers. Keep the checkpoint's last two entries, and the tail before
+        ``last_index`` that peers may still ask for (``Options.keep_entries``).
         """
-        keep_from = min(index - 1, self._log.last_index - self._options.keep_entries)
+        index = self.index
+        keep_from = min(index - 1, last_index - self._options.keep_entries)
         size_bytes = 0
-        for position in range(index - 1, max(keep_from, self._log.first_index), -1):
+        for position in range(index - 1, max(keep_from, self._log.first_index) - 1, -1):
             size_bytes += len(self._log.entry(position).command)
             if size_bytes > self._tail_bytes:
-                keep_from = position
+                keep_from = min(position + 1, index - 1)
                 break
         self._log.trim_to(self._hold(keep_from))
 
@@ -276,7 +301,7 @@ class Checkpointing:
     def release_held(self) -> None:
         """Trim the entries that were kept for peers, once no peer needs them or the disk needs their space."""
         if self._held_bytes and (self._was_short or self.catch_up.is_empty):
-            self._trim(self.index)
+            self._trim(self._log.last_index)
 
 
 def _raise_unless_full(outcome: object) -> None:
@@ -324,7 +349,7 @@ class State(Generic[M]):
         checkpoints.discard(start.discarded)
         self._machine_index = start.applied_index
         self._retiring: list[Iterator[None]] = []
-        self._is_tidy = True
+        self._is_tidy = self._has_just_started = True
         self._installed: int | None = None
         self._sender = SnapshotSender(checkpoints, options)
         self._receiver: SnapshotReceiver[M] = SnapshotReceiver(checkpoints, load_machine, background, options)
@@ -353,6 +378,9 @@ class State(Generic[M]):
 
     def settle(self, applied_index: int, *, short_of_room: bool) -> None:
         """Do one step each of checkpointing, freeing old machines and housekeeping. Call after a turn's commit."""
+        if self._has_just_started and self._installed is None:  # Not in the constructor, which runs in a thread.
+            self._checkpointing.finish_trim()
+        self._has_just_started = False
         if self._installed is not None:
             self._checkpointing.installed(self._installed)
             self._checkpointing.written_bytes = self.machine.size_bytes

@@ -183,3 +183,16 @@ def test_small_changes_rest_packed_and_read_the_same(value: str | bytes, is_pack
         apply(machine, index, 1, *sets, Command(Op.DELETE, f"{index}/é7"))
     assert [bool(segment._packed) for segment in machine.history._closed] == [is_packed, is_packed, False]
     assert replay({}, read_all(machine.history, Place(0), count_max=1000)) == rows(machine)
+
+
+@pytest.mark.parametrize(("share", "kept"), [(1, 41), (1 / 32, 1), (1 / 256, 0)])
+@pytest.mark.parametrize("entries", [50, 55])
+def test_a_checkpoint_has_its_groups_share_of_the_newest_changes(entries, share, kept):
+    changes, record = History(), bytes(100_000)
+    for index in range(1, entries + 1):
+        changes.note("k", record)
+        changes.close(index, len(record))
+    loaded = History()
+    for block in changes.saved(0, share, lambda key: None):
+        loaded.restore(block, lambda key: None)
+    assert (loaded.oldest, len(loaded)) == (entries - kept, kept)

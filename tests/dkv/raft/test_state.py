@@ -6,10 +6,12 @@ from itertools import pairwise
 import pytest
 
 from dkv.config import _raft_options
+from dkv.kv.state_machine import KeyValue
 from dkv.raft.configuration import encode_change
 from dkv.raft.contracts import CheckpointHeader, DiskFull, Entry
-from dkv.raft.options import CHECKPOINT_LAG_MAX, Options, staggered
-from dkv.raft.state import Checkpointing, spare_entries
+from dkv.raft.options import CHECKPOINT_LAG_MAX, Options, shared, staggered
+from dkv.raft.state import Checkpointing, State, spare_entries
+from dkv.raft.storage.recovery import recovery_point
 from tests.dkv.raft.doubles import A, B, Background, C, D, entries_of, log_of
 from tests.sim.disk import Disk, MemoryCheckpoint, MemoryWriter
 
@@ -118,8 +120,11 @@ def test_a_checkpoint_is_due_when_a_large_state_has_halved(written_bytes, size_b
 
 
 def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
-    stand = Stand(checkpoint_entries=100)
-    stand.machine.size_bytes = 10**7
+    stand = Stand(checkpoint_entries=100, checkpoint_bytes=10**7, last=LAST - 4)
+    for entry in (Entry(bytes(3 * 10**6), LAST - 3, 1), *entries_of(1, 1, 1, first=LAST - 2)):
+        stand.log.append(entry)
+    stand.log.set_commit_index(LAST)
+    stand.machine.size_bytes = 3 * 10**6
     stand.step()
     assert not stand.checkpointing.is_writing
     stand.machine.size_bytes = 10**5
@@ -128,12 +133,67 @@ def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
     assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST - 1], False)
 
 
-@pytest.mark.parametrize(("written_bytes", "size_bytes", "first"), [(0, 0, 3), (10**8, 0, 9), (10**8, 13, 7)])
+@pytest.mark.parametrize(("written_bytes", "size_bytes", "first"), [(0, 0, 4), (10**8, 0, 10), (10**8, 13, 8)])
 def test_a_state_that_has_halved_keeps_a_shorter_tail(written_bytes, size_bytes, first):
     stand = Stand(keep_entries=100, keep_bytes=29)
     stand.checkpointing.written_bytes, stand.machine.size_bytes = written_bytes, size_bytes
     stand.checkpoint()
     assert stand.log.first_index == first
+
+
+@pytest.mark.parametrize(
+    ("job_bytes", "history_bytes", "later_entries", "due"),
+    [
+        pytest.param(300_000, 0, 2, False, id="a small job is not worth the flushes"),
+        pytest.param(900_000, 0, 2, True, id="a large one is"),
+        pytest.param(900_000, 0, 1, False, id="not while the checkpoint's header would hold it"),
+        pytest.param(900_000, 400_000, 2, False, id="not if history and ids take as much"),
+    ],
+)
+def test_a_deletion_in_one_of_many_groups_causes_a_checkpoint_only_if_that_saves_more_than_it_writes(
+    job_bytes, history_bytes, later_entries, due
+):
+    of_one = shared(Options(), 32)
+    stand = Stand(checkpoint_bytes=of_one.checkpoint_bytes, keep_bytes=of_one.keep_bytes)
+    stand.machine = Machine(bytes(history_bytes), b"")
+    stand.checkpoint()
+    stand.log.append(Entry(bytes(job_bytes), LAST + 1, 1))
+    stand.machine.size_bytes = job_bytes
+    stand.step()
+    for entry in entries_of(*[1] * later_entries, first=LAST + 2):
+        stand.log.append(entry)
+    stand.machine.size_bytes = 0
+    stand.step()
+    assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST], due)
+
+
+def test_a_start_finishes_a_trim_and_cuts_no_more_than_that():
+    stand = Stand(index=8, checkpoints=(8,), keep_entries=4)
+    for _ in range(2):
+        stand.checkpointing.finish_trim()
+        stand.disk.commit()
+        assert stand.disk.durable.entries[0].index == 4
+        stand.log.append(Entry(b"later", stand.log.last_index + 1, 1))
+
+
+def test_a_replica_that_crashed_before_its_trim_trims_in_its_first_turn():
+    stand = Stand(index=8, checkpoints=(8,))
+    stand.disk.commit()
+    state = State(
+        cluster="c",
+        group=1,
+        log=stand.log,
+        start=recovery_point(stand.disk.load(), stand.disk.headers()),
+        checkpoints=stand.disk,
+        new_machine=KeyValue,
+        load_machine=lambda blocks: KeyValue(),
+        options=OPTIONS,
+        background=stand.background,
+        send=print,
+    )
+    assert stand.log.first_index == 0
+    state.settle(8, short_of_room=False)
+    assert stand.log.first_index == 7
 
 
 def test_the_nodes_of_a_cluster_write_their_checkpoints_far_from_each_other():
@@ -223,7 +283,7 @@ def test_the_machine_may_go_on_between_two_blocks():
         pytest.param(0, 1 << 20, 7, id="no tail: the two base entries stay"),
         pytest.param(3, 1 << 20, 7, id="the log beyond the checkpoint is tail enough"),
         pytest.param(6, 1 << 20, 5, id="a tail by count"),
-        pytest.param(6, 4, 6, id="a tail by bytes, with the entry that exceeds them"),
+        pytest.param(6, 9, 6, id="a tail by bytes, without the entry that exceeds them"),
         pytest.param(6, 0, 7, id="no bytes: the two base entries stay"),
         pytest.param(1 << 30, 1 << 20, 0, id="everything"),
     ],
