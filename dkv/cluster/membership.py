@@ -110,6 +110,8 @@ class Membership:
         self._rows: Mapping[str, Row] = {}
         self._addresses: dict[NodeId, str] = {}
         self._former: dict[NodeId, tuple[str, float]] = {}
+        self._removed: set[NodeId] = set()
+        """The members that this node has removed, and that gossip does not yet count as left."""
         self._closed = False
         self._mark_not_alone = mark_not_alone
         self._value_bytes_max = value_bytes_max
@@ -136,6 +138,7 @@ class Membership:
         ours = [each.member for each in self._sightings if each.is_alive and each.cluster == self._cluster]
         if self._directory.hear(ours):
             self.refresh()
+        self._force_leave()
         self._warn_of_foreign_nodes([each for each in self._sightings if each.cluster not in ("", self._cluster)])
 
     def _warn_of_foreign_nodes(self, strangers: list[Sighting]) -> None:
@@ -330,13 +333,11 @@ class Membership:
                 raise RouteNotFound(f"No member is named {name}; GET /nodes lists them. Nothing was changed.")
             for identity in sorted(identities):
                 await self._drop(identity, deadline, progress)
-            self._force_leave(identities)
 
     async def expel(self, identity: NodeId, deadline: float) -> None:
         """Remove one incarnation from the voters and from the directory."""
         async with self._one_change(deadline) as progress:
             await self._drop(identity, deadline, progress)
-            self._force_leave({identity})
 
     async def leave(self, deadline: float) -> None:
         """Remove this node from the cluster: hand over the leadership if it leads, then ask the leader to remove it."""
@@ -383,11 +384,18 @@ class Membership:
             await self._store.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
             progress.took_effect(effect)
         log.info("%s is no member any more", identity)
+        self._removed.add(identity)
+        self._force_leave()
 
-    def _force_leave(self, identities: set[NodeId]) -> None:
-        """Mark the removed members that have failed as left in gossip, so that it stops trying to reach them."""
-        for each in self._sightings:
-            if each.member.identity in identities and each.status is Status.FAILED:
+    def _force_leave(self) -> None:
+        """Mark the removed members that have failed as left in gossip, so that it stops trying to reach them.
+
+        A member that died just before its removal is still alive in gossip, and is marked once it has failed.
+        """
+        removed = [each for each in self._sightings if each.member.identity in self._removed]
+        self._removed = {each.member.identity for each in removed if each.status not in (Status.FAILED, Status.LEFT)}
+        for each in removed:
+            if each.status is Status.FAILED:
                 self._gossip.force_leave(each.member.name)
 
     # ---- shared

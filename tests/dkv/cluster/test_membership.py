@@ -347,6 +347,19 @@ async def test_who_failed_keeps_its_vote_and_whoever_is_removed_then_is_gone_for
 
 
 @pytest.mark.asyncio
+@pytest.mark.parametrize(("incarnation", "gone"), [(N3.identity, ["n3"]), ("n3.0000beef", [])])
+async def test_a_member_that_is_removed_before_it_has_failed_leaves_gossip_then(cluster, incarnation, gone) -> None:
+    cluster.gossip.see(N3)
+    cluster.membership.on_gossip_change()
+    await cluster.membership.remove("n3", cluster.inside.soon())
+    assert cluster.gossip.gone == []
+    cluster.gossip.see(MemberInfo(incarnation, "n3", N3.rest, N3.raft), Status.FAILED)
+    for _ in range(2):
+        cluster.membership.on_gossip_change()
+    assert cluster.gossip.gone == gone
+
+
+@pytest.mark.asyncio
 async def test_what_failed_is_tried_again_and_only_the_leader_tries(cluster: Cluster) -> None:
     cluster.alive(N4)
     await cluster.join(N4)
