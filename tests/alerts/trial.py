@@ -16,6 +16,7 @@ from typing import NamedTuple
 import msgspec
 from dkv_harness.chaos.commands import Setting, execute
 from dkv_harness.cluster.awake_clock import AwakeDeadline
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.history.records import Validity, Verdict
@@ -84,17 +85,9 @@ def conduct(trial: Trial, directory: Path, queries: Sequence[str]) -> Outcome:
         rate=RATE,
     )
     # The nodes get their certificates from node.py, because the run's own TLS would renew those that faults spoil.
-    setting = Setting(
-        kernel=None,
-        network="hook",
-        node_command=shlex.join([sys.executable, node.__file__, str(pki.directory)]),
-        port_offset=0,
-        keep_going=False,
-        hold=False,
-        as_json=True,
-        groups=trial.groups,
-        replicas=trial.replicas,
-    )
+    command = shlex.join([sys.executable, node.__file__, str(pki.directory)])
+    cluster = ClusterSpec.of({"node_command": command, "groups": trial.groups, "replicas": trial.replicas})
+    setting = Setting(kernel=None, network="hook", as_json=True, cluster=cluster)
     with closing(Prometheus(directory / "prometheus")) as prometheus:
         watcher = Watcher(trial, pki, prometheus)
         pair = msgspec.structs.replace(plan, faults=trial.faults), operations

@@ -13,6 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 from dkv_harness.cluster.damage import Aim, DamageKind
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.cluster.startup import NODE_COMMAND
 from dkv_harness.disk import mounts
 from dkv_harness.errors import Refused, UsageError
@@ -84,7 +85,7 @@ PARAMETERS = {
 @pytest.mark.asyncio
 @pytest.mark.parametrize("adapter", [Appending, Idle])
 async def test_a_fault_has_fired_only_if_the_program_met_it(adapter: type[Adapter], tmp_path: Path) -> None:
-    target = build(adapter, tmp_path, 1, kernel=None, port_offset=int(PORT_OFFSET), fuse=True)
+    target = build(ClusterSpec(system=adapter, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     clock, records = asyncio.get_running_loop().time, list[FaultRecord]()
     world = target.world(clock)
     observer = Observer(world, clock, lambda _: None, lambda: None)
@@ -111,7 +112,7 @@ async def test_a_fault_has_fired_only_if_the_program_met_it(adapter: type[Adapte
 
 @pytest.mark.asyncio
 async def test_a_disk_that_breaks_is_not_blamed_on_its_node(tmp_path: Path) -> None:
-    target = build(Idle, tmp_path, 1, kernel=None, port_offset=int(PORT_OFFSET), fuse=True)
+    target = build(ClusterSpec(system=Idle, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     await target.system.start()
     try:
         (server,) = (child for child in psutil.Process().children() if "dkv_harness.disk.server" in child.cmdline())
@@ -134,7 +135,7 @@ class Choosy(Idle):
 
 @pytest.mark.asyncio
 async def test_a_node_that_gets_its_files_back_keeps_its_disk(tmp_path: Path) -> None:
-    target = build(Choosy, tmp_path, 1, kernel=None, port_offset=int(PORT_OFFSET), fuse=True)
+    target = build(ClusterSpec(system=Choosy, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     system, lives = target.system, tmp_path / "nodes/n1/lives"
 
     async def until_life(number: int) -> None:

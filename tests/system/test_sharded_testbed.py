@@ -24,7 +24,7 @@ def test_a_bank_keeps_its_sum_while_slots_and_replicas_move_and_leaders_die(tmp_
     checks = {check["name"]: check for check in told["checks"]}
     assert {shard_checks.PREPARED, shard_checks.PLACEMENT, shard_checks.REPLICAS} <= checks.keys()
     assert checks[shard_checks.EPOCHS]["detail"]["slots_moved"] > 0
-    assert load_manifest(tmp_path / "run").groups == 3
+    assert load_manifest(tmp_path / "run").cluster.layout.groups == 3
 
 
 def test_a_test_and_an_operator_move_what_they_like(dkv_cluster: MakeCluster) -> None:

@@ -10,6 +10,7 @@ import pytest
 from dkv_harness.checker.checker import check
 from dkv_harness.clients.dkv_txn import TxnClient
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Validity
 from dkv_harness.plan.operations import draw_mix, operations
@@ -23,7 +24,7 @@ from tests.zoo.trials import ROOT
 async def history(path, mutant):
     """One client sends a fixed list of operations to one node, so the result does not depend on timing."""
     command = mutant and shlex.join([sys.executable, "-m", "tests.zoo.node", "--mutant", mutant, "serve"])
-    system, events, rng = DkvSystem(RunDir(path), 1, node_command=command), [], random.Random(1)
+    system, events, rng = DkvSystem(RunDir(path), ClusterSpec(nodes=1, node_command=command)), [], random.Random(1)
     system.make_client = TxnClient
     try:
         await system.start()

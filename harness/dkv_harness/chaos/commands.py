@@ -31,9 +31,9 @@ from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.shrink import Candidate, Outcome, Shrinker
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster import flood
-from dkv_harness.cluster.layout import Layout
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import OF_DKV, ClusterSpec
 from dkv_harness.disk import mounts
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.exits import VERDICTS
@@ -45,17 +45,16 @@ from dkv_harness.experiment.files import (
     load_manifest,
     load_plan,
     load_verdict,
-    new_manifest,
 )
 from dkv_harness.experiment.means import Means, means_of
 from dkv_harness.experiment.online_checker import SubprocessChecker
 from dkv_harness.experiment.target import (
     Target,
     adapter_for,
-    build,
     is_plain,
     lacking,
     promise_for,
+    set_up,
 )
 from dkv_harness.faults.catalog import EVERYTHING, KINDS, needs_disks
 from dkv_harness.history.records import Validity, Verdict
@@ -181,31 +180,23 @@ class Setting:
     kernel: KernelNetwork | None
     network: str
     as_json: bool
-    node_command: str | None = None
-    port_offset: int = 0
+    cluster: ClusterSpec
+    """The cluster, except for its system and size, which each plan gives."""
     keep_going: bool = False
     hold: bool = False
     promise: str | None = None
-    tls: bool = False
-    tokens: bool = False
     backups: int = 0
-    groups: int | str = 1
-    replicas: int | None = None
-    fuse: bool = False
-    writeback_s: float | None = None
     flood: str | None = None
     within_s: float = math.inf
     """The time after which a run is given up with TimeoutError."""
 
-    @property
-    def layout(self) -> Layout:
-        return Layout(self.groups, self.replicas)
+
+_RECORDED = {each.name for each in fields(Setting)} & {each.name for each in fields(Manifest)} - {"cluster"}
 
 
 def _recorded(source: Setting | Manifest) -> dict[str, Any]:
     """Return the options that both ``Setting`` and ``Manifest`` have. With the plan, they say how to repeat a run."""
-    names = {each.name for each in fields(Setting)} & {each.name for each in fields(Manifest)}
-    return {name: getattr(source, name) for name in names}
+    return {name: getattr(source, name) for name in _RECORDED} | source.cluster.recorded
 
 
 def chaos(*, as_json: bool, **options: Any) -> int:
@@ -251,7 +242,7 @@ def _folder_for(run: Path, former: Manifest, node_command: str | None) -> Path |
     A ``node_command`` given now is relative to the current folder. In that case the run's folder is only added to
     ``sys.path``, so that its adapter can be imported.
     """
-    names = origin.relative_names(former.system, None if node_command else former.node_command)
+    names = origin.relative_names(former.system, None if node_command else former.cluster.node_command)
     folder = origin.folder_for(names, Path.cwd(), former.started_in, run)
     if folder != Path.cwd() and node_command:
         sys.path.append(str(folder))
@@ -293,16 +284,16 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     a new network namespace, unless it is in one already.
     """
     system = former.system if former else options["system"]
-    for_dkv = ("tls", "tokens", "backups", "groups", "replicas", "flood")
+    for_dkv = (*OF_DKV, "backups", "flood")
     if system != "dkv" and (flags := [f"--{name}" for name in for_dkv if options.get(name)]):
         raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
     if options.get("flood") is not None:
         flood.parse(options["flood"])
-    if former and MASK in (former.node_command or "") and not options["node_command"]:
+    if former and MASK in (former.cluster.node_command or "") and not options["node_command"]:
         raise UsageError("the run has not kept the secret of its command: give --node-command once more")
     chosen = _recorded(former) if former else {}
-    chosen |= {each.name: options[each.name] for each in fields(Setting) if options.get(each.name)}
-    chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse")))
+    chosen |= {name: value for name, value in options.items() if value and name not in ("system", "nodes")}
+    chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse"))) or math.inf
     usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
     chosen["backups"] = usual_backups if options["backups"] is None else options["backups"]
     wanted = former.network if former and options["network"] == "auto" else options["network"]
@@ -312,7 +303,9 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
             enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
         except Refused as refusal:
             raise Refused(f"{refusal}; with `--network hook` dkv's nodes cut their links themselves") from None
-    return Setting(kernel=KernelNetwork() if network == "kernel" else None, as_json=as_json, **chosen)
+    own = {each.name: chosen[each.name] for each in fields(Setting) if each.name in chosen}
+    kernel = KernelNetwork() if network == "kernel" else None
+    return Setting(kernel=kernel, as_json=as_json, cluster=ClusterSpec.of(chosen), **own)
 
 
 def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fuse: bool) -> float | None:
@@ -321,7 +314,7 @@ def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fu
     Unless ``asked_s`` is given, a repeated run keeps its recorded value, even if its adapter's default has changed
     since.
     """
-    usual_s = former.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
+    usual_s = former.cluster.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
     if asked_s is not None and system == "dkv" and not fuse:
         raise UsageError("--writeback is about the testbed's file system, which dkv's nodes have only with --fuse")
     return usual_s if asked_s is None else None if asked_s == math.inf else asked_s
@@ -356,7 +349,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         seed=seed,
         duration_s=options["duration_s"],
         nodes=nodes,
-        kinds=_means(system, setting).kinds(faults, nodes, setting.layout, seed),
+        kinds=_means(system, setting).kinds(faults, nodes, setting.cluster.layout, seed),
         workload=options["workload"],
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
@@ -390,32 +383,20 @@ def execute(
 
     ``make_controller``, if given, makes the ``Controller`` that paces the run.
     """
-    plan, operations = pair
-    is_dkv = plan.system == "dkv"
-    adapter = None if is_dkv else adapter_for(plan.system, plan.workload, setting.node_command, plan.settings)
-    versions = {"system": adapter.version()} if adapter else {}
+    plan = pair[0]
+    spec, is_dkv = replace(setting.cluster, system=plan.system, nodes=plan.nodes), plan.system == "dkv"
+    adapter = None if is_dkv else adapter_for(plan.system, plan.workload, spec.node_command, plan.settings)
     promise = promise_for(plan.workload, adapter, setting.promise)
-    kinds = {fault.kind for fault in plan.faults}
-    if setting.fuse or (not is_dkv and needs_disks(kinds)):
+    if spec.fuse or (not is_dkv and needs_disks({fault.kind for fault in plan.faults})):
         mounts.require()  # Fail before the run's directory is created.
-    started_in = str(Path.cwd()) if origin.relative_names(plan.system, setting.node_command) else None
-    manifest = new_manifest(plan, versions, started_in=started_in, **_recorded(setting))
-    files = RunFiles(out, manifest, plan, operations)
-    target = build(
-        plan.system,
-        files.cluster,
-        plan.nodes,
+    target, files = set_up(
+        spec,
+        pair,
+        out,
         kernel=setting.kernel,
-        port_offset=setting.port_offset,
-        node_command=setting.node_command,
-        tls=setting.tls,
-        tokens=setting.tokens,
-        settings=plan.settings,
-        workload=plan.workload,
-        layout=setting.layout,
-        fuse=setting.fuse,
-        kinds=kinds,
-        writeback_s=setting.writeback_s or math.inf,
+        versions={"system": adapter.version()} if adapter else {},
+        started_in=str(Path.cwd()) if origin.relative_names(plan.system, spec.node_command) else None,
+        **{name: getattr(setting, name) for name in _RECORDED},
     )
     target, setting = replace(target, promise=promise), replace(setting, promise=promise)
     if not setting.as_json:

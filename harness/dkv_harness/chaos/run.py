@@ -151,7 +151,7 @@ class Run:
         self._counts = Counts(target.shards, plan, clock) if plan.workload == "count" and target.shards else None
         self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
         self._audit: ShardAudit | None = None
-        if target.shards and (target.shards.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
+        if target.shards and (target.shards.spec.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
             self._audit = ShardAudit(target.shards, files.path, clock, plan.duration_s)
             experiment.order.by_key = True
         experiment.own_violations = self._own_violations

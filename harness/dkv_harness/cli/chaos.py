@@ -14,7 +14,7 @@ from dkv.errors import exit_codes
 from dkv.notation import quoted
 from dkv.runtime.command_line import Time, output_option
 from dkv_harness.checker.promises.ladder import ISOLATIONS
-from dkv_harness.cli.options import port_offset_option
+from dkv_harness.cli.options import node_options, port_offset_option
 from dkv_harness.cluster.layout import GROUPS_MAX, PER_NODE
 from dkv_harness.exits import ended, wants_json
 
@@ -163,10 +163,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="A number of dkv's [raft_options], in place of what the seed draws; for another system a number or a text, "
     "handed to its adapter.",
 )
-@click.option(
-    "--tls", is_flag=True, help="HTTPS only and mutual TLS between nodes; certificates are renewed meanwhile."
-)
-@click.option("--tokens", is_flag=True, help="Nodes demand tokens; the clients have one that only reads and writes.")
+@node_options
 @click.option(
     "--backups",
     type=click.IntRange(0, 100),

@@ -17,6 +17,7 @@ import uvloop
 from dkv.errors import DoctorExit
 from dkv_harness import signals
 from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
 from dkv_harness.doctor import (
     NODES,
@@ -52,7 +53,7 @@ def examine(*, as_json: bool, port_offset: int) -> int:
     view = View(as_json=as_json)
     try:
         with tempfile.TemporaryDirectory(prefix="dkv-doctor-") as directory, view.progress() as say:
-            target = build("dkv", Path(directory), NODES, kernel=kernel, port_offset=port_offset)
+            target = build(ClusterSpec(nodes=NODES, port_offset=port_offset), Path(directory), kernel=kernel)
             findings = signals.run(Doctor(target, reason, say).examine(), uvloop.new_event_loop)
             relayed = [signals.run(examine_relay(kernel, reason, kind, link)) for kind, link in RELAYED.items()]
             outside = [examine_fuse(), *relayed, examine_faketime(), signals.run(examine_reset(kernel, reason))]

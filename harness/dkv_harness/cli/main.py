@@ -33,6 +33,7 @@ from dkv_harness import terminal
 from dkv_harness.cli.bench import bench, compare, loadtests
 from dkv_harness.cli.chaos import chaos, doctor
 from dkv_harness.cli.check import check
+from dkv_harness.cli.options import node_options
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
@@ -55,6 +56,7 @@ from dkv_harness.cluster.damage import Aim, DamageKind
 from dkv_harness.cluster.operator import GRACE_S, Command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
+from dkv_harness.cluster.spec import DKV, OF_DKV, ClusterSpec
 from dkv_harness.cluster.startup import PreparedCluster, Serving
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError, in_words
@@ -69,12 +71,10 @@ LOG_LINES = 100
 SEEDS = 2**31
 SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
 
-DKV = "dkv"
 OF_ANY_SYSTEM = frozenset(
     {"up", "down", "clean", "status", "top", "ui", "logs", "kill", "stop", "start", "restart", "pause", "resume"}
 )
 """The verbs that work for any system. The others need dkv's fault ports, members or files."""
-UP_OF_DKV = ("groups", "replicas", "zones", "fault_ports", "encrypted", "tls", "tokens")
 
 TASKS = {
     "Run a local cluster": "up status ui top logs down clean",
@@ -250,49 +250,21 @@ def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
     is_flag=True,
     help="Make a key in the run directory (gossip.key) by which all nodes encrypt their gossip.",
 )
-@click.option(
-    "--tls", is_flag=True, help="Make certificates in the run directory: HTTPS only, mutual TLS between nodes."
-)
-@click.option(
-    "--tokens", is_flag=True, help="Make a root token in the run directory; nodes refuse callers without a token."
-)
+@node_options
 @click.option("--force", is_flag=True, help="Start more nodes than this machine can be expected to hold.")
-def up(
-    view: View,
-    run_dir: RunDir,
-    count: int | None,
-    detach: bool,
-    system: str | None,
-    groups: str | None,
-    replicas: int | None,
-    zones: str | None,
-    node_command: str | None,
-    port_offset: int,
-    fault_ports: bool | None,
-    encrypted: bool,
-    tls: bool,
-    tokens: bool,
-    force: bool,
-) -> None:
+def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool, **options: Any) -> None:
     """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory goes on from its data."""
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
     if count is not None and not force and run_dir.load() is None:
         startup.check_room(count)
-    if (system := _system_for(run_dir, system)) != DKV:
-        _up_adapted(view, run_dir, system, count, node_command, port_offset, detach=detach)
+    system = _system_for(run_dir, options["system"])
+    sharding = layout.parse(options["groups"], options["replicas"], options["zones"])
+    spec = ClusterSpec.of({**options, "system": system, "nodes": count, "layout": sharding})
+    if system != DKV:
+        _up_adapted(view, run_dir, spec, detach=detach)
         return
-    plan = startup.prepare(
-        run_dir,
-        count,
-        node_command,
-        port_offset,
-        fault_ports=fault_ports is not False,
-        encrypted=encrypted,
-        tls=tls,
-        tokens=tokens,
-        layout=layout.parse(groups, replicas, zones),
-    )
-    not_done = startup.passed_over(plan, port_offset, fault_ports)
+    plan = startup.prepare(run_dir, spec)
+    not_done = startup.passed_over(plan, spec.port_offset, options["fault_ports"])
     names = security.own_names(socket.gethostname())
     supervisor = startup.launch(run_dir, plan.held, attached=not detach, allowed_hosts=names)
     cluster = Cluster(run_dir, random.Random(), lambda _: None)
@@ -319,16 +291,17 @@ def _system_for(run_dir: RunDir, asked: str | None) -> str:
     return known.system
 
 
-def _up_adapted(
-    view: View, run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int, *, detach: bool
-) -> None:
+def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool) -> None:
     from dkv_harness.supervised import adapted_cluster
 
     context = click.get_current_context()
     for option in context.command.params:
-        if option.name in UP_OF_DKV and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE:
-            raise UsageError(f"{'/'.join(option.opts + option.secondary_opts)} is for dkv, not for {system}")
-    plan = adapted_cluster.prepare(run_dir, system, count, node_command, offset)
+        if (
+            option.name in (*OF_DKV, "fault_ports")
+            and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE
+        ):
+            raise UsageError(f"{'/'.join(option.opts + option.secondary_opts)} is for dkv, not for {spec.system}")
+    plan = adapted_cluster.prepare(run_dir, spec)
     cluster = adapted_cluster.AdaptedCluster(run_dir, plan.roster, random.Random(), lambda _: None)
     supervisor = startup.launch(run_dir, plan.held, attached=not detach)
     try:
@@ -337,7 +310,7 @@ def _up_adapted(
         began = "went on from its data in" if plan.resumed else "new in"
         sentences = [f"{counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
         survey = cluster.survey(detailed=True)
-        view.done([*sentences, *startup.passed_over(plan, offset, None)], survey, resumed=plan.resumed)
+        view.done([*sentences, *startup.passed_over(plan, spec.port_offset, None)], survey, resumed=plan.resumed)
     except BaseException:  # An adapter may raise anything, and a detached cluster would be left running.
         startup.give_up(supervisor, GRACE_S)
         raise

@@ -9,7 +9,7 @@ import click
 
 from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
-from dkv_harness.cli.options import port_offset_option
+from dkv_harness.cli.options import node_options, port_offset_option
 from dkv_harness.cluster.layout import GROUPS_MAX
 from dkv_harness.exits import ended, wants_json
 
@@ -29,8 +29,7 @@ from dkv_harness.exits import ended, wants_json
     help="Shard over so many groups; in an upgrade, at its end. Default: 1.",
 )
 @click.option("--replicas", type=click.IntRange(3, 9), help="Nodes that hold each group but the first. Default: 5.")
-@click.option("--tls", is_flag=True, help="As in `dkv-harness chaos`, without renewals.")
-@click.option("--tokens", is_flag=True, help="As in `dkv-harness chaos`.")
+@node_options
 @click.option("--node-command", help="The command that starts a node; in an upgrade, of the new version.")
 @port_offset_option
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-NAME).")

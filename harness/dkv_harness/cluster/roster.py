@@ -14,6 +14,7 @@ from typing import Any
 
 from dkv_harness.cluster import ports
 from dkv_harness.cluster.layout import UNSAID, Layout
+from dkv_harness.cluster.spec import SWITCHES, NodeOptions
 from dkv_harness.errors import Refused, UsageError
 
 FORMAT = 2
@@ -68,17 +69,14 @@ class Node:
         return tuple(int(address.rpartition(":")[2]) for address in self.addresses)
 
 
-@dataclass(frozen=True, slots=True)
-class Roster:
+@dataclass(frozen=True)
+class Roster(NodeOptions):
     """The nodes of a cluster, and the options with which they are started.
 
     - ``command``: the command that starts a node, without its flags.
     - ``told``: whether the user chose that command. Otherwise it uses whichever Python runs dkv-harness.
     - ``offset``: the offset of the block of ports.
     - ``founded``: whether the cluster has acknowledged its first write.
-    - ``fault_ports``: whether new nodes get a fault port.
-    - ``encrypted``: whether gossip is encrypted, with the key in the run directory.
-    - ``tls``, ``tokens``: whether the nodes demand them.
     """
 
     command: tuple[str, ...]
@@ -87,12 +85,7 @@ class Roster:
     offset: int
     founded: bool = False
     system: str = "dkv"
-    fault_ports: bool = False
-    encrypted: bool = False
     told: bool = False
-    tls: bool = False
-    tokens: bool = False
-    layout: Layout = UNSAID
 
     @property
     def names(self) -> tuple[str, ...]:
@@ -119,13 +112,12 @@ def new_roster(
     command: tuple[str, ...],
     *,
     system: str = "dkv",
-    fault_ports: bool = False,
-    encrypted: bool = False,
     places: Places = lambda _: HERE,
+    **options: Any,
 ) -> Roster:
-    """Return a roster of the nodes n1 to n<count>, in the block of ports at ``offset``."""
+    """Return a roster of the nodes n1 to n<count>, in the ports at ``offset``, with these ``NodeOptions``."""
     check_count(count)
-    empty = Roster(command, (), 1, offset, system=system, fault_ports=fault_ports, encrypted=encrypted)
+    empty = Roster(command, (), 1, offset, system=system, **options)
     nodes = tuple(_node(empty, number, offset, places(number)) for number in range(1, count + 1))
     return replace(empty, nodes=nodes, next_number=count + 1)
 
@@ -176,8 +168,8 @@ def with_command(roster: Roster, given: tuple[str, ...], own: tuple[str, ...]) -
 def encode(roster: Roster) -> str:
     """Return the text of ``cluster.json``."""
     fields = asdict(roster)
-    for name in ("told", "tls", "tokens"):
-        if not fields[name]:
+    for name in ("told", *SWITCHES):
+        if fields[name] == getattr(Roster, name):
             del fields[name]  # Older versions refuse fields that they do not know.
     for node in fields["nodes"]:
         if not node["commands"]:

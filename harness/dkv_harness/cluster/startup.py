@@ -22,17 +22,16 @@ from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.control import ask
 from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange
-from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.roster import Places, Roster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.survey.survey import Survey, quorum
 from dkv_harness.survey.wording import causes
 
 NODE_COMMAND = (*module_command("dkv"), "serve")
-NODES_DEFAULT = 3
 NODES_PER_PROCESSOR = 15
 """The most nodes that ``up`` starts for each processor without ``--force``.
 
@@ -89,19 +88,7 @@ class Serving:
     """The time until the Raft groups had settled (nothing was left to move), or None if they did not."""
 
 
-def prepare(
-    run_dir: RunDir,
-    count: int | None,
-    node_command: str | None,
-    first_offset: int = 0,
-    *,
-    fault_ports: bool = False,
-    encrypted: bool = False,
-    tls: bool = False,
-    tokens: bool = False,
-    layout: Layout = ONE_GROUP,
-    places: Places = lambda _: roster.HERE,
-) -> PreparedCluster:
+def prepare(run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: roster.HERE) -> PreparedCluster:
     """Load or create the roster, reserve the cluster's ports, and create its keys and certificates.
 
     Raises Refused if the directory's cluster is running, or differs from the one that is asked for. ``encrypted`` gives
@@ -115,20 +102,17 @@ def prepare(
         )
     known = run_dir.load()
     if known is not None:
-        _check_same(run_dir, known, count, encrypted)
-    wanted = NODES_DEFAULT if count is None else count
-    roster.check_count(wanted)
+        _check_same(run_dir, known, spec.nodes, spec.encrypted)
+    roster.check_count(spec.count)
     with ExitStack() as undo:
-        held = _hold_ports(known) if known else ports.take(range(1, wanted + 1), first_offset)
+        held = _hold_ports(known) if known else ports.take(range(1, spec.count + 1), spec.port_offset)
         undo.callback(held.close)
-        made = known or roster.new_roster(
-            wanted, held.offset, NODE_COMMAND, fault_ports=fault_ports, encrypted=encrypted, places=places
-        )
-        command = () if node_command is None else words_of(node_command)
+        made = known or roster.new_roster(spec.count, held.offset, NODE_COMMAND, places=places, **spec.node_options())
+        command = () if spec.node_command is None else words_of(spec.node_command)
         made = _startable(roster.with_command(made, command, NODE_COMMAND))
-        if encrypted and known is None:
+        if spec.encrypted and known is None:
             run_dir.make_gossip_key()
-        made = replace(made, tls=made.tls or tls, tokens=made.tokens or tokens, layout=made.layout.changed_by(layout))
+        made = replace(made, layout=made.layout.changed_by(spec.layout), **spec.switched_on())
         security.prepare(run_dir, made)
         run_dir.save(made)
         undo.pop_all()

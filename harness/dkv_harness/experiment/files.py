@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import platform
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -15,6 +15,7 @@ import msgspec
 
 import dkv
 from dkv_harness.cluster.builds import part
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import UsageError
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.files import Writer
@@ -36,9 +37,9 @@ class Manifest:
     """The contents of manifest.json: how, where and with which software a run was started.
 
     ``network`` says what injects link faults: "kernel", or "hook" for the nodes' own fault hooks. ``versions`` has the
-    version of each program involved. ``node_command`` is the command that started the nodes, if not the default.
-    ``again`` is the command that repeats the run, if not ``chaos --replay``. ``tls``, ``tokens`` and ``backups`` are
-    kept here, and not in the plan, because they do not affect what the seed draws.
+    version of each program involved. ``again`` is the command that repeats the run, if not ``chaos --replay``. The
+    options of ``cluster`` stand among the other fields in the file. They and ``backups`` are kept here, and not in the
+    plan, because they do not affect what the seed draws.
     """
 
     versions: dict[str, str]
@@ -50,33 +51,28 @@ class Manifest:
     network: str
     host: dict[str, Any]
     began: str
-    node_command: str | None = None
+    cluster: ClusterSpec = field(default_factory=ClusterSpec)
     again: str = ""
     promise: str | None = None
     """The consistency level that the run is checked against, if the user named one."""
-    tls: bool = False
-    tokens: bool = False
     backups: int = 0
-    groups: int | str = 1
-    replicas: int | None = None
-    fuse: bool = False
-    """Whether the testbed's FUSE disks were requested. A system other than dkv also gets them for disk faults."""
-    writeback_s: float | None = None
-    """The age at which unflushed changes survive a power loss; None if they never do."""
     started_in: str | None = None
     """The working directory, if the user's node command or adapter may be relative to it."""
     flood: str | None = None
     """The flood beside the clients, such as ``batches 256``."""
 
 
-def new_manifest(plan: Plan, versions: Mapping[str, str] | None = None, **fields: Any) -> Manifest:
+def new_manifest(
+    plan: Plan, cluster: ClusterSpec, versions: Mapping[str, str] | None = None, **fields: Any
+) -> Manifest:
     """Return the manifest of a run that begins now. ``versions`` and ``fields`` are added to the defaults."""
     fields = {"network": "hook", **part(["dkv-harness"]), **fields}
-    commands = {name: fields[name] for name in ("node_command", "command", "again") if fields.get(name)}
-    hide_arguments(commands.values())
+    commands = {name: fields[name] for name in ("command", "again") if fields.get(name)}
+    hide_arguments([cluster.node_command or "", *commands.values()])
     fields |= {name: masked(command) for name, command in commands.items()}
     return Manifest(
         versions={"dkv": dkv.BUILD, "python": platform.python_version(), **(versions or {})},
+        cluster=replace(cluster, node_command=cluster.node_command and masked(cluster.node_command)),
         seed=plan.seed,
         system=plan.system,
         nodes=tuple(f"n{number}" for number in range(1, plan.nodes + 1)),
@@ -99,7 +95,7 @@ class RunFiles:
             raise UsageError(f"{path} cannot be a run's directory: {error.strerror}") from error
         if any((path / name).exists() for name in (PLAN, HISTORY)):
             raise UsageError(f"{path} holds a run already: give --out another directory")
-        (path / MANIFEST).write_bytes(_pretty(manifest))
+        (path / MANIFEST).write_bytes(_pretty(_flat(manifest)))
         (path / PLAN).write_bytes(plans.to_json(plan))
         (path / OPERATIONS).write_bytes(plans.to_lines(operations))
         self.header = Header(workload=plan.model, system=plan.system, seed=plan.seed)
@@ -161,7 +157,18 @@ def load_verdict(path: Path) -> Verdict | None:
 
 def load_manifest(path: Path) -> Manifest | None:
     """Load a run's manifest, or return None if it has none."""
-    return _document(path / MANIFEST, Manifest)
+    if (flat := _document(path / MANIFEST, dict[str, Any])) is None:
+        return None
+    try:
+        cluster = msgspec.convert({**flat, "nodes": None, "layout": {"groups": 1, **flat}}, ClusterSpec, strict=False)
+        return replace(msgspec.convert(flat, Manifest, strict=False), cluster=cluster)
+    except msgspec.ValidationError as error:
+        raise UsageError(f"{path / MANIFEST} cannot be read: {error}") from None
+
+
+def _flat(manifest: Manifest) -> dict[str, Any]:
+    own = {name: value for name, value in vars(manifest).items() if name != "cluster"}
+    return own | manifest.cluster.recorded
 
 
 def _document(path: Path, kind: type[T]) -> T | None:

@@ -239,7 +239,7 @@ class FinalPhase:
                 if 0 < version < table.version:
                     give_up = max(give_up, min(now + self._bound_s, self._healing_s + GROUPS_BOUND_S))
                 version = table.version
-                has_zones = bool(system.layout.zones)
+                has_zones = bool(system.spec.layout.zones)
                 found = shard_checks.at_rest(table, samples, now - self._healing_s, has_zones=has_zones)
                 if all(check.validity is Validity.VALID for check in found):
                     break

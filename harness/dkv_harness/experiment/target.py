@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import difflib
-import math
 import shlex
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 from dkv_harness.checker.leases import Leases
 from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
@@ -23,11 +22,12 @@ from dkv_harness.clients.dkv_incr import IncrClient
 from dkv_harness.clients.dkv_lock import FencedRegisters, LockClient
 from dkv_harness.clients.dkv_rough import RoughClient, RoughIncrClient, RoughLockClient, RoughTxnClient
 from dkv_harness.clients.dkv_txn import TxnClient
-from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import DKV, ClusterSpec
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.disk import mounts
 from dkv_harness.errors import UsageError
+from dkv_harness.experiment.files import RunFiles, new_manifest
 from dkv_harness.experiment.means import clocks_of
 from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
@@ -35,6 +35,7 @@ from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, Kernel, World
 from dkv_harness.injectors.network_kernel import KernelNetwork
 from dkv_harness.injectors.split_network import SplitNetwork
+from dkv_harness.plan.plan import Pair
 from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.supervised.base import OperatedNetwork
 from dkv_harness.supervised.dkv import DkvSystem
@@ -126,65 +127,50 @@ class Target:
         )
 
 
+def set_up(
+    spec: ClusterSpec, pair: Pair, out: Path, *, kernel: KernelNetwork | None = None, **manifest: Any
+) -> tuple[Target, RunFiles]:
+    """Open a run's directory ``out``, and make the cluster for its plan in it, not yet started. Raises HarnessError.
+
+    ``manifest`` has the fields of the manifest that only the caller knows.
+    """
+    plan, operations = pair
+    files = RunFiles(out, new_manifest(plan, spec, **manifest), plan, operations)
+    kinds = {fault.kind for fault in plan.faults}
+    try:
+        target = build(spec, files.cluster, kernel=kernel, settings=plan.settings, workload=plan.workload, kinds=kinds)
+    except BaseException:
+        files.close()
+        raise
+    return target, files
+
+
 def build(
-    system: str | type[Adapter],
+    spec: ClusterSpec,
     path: Path,
-    nodes: int,
     *,
-    kernel: KernelNetwork | None,
-    port_offset: int = 0,
-    node_command: str | None = None,
+    kernel: KernelNetwork | None = None,
     settings: Mapping[str, int | str] | None = None,
     workload: str = "register",
-    tls: bool = False,
-    tokens: bool = False,
-    layout: Layout = ONE_GROUP,
-    fuse: bool = False,
     kinds: Collection[str] = (),
-    writeback_s: float | None = None,
 ) -> Target:
     """Make the ``Target`` of a real system under ``path``, without starting it. Raises HarnessError.
 
     - ``kernel``: the network that the nodes run in, if any.
     - ``settings``: the nodes' settings, under the system's own names. For dkv they are ``[raft_options]``.
-    - ``fuse``: whether the nodes' data are on the testbed's FUSE disks.
     - ``kinds``: the planned fault kinds. Systems other than dkv get the FUSE disks and settable clocks that these need.
-    - ``writeback_s``: the age at which unflushed writes survive a power loss. The default is the adapter's.
     """
-    fuse = fuse or (system != "dkv" and needs_disks(kinds))
-    if fuse:
+    if spec.system != DKV and needs_disks(kinds):
+        spec = replace(spec, fuse=True)
+    if spec.fuse:
         mounts.require()
-    run_dir = RunDir(path)
-    if system == "dkv":
-        command = _configured(path, shlex.join(NODE_COMMAND) if node_command is None else node_command, settings or {})
-        dkv = DkvSystem(
-            run_dir,
-            nodes,
-            kernel=kernel,
-            node_command=command,
-            port_offset=port_offset,
-            tls=tls,
-            tokens=tokens,
-            layout=layout,
-            fuse=fuse,
-        )
-        dkv.writeback_s = writeback_s or math.inf
-        return _dkv_target_for(workload, dkv)
-    if layout != ONE_GROUP:
-        raise UsageError(f"groups, replicas and zones are for dkv, not for {registry.name_of(system)}")
-    if tls or tokens:
-        raise UsageError(f"tls and tokens are for dkv, not for {registry.name_of(system)}")
-    adapted = AdaptedSystem(
-        registry.name_of(system),
-        adapter_for(system, workload, node_command, settings),
-        run_dir,
-        nodes,
-        kernel=kernel,
-        port_offset=port_offset,
-        fuse=fuse,
-        clock=next(iter(clocks_of(kinds)), None),
-    )
-    adapted.writeback_s = writeback_s or adapted.adapter.writeback_s or math.inf
+    if spec.system == DKV:
+        command = shlex.join(NODE_COMMAND) if spec.node_command is None else spec.node_command
+        spec = replace(spec, node_command=_configured(path, command, settings or {}))
+        return _dkv_target_for(workload, DkvSystem(RunDir(path), spec, kernel=kernel))
+    spec.check_fits(registry.name_of(spec.system))
+    adapter = adapter_for(spec.system, workload, spec.node_command, settings)
+    adapted = AdaptedSystem(adapter, RunDir(path), spec, kernel=kernel, clock=next(iter(clocks_of(kinds)), None))
     return adapted_target(adapted, kernel, workload)
 
 
@@ -303,10 +289,10 @@ def dkv_target(system: DkvSystem) -> Target:
         watch=system.watches,
         pipeliner=system.pipeliner,
         backups=DkvBackups(system),
-        certificates=system if system.tls else None,
+        certificates=system if system.spec.tls else None,
         shards=system,
         files=system,
-        disks=system if system.fuse else None,
+        disks=system if system.spec.fuse else None,
         packet_effects=system.kernel.effects if system.kernel else None,
         kernel=system.kernel,
         default_clients=system.default_clients,
@@ -338,7 +324,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),
         exact_terms=False,
         files=system,
-        disks=system if system.fuse else None,
+        disks=system if system.spec.fuse else None,
         clocks=system.clocks,
         packet_effects=effects,
         kernel=network,

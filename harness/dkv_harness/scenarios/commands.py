@@ -9,14 +9,16 @@ import shlex
 import sys
 import tempfile
 import zipfile
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from dkv_harness.cluster.builds import Build, builds
-from dkv_harness.cluster.layout import ONE_GROUP, Layout
+from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import SWITCHES, ClusterSpec
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.command import present, run_to_end
 from dkv_harness.experiment.experiment import Experiment
@@ -39,12 +41,11 @@ def scenario(*, as_json: bool, **options: Any) -> int:
     with tempfile.TemporaryDirectory(prefix="dkv-upgrade-") as scratch:
         older = _build(options["older"], Path(scratch))
         return _execute(
-            partial(upgrade, node_command=options["node_command"], layout=_layout(options)), older, options, as_json
+            partial(upgrade, node_command=options["node_command"], layout=ClusterSpec.of(options).layout),
+            older,
+            options,
+            as_json,
         )
-
-
-def _layout(options: dict[str, Any]) -> Layout:
-    return Layout(options["groups"] or 1, options["replicas"])
 
 
 def _build(given: Path, scratch: Path) -> Build:
@@ -65,40 +66,29 @@ def _build(given: Path, scratch: Path) -> Build:
 
 
 def _execute(script: Script, older: Build | None, options: dict[str, Any], as_json: bool) -> int:
-    nodes, tls, tokens = options["nodes"], options["tls"], options["tokens"]
+    spec = ClusterSpec.of(options)
     out = options["out"] or Path("runs") / f"{datetime.now(UTC):%Y%m%d-%H%M%S}-{options['name']}"
     # The script decides what happens. This dummy plan only tells the final checks and the report the kind of run.
-    plan, _ = draw(seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0)
-    manifest = new_manifest(
-        plan,
-        {"from": older.version} if older else {},
-        node_command=options["node_command"],
-        again=_rerun_command(options),
-        tls=tls,
-        tokens=tokens,
-        groups=options["groups"] or 1,
-        replicas=options["replicas"],
-    )
+    plan, _ = draw(seed=0, duration_s=1.0, nodes=spec.count, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0)
+    manifest = new_manifest(plan, spec, {"from": older.version} if older else {}, again=_rerun_command(options))
     files = RunFiles(out, manifest, plan, [])
-    command, offset = older.command if older else options["node_command"], options["port_offset"]
-    layout = ONE_GROUP if older else _layout(options)
-    system = DkvSystem(
-        RunDir(files.cluster), nodes, node_command=command, port_offset=offset, tls=tls, tokens=tokens, layout=layout
-    )
+    at_first = replace(spec, node_command=older.command, layout=ONE_GROUP) if older else spec
+    system = DkvSystem(RunDir(files.cluster), at_first)
 
     def say(sentence: str) -> None:
         if not as_json:
             print(sentence, file=sys.stderr, flush=True)
 
-    say(f"starting {nodes} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
+    say(f"starting {spec.count} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
     experiment = Experiment(dkv_target(system), plan, files, SubprocessChecker())
-    experiment.order.by_key = manifest.groups != 1
+    experiment.order.by_key = spec.layout.groups != 1
     return present(out, run_to_end(Scenario(experiment, system, say).run(script)), [manifest.again], as_json)
 
 
 def _rerun_command(options: dict[str, Any]) -> str:
     words = ["dkv-harness", "scenario", options["name"]]
-    for name in ("older", "nodes", "groups", "replicas", "node_command"):
-        if options[name] is not None:
-            words += ["--from" if name == "older" else f"--{name.replace('_', '-')}", str(options[name])]
-    return shlex.join([*words, *(f"--{name}" for name in ("tls", "tokens") if options[name])])
+    for name in ("older", "nodes", "groups", "replicas", "node_command", *SWITCHES):
+        flag = "--from" if name == "older" else f"--{name.replace('_', '-')}"
+        if value := options[name]:
+            words += [flag] if value is True else [flag, str(value)]
+    return shlex.join(words)

@@ -69,7 +69,7 @@ async def recover(scenario: Scenario) -> None:
         async with scenario.load(CLIENT_S):
             await first_probe.settle(scenario, system.nodes)
             await scenario.served()
-            table = None if system.layout == ONE_GROUP else await scenario.settled()
+            table = None if system.spec.layout == ONE_GROUP else await scenario.settled()
             leader, holders = await scenario.leader(), _holders(table) if table else {"k0": system.nodes}
             survivors = fewest_with_all([name for name in system.nodes if name != leader], holders.values())
             lost = [name for name in system.nodes if name not in survivors]
@@ -186,7 +186,7 @@ async def _grow_and_compare(
             name = f"n{system.roster.next_number}"
             with scenario.step("join", [name], f"let {name} join with an empty disk"):
                 await asyncio.to_thread(membership.add, system.cluster)
-        if system.layout != ONE_GROUP:
+        if system.spec.layout != ONE_GROUP:
             await scenario.settled()
         await scenario.served()
         await _bring_back_lost(scenario, lost, first_probe, replaces=replaces)

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from dkv.client import DkvError, Set
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import Undecided
 from dkv_harness.history.events import Event, EventType
@@ -103,7 +104,8 @@ async def _read_release(scenario: Scenario, system: DkvSystem) -> Release:
 async def _new_release(scenario: Scenario, node_command: str | None) -> Release:
     """Start a fresh node of the new version and return its release, which the upgraded cluster must reach too."""
     run_dir = RunDir(scenario.path / "reference")
-    reference = DkvSystem(run_dir, 1, node_command=node_command, port_offset=scenario.system.port_offset)
+    spec = ClusterSpec(nodes=1, node_command=node_command, port_offset=scenario.system.spec.port_offset)
+    reference = DkvSystem(run_dir, spec)
     try:
         await reference.start()
         return await _read_release(scenario, reference)

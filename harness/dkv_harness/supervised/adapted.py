@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import shutil
 import time
@@ -16,6 +17,7 @@ from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.damage import Aim
 from dkv_harness.cluster.roster import HERE, Place, Places, Roster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import NodeDied, Refused, Undecided, in_words
 from dkv_harness.injectors.faketime import MONOTONIC, WALL, FakeClocks
 from dkv_harness.injectors.network_kernel import KernelNetwork
@@ -48,14 +50,15 @@ CLOCKS = {WALL: Ability.WALL_CLOCK, MONOTONIC: Ability.CLOCK}
 
 
 def lay_out(
-    name: str, adapter: Adapter, run_dir: RunDir, count: int, port_offset: int, places: Places = lambda _: HERE
+    adapter: Adapter, run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: HERE
 ) -> tuple[tuple[Node, ...], Roster, ports.Held]:
     """Reserve ports and write the nodes' configuration files.
 
     Return the nodes as the adapter sees them, the roster from which a supervisor starts them, and the reserved ports.
     """
+    name, count = registry.name_of(spec.system), spec.count
     registry.check_count(name, type(adapter), count)
-    held = ports.take(range(1, count + 1), port_offset)
+    held = ports.take(range(1, count + 1), spec.port_offset)
     try:
         bare = roster.new_roster(count, held.offset, (name,), system=name, places=places)
         nodes, members = [], []
@@ -110,28 +113,26 @@ class AdaptedSystem(Supervised):
 
     def __init__(
         self,
-        name: str,
         adapter: Adapter,
         run_dir: RunDir,
-        count: int,
+        spec: ClusterSpec,
         *,
         kernel: KernelNetwork | None = None,
-        port_offset: int = 0,
-        fuse: bool = False,
         clock: str | None = None,
     ) -> None:
         adapter.require()
-        super().__init__(run_dir, adapter.crash, exits_of(adapter), fuse=fuse)
-        self.name, self.adapter = name, adapter
+        super().__init__(run_dir, spec, adapter.crash, exits_of(adapter))
+        self.name, self.adapter = registry.name_of(spec.system), adapter
+        self.writeback_s = spec.writeback_s or adapter.writeback_s or math.inf
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
-        means = {Ability.DISK: fuse, Ability.SHAPE: kernel is not None}
+        means = {Ability.DISK: spec.fuse, Ability.SHAPE: kernel is not None}
         self.abilities |= {ability for ability in on_request_of(type(adapter)) if means.get(ability)}
         self.clocks = FakeClocks(clock) if clock else None
         self.layout: tuple[Node, ...] = ()
         self.say: Callable[[str], None] = lambda _: None
         """Called every SAY_EVERY_S during a start, with a message about what the start still waits for."""
         self._awaited = ""
-        self._count, self._port_offset, self._kernel = count, port_offset, kernel
+        self._kernel = kernel
         self._rng = random.Random()
         self._copies: dict[str, Path] = {}
         """Copies of damaged nodes' data directories from before the damage, kept until the node answers again."""
@@ -143,9 +144,7 @@ class AdaptedSystem(Supervised):
         ``time.monotonic()`` at which the nodes were launched.
         """
         self._fresh()
-        self.layout, members, held = lay_out(
-            self.name, self.adapter, self.run_dir, self._count, self._port_offset, self._place
-        )
+        self.layout, members, held = lay_out(self.adapter, self.run_dir, self.spec, self._place)
         launched_s = time.monotonic()
         self._launch(members, held)
         deadline = AwakeDeadline(SERVE_S)
@@ -183,7 +182,7 @@ class AdaptedSystem(Supervised):
 
     def client(self, timeout_s: float) -> AdaptedClient:
         """Return a client that talks to all nodes, in a random order."""
-        return AdaptedClient(self.adapter, self.layout, self._rng.sample(self.layout, self._count), timeout_s)
+        return AdaptedClient(self.adapter, self.layout, self._rng.sample(self.layout, len(self.layout)), timeout_s)
 
     def client_at(self, name: str, timeout_s: float) -> AdaptedClient:
         """Return a client that talks only to this node."""

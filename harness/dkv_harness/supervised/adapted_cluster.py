@@ -21,6 +21,7 @@ from dkv_harness.cluster.exchange import KeptConnections
 from dkv_harness.cluster.operator import NETWORK_VERBS
 from dkv_harness.cluster.roster import Roster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import NODES_DEFAULT, ClusterSpec
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.supervised.adapted import SERVE_S, AdaptedSystem, lay_out
 from dkv_harness.survey.status import NodeStatus
@@ -30,25 +31,23 @@ from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role
 
 
-def prepare(
-    run_dir: RunDir, system: str, count: int | None, node_command: str | None, offset: int
-) -> startup.PreparedCluster:
+def prepare(run_dir: RunDir, spec: ClusterSpec) -> startup.PreparedCluster:
     """Plan what ``up`` starts: the run directory's stopped cluster, or a new one. Raises HarnessError.
 
     A cluster that never served is created again, since its adapter or its command may have been fixed meanwhile.
     """
     if (known := run_dir.load()) is not None and not known.founded and run_dir.supervisor_pid() is None:
-        count = count or len(known.nodes)
+        spec = replace(spec, nodes=spec.nodes or len(known.nodes))
         run_dir.remove()
     elif known is not None:
-        if node_command is not None and run_dir.supervisor_pid() is None:
+        if spec.node_command is not None and run_dir.supervisor_pid() is None:
             raise Refused(f"the cluster in {run_dir.path} keeps its node command: `dkv-harness clean` deletes it")
-        return startup.prepare(run_dir, count, None)
-    kind = registry.find(system)
-    adapter = kind(() if node_command is None else startup.words_of(node_command))
+        return startup.prepare(run_dir, spec)
+    kind = registry.find(spec.system)
+    adapter = kind(() if spec.node_command is None else startup.words_of(spec.node_command))
     adapter.require()
-    count = count or min(startup.NODES_DEFAULT, kind.nodes_max or startup.NODES_DEFAULT)
-    _, roster, held = lay_out(system, adapter, run_dir, count, offset)
+    count = spec.nodes or min(NODES_DEFAULT, kind.nodes_max or NODES_DEFAULT)
+    _, roster, held = lay_out(adapter, run_dir, replace(spec, nodes=count))
     roster = replace(roster, founded=False, command=tuple(adapter.program or roster.nodes[0].commands[0]), told=True)
     run_dir.save(roster)
     return startup.PreparedCluster(roster, False, held)
@@ -114,7 +113,9 @@ class AdaptedCluster(Cluster):
         deadline = AwakeDeadline(SERVE_S)
         startup.wait_supervisor(self.run_dir, supervisor, deadline)
         self.say("waiting for the first write")
-        system = AdaptedSystem(self._roster.system, self._adapter, self.run_dir, len(self._nodes))
+        system = AdaptedSystem(
+            self._adapter, self.run_dir, ClusterSpec(system=self._roster.system, nodes=len(self._nodes))
+        )
         system.layout, system.say = tuple(self._nodes.values()), self.say
         asyncio.run(system.wait_serving(deadline, is_new=not self._roster.founded))
         ask(self.run_dir, "founded")

@@ -28,6 +28,7 @@ from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.ports import Held
 from dkv_harness.cluster.roster import Place, Roster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.disk.mounts import LOG, Mount
 from dkv_harness.disk.operations import Loss
 from dkv_harness.errors import HarnessError, Refused
@@ -62,17 +63,17 @@ class OperatedNetwork:
 class Supervised:
     """Controls the processes of a cluster in ``run_dir``, which must be new, and finds their crashes.
 
-    ``sign`` recognizes log lines that show a crash, and ``exits`` says which exits are not crashes. With ``fuse``, each
-    node's data directory is on the testbed's FUSE file system, which can simulate disk faults (``dkv_harness.disk``).
+    ``sign`` recognizes log lines that show a crash, and ``exits`` says which exits are not crashes. If ``spec`` has
+    ``fuse``, each node's data directory is on the testbed's file system, which simulates faults (``dkv_harness.disk``).
     """
 
     disk_exits: Mapping[str, str] = dict.fromkeys(("io_error", "full"), crashes.DISK_ERRORS)
     """The disk faults that may make a node exit, each with what ``arm`` is told."""
 
-    def __init__(self, run_dir: RunDir, sign: Sign, exits: Exits = crashes.DKV_EXITS, *, fuse: bool = False) -> None:
-        self.run_dir, self.fuse = run_dir, fuse
+    def __init__(self, run_dir: RunDir, spec: ClusterSpec, sign: Sign, exits: Exits = crashes.DKV_EXITS) -> None:
+        self.run_dir, self.spec = run_dir, spec
         self.operator = Operator(run_dir)
-        self.writeback_s = math.inf
+        self.writeback_s = spec.writeback_s or math.inf
         self._mounts: dict[str, Mount] = {}
         self.operator.disks = self._mounts
         self._sign, self._exits = sign, exits
@@ -191,7 +192,7 @@ class Supervised:
 
     def _on_disk(self, number: int, place: Place) -> Place:
         """Return ``place``, plus the command prefix for the node's FUSE disk if ``fuse`` is set. Raises Refused."""
-        if not self.fuse:
+        if not self.spec.fuse:
             return place
         if (name := f"n{number}") not in self._mounts:
             self._mounts[name] = Mount(self.run_dir.data(name))

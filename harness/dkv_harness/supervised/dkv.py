@@ -32,10 +32,10 @@ from dkv_harness.cluster.exchange import (
     exchange_all,
     get_all,
 )
-from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.observe import status_of
 from dkv_harness.cluster.roster import HERE, Place, Roster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import Undecided, in_words
 from dkv_harness.injectors import network_kernel
 from dkv_harness.injectors.dkv_hooks import DkvHooks
@@ -70,27 +70,12 @@ class DkvSystem(Supervised):
     disk_exits: Mapping[str, str] = {"io_error": "disk", "full": "full"}
     """On a full disk a serving node waits for free space, but a starting one exits."""
 
-    def __init__(
-        self,
-        run_dir: RunDir,
-        count: int,
-        *,
-        kernel: KernelNetwork | None = None,
-        node_command: str | None = None,
-        port_offset: int = 0,
-        tls: bool = False,
-        tokens: bool = False,
-        layout: Layout = ONE_GROUP,
-        fault_ports: bool = True,
-        fuse: bool = False,
-    ) -> None:
-        super().__init__(run_dir, crashes.dkv_sign, fuse=fuse)
-        self._count, self._node_command, self.port_offset = count, node_command, port_offset
-        self.kernel, self._has_fault_ports = kernel, fault_ports
+    def __init__(self, run_dir: RunDir, spec: ClusterSpec, *, kernel: KernelNetwork | None = None) -> None:
+        super().__init__(run_dir, spec, crashes.dkv_sign)
+        self.kernel = kernel
         self.first_write_s = 0.0
         """The time from the call of ``start`` to the first acknowledged write."""
-        self.tls, self.tokens, self.layout = tls, tokens, layout
-        self._kept = KeptConnections() if tls else None
+        self._kept = KeptConnections() if spec.tls else None
         self.user = ANONYMOUS
         """The clients' credentials. Only the testbed's own queries and changes use the root token."""
         # A membership change fails at once during an election, and the caller retries. If it waited, it could take
@@ -115,17 +100,7 @@ class DkvSystem(Supervised):
         """Start a new cluster, and wait until a write is acknowledged and every node votes. Raises HarnessError."""
         self._fresh()
         began = time.time()
-        plan = startup.prepare(
-            self.run_dir,
-            self._count,
-            self._node_command,
-            self.port_offset,
-            fault_ports=self._has_fault_ports,
-            tls=self.tls,
-            tokens=self.tokens,
-            layout=self.layout,
-            places=self._place,
-        )
+        plan = startup.prepare(self.run_dir, self.spec, self._place)
         self._launch(plan.roster, plan.held)
 
         def wait(supervisor: subprocess.Popen[bytes]) -> None:
@@ -307,7 +282,7 @@ class DkvSystem(Supervised):
         await self._command(at, "POST", moves.MOVES, order)
 
     async def set_groups(self, at: str, groups: int) -> None:
-        await self._command(at, "PATCH", shards.PATH, {"groups": groups, "replicas": self.layout.replicas})
+        await self._command(at, "PATCH", shards.PATH, {"groups": groups, "replicas": self.spec.layout.replicas})
 
     async def _command(self, at: str, method: str, path: str, body: Any) -> None:
         address = self.roster.node(at).rest

@@ -11,6 +11,7 @@ from dkv_harness.clients.dkv_client import DkvClient
 from dkv_harness.cluster.dkv_command import run_dkv
 from dkv_harness.cluster.exchange import Credentials, Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import NodeDied, Refused
 from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.system import NotApplied, Unrestorable
@@ -52,7 +53,8 @@ class DkvBackups:
         """
         run_dir = RunDir(file.with_suffix(".restored"))
         await restore(file, run_dir, "n1")
-        system = DkvSystem(run_dir, 1, port_offset=self._system.port_offset, tokens=self._system.tokens)
+        original = self._system.spec
+        system = DkvSystem(run_dir, ClusterSpec(nodes=1, port_offset=original.port_offset, tokens=original.tokens))
         try:
             await system.start()
             values = await system.contents("n1")

@@ -21,14 +21,14 @@ import msgspec
 from dkv.notation import counted
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.cluster.view import WIDE
 from dkv_harness.errors import UsageError
 from dkv_harness.exits import VERDICTS, Results
 from dkv_harness.experiment.command import STYLE, run_to_end
 from dkv_harness.experiment.experiment import Experiment
-from dkv_harness.experiment.files import RunFiles, new_manifest
 from dkv_harness.experiment.online_checker import SubprocessChecker
-from dkv_harness.experiment.target import build
+from dkv_harness.experiment.target import set_up
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.masking import masked
 from dkv_harness.plan.drawing import draw
@@ -95,18 +95,19 @@ def _crashes(options: dict[str, Any]) -> list[Crash]:
 def _execute(
     crashes: Sequence[Crash], out: Path, options: dict[str, Any], tell: Callable[[Finding], None]
 ) -> tuple[Verdict, list[Finding]]:
-    nodes, node_command = options["nodes"], options["node_command"]
+    spec = ClusterSpec.of(options)
     # This dummy plan has no faults. It only tells the final checks and the report what kind of run this is.
     plan, _ = draw(
-        seed=0, duration_s=1.0, nodes=nodes, kinds=(), workload=WORKLOAD, clients=CLIENTS, rate=1.0, settings=SETTINGS
+        seed=0,
+        duration_s=1.0,
+        nodes=spec.count,
+        kinds=(),
+        workload=WORKLOAD,
+        clients=CLIENTS,
+        rate=1.0,
+        settings=SETTINGS,
     )
-    manifest = new_manifest(plan, node_command=node_command, again=shlex.join(["dkv-harness", *sys.argv[1:]]))
-    files = RunFiles(out, manifest, plan, [])
-    settings, offset = plan.settings, options["port_offset"]
-    target = build(
-        "dkv", files.cluster, nodes, kernel=None, port_offset=offset, node_command=node_command, settings=settings
-    )
-
+    target, files = set_up(spec, (plan, []), out, again=shlex.join(["dkv-harness", *sys.argv[1:]]))
     run = Sweep(
         Experiment(target, plan, files, SubprocessChecker()), crashes, _leadership_transfer(files.cluster), tell
     )

@@ -11,7 +11,9 @@ import pytest
 from dkv_harness.chaos import commands
 from dkv_harness.chaos.run import Progress
 from dkv_harness.cli.chaos import chaos
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.experiment import command
+from dkv_harness.experiment.files import load_manifest
 from dkv_harness.history.records import Validity
 
 from dkv.client.waits import log_warning
@@ -103,21 +105,23 @@ def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.Mon
             return "a verdict"
 
     monkeypatch.setattr(commands, "Run", Run)
-    setting = commands.Setting(
-        kernel=Kernel(), network="kernel", node_command=None, port_offset=0, keep_going=False, hold=False, as_json=True
-    )
+    setting = commands.Setting(kernel=Kernel(), network="kernel", as_json=True, cluster=ClusterSpec())
     assert commands._run(None, (None, None), None, None, setting) == "a verdict"
     assert told == ["healed", "ran"]
 
 
-def test_a_repeated_run_keeps_its_options_unless_they_are_typed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_repeated_run_keeps_its_options_unless_they_are_typed(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
     monkeypatch.setattr(commands, "obstacle", lambda: None)
     kept = {"network": "hook", "node_command": "node", "promise": "serializable", "tls": True, "tokens": True}
     kept |= {"backups": 2, "groups": 3, "replicas": 3, "fuse": True, "writeback_s": 30.0, "flood": "gets"}
-    former = replace(MANIFEST, system="dkv", **kept)
+    flat = {name: value for name, value in vars(MANIFEST).items() if name != "cluster"} | {"system": "dkv", **kept}
+    (tmp_path / "manifest.json").write_text(json.dumps(flat))
+    former = load_manifest(tmp_path)
     same = commands._setting(chaos.make_context("chaos", []).params, former, False)
     assert commands._recorded(same) == kept
     typed = chaos.make_context("chaos", ["--flood=scans", "--backups=0", "--writeback=never", "--hold"]).params
     assert commands._setting(typed, former, False) == replace(
-        same, flood="scans", backups=0, writeback_s=None, hold=True
+        same, flood="scans", backups=0, cluster=replace(same.cluster, writeback_s=math.inf), hold=True
     )

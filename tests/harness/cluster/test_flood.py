@@ -22,6 +22,7 @@ from dkv_harness.cluster.flood import KINDS, Job, Tick
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import parse_events
 from dkv_harness.history.records import Validity
@@ -112,7 +113,7 @@ def flood_in_each_way(cluster: Cluster) -> None:
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_each_kind_is_served_with_tls_and_tokens_and_an_unserved_flood_misses_its_event(tmp_path: Path) -> None:
-    system = DkvSystem(RunDir(tmp_path), 1, tls=True, tokens=True)
+    system = DkvSystem(RunDir(tmp_path), ClusterSpec(nodes=1, tls=True, tokens=True))
     cluster = Cluster(system.run_dir, random.Random(), lambda _: None)
     await system.start()
     try:

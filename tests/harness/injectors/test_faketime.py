@@ -11,6 +11,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import pytest
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import Refused
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.experiment.observer import Observer
@@ -77,7 +78,7 @@ async def under_fault(
     adapter: type[Adapter], path: Path, kind: str, parameters: dict[str, float]
 ) -> tuple[bool | None, list[list[float]]]:
     """Whether the fault has fired, and the steps of the node's wall clock and monotonic clock."""
-    target = build(adapter, path, 1, kernel=None, port_offset=int(PORT_OFFSET), kinds=[kind])
+    target = build(ClusterSpec(system=adapter, nodes=1, port_offset=int(PORT_OFFSET)), path, kinds=[kind])
     clock, records, times = asyncio.get_running_loop().time, list[FaultRecord](), path / "nodes/n1/data/times"
     world = target.world(clock)
 
@@ -155,6 +156,6 @@ class Allergic(Idle):
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_a_start_that_fails_names_the_library(tmp_path: Path) -> None:
-    target = build(Allergic, tmp_path, 1, kernel=None, port_offset=int(PORT_OFFSET), kinds=["wall-jump"])
+    target = build(ClusterSpec(system=Allergic, nodes=1, port_offset=int(PORT_OFFSET)), tmp_path, kinds=["wall-jump"])
     with pytest.raises(Refused, match="ran under libfaketime"):
         await target.system.start()

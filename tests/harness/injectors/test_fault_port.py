@@ -9,6 +9,7 @@ import pytest
 from dkv_harness.cluster import acts
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import Refused
 from dkv_harness.faults.links import Links
 from dkv_harness.injectors.dkv_hooks import DkvHooks
@@ -24,7 +25,7 @@ CUT, SLOW = frozenset({("n1", "n2")}), {("n2", "n3"): Shape(delay_s=0.1)}
 
 @pytest.fixture
 def system(tmp_path, ports):
-    made = DkvSystem(RunDir(tmp_path), 3)
+    made = DkvSystem(RunDir(tmp_path), ClusterSpec(nodes=3))
     made.operator.ports = made.operator.links = ports
     made.ports = DkvHooks(ports, made.arm)
     return made

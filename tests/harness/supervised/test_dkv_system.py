@@ -14,6 +14,7 @@ from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.roster import Place, new_roster, with_new_node
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import Refused
 from dkv_harness.faults.links import Links
 from dkv_harness.faults.membership import retry_refused
@@ -55,7 +56,7 @@ def agreed(samples: Samples) -> str:
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_from_start_to_stop(tmp_path: Path) -> None:
-    system = DkvSystem(RunDir(tmp_path / "cluster"), 3, port_offset=PORT_OFFSET)
+    system = DkvSystem(RunDir(tmp_path / "cluster"), ClusterSpec(nodes=3, port_offset=PORT_OFFSET))
     try:
         await system.start()
         assert system.nodes == ("n1", "n2", "n3")
@@ -70,7 +71,7 @@ async def test_from_start_to_stop(tmp_path: Path) -> None:
     assert all(sample.process == "dead" for sample in (await system.survey()).samples.values())
     await system.stop()  # again: never raises
     with pytest.raises(Refused, match="a run needs an empty directory"):
-        await DkvSystem(RunDir(tmp_path / "cluster"), 3).start()
+        await DkvSystem(RunDir(tmp_path / "cluster"), ClusterSpec(nodes=3)).start()
 
 
 async def _operations(system: DkvSystem) -> None:
@@ -147,7 +148,7 @@ async def test_two_nodes_that_are_added_at_once_get_a_place_each(
     """Both had one network, and the run ended in a KeyError instead of a verdict."""
     run_dir, prepared, used = RunDir(tmp_path / "cluster"), list[int](), list[str]()
     run_dir.save(new_roster(3, 0, ("dkv",)))
-    system = DkvSystem(run_dir, 3)
+    system = DkvSystem(run_dir, ClusterSpec(nodes=3))
 
     def place(number: int) -> Place:
         prepared.append(number)

@@ -11,6 +11,7 @@ from pathlib import Path
 from dkv_harness.chaos.run import Run
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.target import adapted_target, lacking
 from dkv_harness.history.records import NodeSample, Verdict
@@ -165,7 +166,7 @@ def judged(path: Path, workload: str, bugs: Collection[str] = (), promise: str =
     )
 
     async def body() -> Verdict:
-        system = MemorySystem("memory", Memory(bugs), RunDir(path / "cluster"), 3)
+        system = MemorySystem(Memory(bugs), RunDir(path / "cluster"), ClusterSpec(system="memory"))
         target = replace(adapted_target(system, None, workload), promise=promise)
         files, checker = RunFiles(path, MANIFEST, *pair), LocalChecker(pair[0].model, Promise(promise))
         return await Run(target, *pair, files, checker, lambda _: None, now=asyncio.get_running_loop().time).run()

@@ -13,6 +13,7 @@ import psutil
 import pytest
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.experiment.target import adapter_for, build
 from dkv_harness.supervised import adapted
@@ -59,7 +60,9 @@ async def test_from_start_to_stop(name: str, tmp_path: Path) -> None:
     settings = {"pysyncobj": {"connectionRetryTime": 0, "raftMinTimeout": 2, "raftMaxTimeout": 3}}.get(name)
     try:
         adapter = registry.find(name)(settings=settings)
-        system = AdaptedSystem(name, adapter, RunDir(tmp_path / "a cluster"), 3, port_offset=int(PORT_OFFSET))
+        system = AdaptedSystem(
+            adapter, RunDir(tmp_path / "a cluster"), ClusterSpec(system=name, nodes=3, port_offset=int(PORT_OFFSET))
+        )
     except Refused as refusal:
         pytest.skip(str(refusal))
     await system.start()
@@ -127,7 +130,9 @@ def is_gone(process: psutil.Process) -> bool:
 @pytest.mark.asyncio
 @pytest.mark.parametrize("sidecar_crashes", [False, True])
 async def test_the_processes_of_a_node_share_its_fate(sidecar_crashes: bool, tmp_path: Path) -> None:
-    system = AdaptedSystem("scripted", Scripted(), RunDir(tmp_path / "cluster"), 1, port_offset=int(PORT_OFFSET))
+    system = AdaptedSystem(
+        Scripted(), RunDir(tmp_path / "cluster"), ClusterSpec(system="scripted", nodes=1, port_offset=int(PORT_OFFSET))
+    )
     await system.start()
     try:
         files = [system.layout[0].file(name) for name in ("server.pid", "sidecar.pid")]
@@ -159,7 +164,7 @@ class Lingering(Adapter):
 @pytest.mark.slow
 @pytest.mark.asyncio
 async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Path) -> None:
-    target = build(Lingering, tmp_path / "cluster", 1, kernel=None, port_offset=int(PORT_OFFSET))
+    target = build(ClusterSpec(system=Lingering, nodes=1, port_offset=int(PORT_OFFSET)), tmp_path / "cluster")
     await target.system.start()
     try:
         lives, told, go = (target.system.layout[0].file(name) for name in ("lives", "told", "go"))
@@ -180,7 +185,9 @@ async def test_healing_brings_back_a_node_whose_stop_was_broken_off(tmp_path: Pa
 @pytest.mark.asyncio
 async def test_a_node_that_cannot_start_is_quoted(tmp_path: Path) -> None:
     adapter = Etcd(["sh", "-c", "echo no such flag; exit 5"])
-    system = AdaptedSystem("broken", adapter, RunDir(tmp_path / "cluster"), 1, port_offset=int(PORT_OFFSET))
+    system = AdaptedSystem(
+        adapter, RunDir(tmp_path / "cluster"), ClusterSpec(system="broken", nodes=1, port_offset=int(PORT_OFFSET))
+    )
     with pytest.raises(NodeDied, match=r"(?s)exit code 5.*no such flag"):
         await system.start()
 
@@ -207,7 +214,10 @@ async def test_a_start_says_why_it_fails_or_waits(
 
     monkeypatch.setattr(adapted, "WRITE_S", 0.01)
     monkeypatch.setattr(adapted, "SAY_EVERY_S", 0.0)
-    system, said = AdaptedSystem("mine", Refusing(), RunDir(tmp_path), 2, port_offset=int(PORT_OFFSET)), list[str]()
+    system, said = (
+        AdaptedSystem(Refusing(), RunDir(tmp_path), ClusterSpec(system="mine", nodes=2, port_offset=int(PORT_OFFSET))),
+        list[str](),
+    )
     system.say = said.append
     with pytest.raises(raised, match=error.code):
         await system.start()

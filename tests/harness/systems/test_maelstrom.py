@@ -13,6 +13,7 @@ from typing import Any
 
 import pytest
 from dkv_harness.cluster.layout import ONE_GROUP
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import NodeDied, UsageError
 from dkv_harness.experiment.means import means_of
 from dkv_harness.experiment.target import adapter_for, build
@@ -185,6 +186,8 @@ def test_a_violation_leads_to_its_messages_and_is_shrunk_from_another_folder(tmp
 )
 async def test_a_program_that_fails_is_quoted(script: str, told: str, tmp_path: Path) -> None:
     command = shlex.join(["sh", "-c", script])
-    target = build("maelstrom", tmp_path / "run", 1, kernel=None, port_offset=int(PORT_OFFSET), node_command=command)
+    target = build(
+        ClusterSpec(system="maelstrom", nodes=1, port_offset=int(PORT_OFFSET), node_command=command), tmp_path / "run"
+    )
     with pytest.raises(NodeDied, match=f"the program {told}"):
         await target.system.start()

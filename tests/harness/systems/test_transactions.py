@@ -11,6 +11,7 @@ from typing import Any
 import psutil
 import pytest
 from dkv_harness.clients.adapted_client import AdaptedClient
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.target import adapter_for, build, promise_for
@@ -121,7 +122,7 @@ def test_what_postgresql_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
 @asynccontextmanager
 async def one_node(name: str, path: Path) -> AsyncIterator[Any]:
     try:
-        system = build(name, path / "a cluster", 1, kernel=None, port_offset=int(PORT_OFFSET)).system
+        system = build(ClusterSpec(system=name, nodes=1, port_offset=int(PORT_OFFSET)), path / "a cluster").system
     except Refused as refusal:
         pytest.skip(str(refusal))
     await system.start()

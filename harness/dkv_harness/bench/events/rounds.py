@@ -12,9 +12,8 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from dkv.notation import counted
 from dkv_harness.bench.events import steady_load
@@ -26,6 +25,7 @@ from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.cluster.builds import Build, this_build
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.experiment import event_driver, event_list
 from dkv_harness.experiment.event_driver import EventDriver
@@ -156,12 +156,12 @@ class EventRounds:
         self, name: str, run_dir: RunDir, kernel: KernelNetwork | None, has_fuse: bool
     ) -> tuple[Target, dict[str, str]]:
         """Create the cluster without starting it. Return it, and its version and durability for the manifest."""
-        means: dict[str, Any] = {"kernel": kernel, "fuse": has_fuse, "port_offset": self.programs.port_offset}
+        spec = ClusterSpec(nodes=NODES, fuse=has_fuse, port_offset=self.programs.port_offset)
         if (build := self._build(name)) is None:
             adapter = lineup.adapter_of(name, self.programs)
-            target = adapted_target(AdaptedSystem(name, adapter, run_dir, NODES, **means), kernel)
+            target = adapted_target(AdaptedSystem(adapter, run_dir, replace(spec, system=name), kernel=kernel), kernel)
             return target, {"version": adapter.version(), "durability": adapter.durability}
-        system = DkvSystem(run_dir, NODES, node_command=build.command, **means)
+        system = DkvSystem(run_dir, replace(spec, node_command=build.command), kernel=kernel)
         system.operator.links = kernel or system.operator.ports  # The kernel delays dkv's packets as it does others'.
         return dkv_target(system), {"version": build.version, "durability": DkvNodes.durability}
 

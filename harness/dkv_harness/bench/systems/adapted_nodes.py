@@ -22,6 +22,7 @@ from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.wire import Wire
 from dkv_harness.clients.adapted_client import answer_of
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import HarnessError
 from dkv_harness.measures.measurements import Cell, Loop
 from dkv_harness.supervised.adapted import PROBE_KEY, AdaptedSystem
@@ -45,7 +46,9 @@ class AdaptedNodes(Contender):
 
     def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
         self.name, self.durability, self._adapter = name, adapter.durability, adapter
-        self.system = AdaptedSystem(name, adapter, RunDir(path), count, port_offset=port_offset)
+        self.system = AdaptedSystem(
+            adapter, RunDir(path), ClusterSpec(system=name, nodes=count, port_offset=port_offset)
+        )
 
     async def start(self) -> None:
         async def stopwatch(launched_s: float) -> None:

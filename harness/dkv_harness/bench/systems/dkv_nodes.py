@@ -11,6 +11,7 @@ from dkv_harness.bench.http_contender import HttpContender
 from dkv_harness.cluster.builds import Build
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.supervised.dkv import DkvSystem
 
 OBSERVED = ('route="/metrics"', 'route="/status"', 'route="/v1/shards"')
@@ -26,9 +27,10 @@ class DkvNodes(HttpContender):
 
     def __init__(self, path: Path, count: int, build: Build, port_offset: int = 0, layout: Layout = ONE_GROUP) -> None:
         self.name, self.build = build.name, build
-        self.system = DkvSystem(
-            RunDir(path), count, node_command=build.command, port_offset=port_offset, layout=layout, fault_ports=False
+        spec = ClusterSpec(
+            nodes=count, node_command=build.command, port_offset=port_offset, layout=layout, fault_ports=False
         )
+        self.system = DkvSystem(RunDir(path), spec)
 
     async def served(self, addresses: Sequence[str]) -> int | None:
         return await counted_at(addresses, "dkv_http_requests_total", ['code="200"'], OBSERVED)

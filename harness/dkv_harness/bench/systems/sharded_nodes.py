@@ -54,7 +54,7 @@ class ShardedNodes(DkvNodes):
 
     async def start(self) -> None:
         await super().start()
-        self._is_sharded = self.system.layout != ONE_GROUP
+        self._is_sharded = self.system.spec.layout != ONE_GROUP
 
     async def served_by_all(self) -> int | None:
         return await self.served([*map(self.address, self.system.nodes)])

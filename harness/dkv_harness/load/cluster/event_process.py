@@ -23,6 +23,7 @@ import msgspec
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import Event
@@ -118,7 +119,8 @@ async def _serve(setup: Setup, send: Send) -> None:
             stack.callback(shutil.rmtree, run_dir.path, ignore_errors=True)
             kernel = stack.enter_context(closing(KernelNetwork())) if setup.has_kernel else None
             adapter = registry.find(setup.system)()
-            system = AdaptedSystem(setup.system, adapter, run_dir, setup.count, kernel=kernel, fuse=setup.has_fuse)
+            spec = ClusterSpec(system=setup.system, nodes=setup.count, fuse=setup.has_fuse)
+            system = AdaptedSystem(adapter, run_dir, spec, kernel=kernel)
             stack.push_async_callback(system.stop)
             await system.start()
             cluster, nodes = cluster_of(adapted_target(system, kernel)), system.layout

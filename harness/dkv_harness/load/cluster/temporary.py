@@ -13,6 +13,7 @@ from dkv_harness.cluster import startup
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.operator import GRACE_S
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import OPEN, NoCluster, Target
 from dkv_harness.survey.status import NO_VOTE
@@ -30,7 +31,7 @@ class Temporary:
         self._supervisor: subprocess.Popen[bytes] | None = None
         try:
             startup.check_room(count)
-            plan = startup.prepare(run_dir, count, None, PORT_OFFSET, fault_ports=True)
+            plan = startup.prepare(run_dir, ClusterSpec(nodes=count, port_offset=PORT_OFFSET))
             self._supervisor = startup.launch(run_dir, plan.held, attached=True)
             cluster = Cluster(run_dir, random.Random(), lambda _: None)
             startup.wait_serving(cluster, self._supervisor, time.time())  # It may give up on the votes.
