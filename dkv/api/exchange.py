@@ -260,21 +260,6 @@ class Exchange:
         return False
 
     @property
-    def loses_token(self) -> bool:
-        """Whether following a redirect would get this client a 401.
-
-        curl, requests and most other clients drop their access token when they are redirected to another host.
-        """
-        return self.grant is not auth.ANYBODY and KEEPS_TOKEN not in self.headers
-
-    @property
-    def repeats_itself(self) -> bool:
-        """Whether the caller follows a new leader by itself: a forwarding node, or a client like dkv's own, whose
-        writes have marks and whose reads name the cluster.
-        """
-        return FORWARDED_BY in self.headers or (MARK if self.attempt.is_submitted else CLUSTER) in self.headers
-
-    @property
     def is_read(self) -> bool:
         """Whether the whole body has arrived, so that none of it is left on the connection."""
         return True

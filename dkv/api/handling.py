@@ -19,17 +19,13 @@ from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
-from dkv.api.exchange import FORWARDED_BY, Exchange
+from dkv.api.exchange import Exchange
 from dkv.api.response import Response
 from dkv.errors import (
     BadRequest,
     DkvError,
     Forbidden,
     InternalError,
-    LeadershipLost,
-    MarkExpired,
-    NoLeader,
-    NotLeader,
     Outcome,
     Timeout,
     TlsRequired,
@@ -68,7 +64,6 @@ class Handling:
         *,
         on_fatal: Callable[[BaseException], None],
         metrics: Metrics,
-        on_follower: OnFollower,
         cors: Cors,
         value_bytes_max: Callable[[], int],
     ) -> None:
@@ -78,7 +73,6 @@ class Handling:
         self._slow_request_s = limits.slow_request_s
         self._clock = clock
         self._on_fatal = on_fatal
-        self._on_follower = on_follower
         self._cors = cors
         self._value_bytes_max = value_bytes_max
         self._complaints = Complaints(_logger)
@@ -115,35 +109,6 @@ class Handling:
         if exchange.work is not None:
             bulk, job, exchange.work = self.admission.bulk, exchange.work, None
             bulk.leave(bulk.work, job, has_succeeded=has_succeeded)
-
-    def forwards(self, exchange: Exchange, error: DkvError, node: str) -> bool:
-        """Whether to forward the request after ``error`` instead of redirecting the client. ``node`` is this node."""
-        if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
-            return False
-        return exchange.attempt.outcome_of(error) is Outcome.NOT_APPLIED and self.is_forwardable(exchange)
-
-    def is_forwardable(self, exchange: Exchange) -> bool:
-        """Whether the request is forwarded if another node leads.
-
-        A request goes over one hop at most, so one that another node has forwarded gets a redirect. A web page's
-        request is forwarded by default, because a browser follows a redirect with ``Origin: null``, which the leader
-        would refuse.
-        """
-        if FORWARDED_BY in exchange.headers:
-            return False
-        if exchange.forward is not None:
-            return exchange.forward
-        return exchange.loses_token or self._on_follower is OnFollower.FORWARD or self._cors.admits(exchange)
-
-    def may_repeat(self, exchange: Exchange, error: DkvError) -> bool:
-        """Whether ``dkv.api.forwarding.failover`` should consider another attempt after an error of this node."""
-        if exchange.repeats_itself:
-            return False
-        if exchange.attempt.stamp is not None and (
-            isinstance(error, NotLeader | MarkExpired) or "replies" in error.details
-        ):
-            return True
-        return isinstance(error, NoLeader | LeadershipLost)
 
     def explain(self, exchange: Exchange, error: Exception) -> Response:
         """Turn any exception into a response."""

@@ -41,6 +41,7 @@ from dkv.api.exchange import (
 from dkv.api.forwarding.failover import Failover
 from dkv.api.forwarding.forwarder import Forwarder
 from dkv.api.forwarding.peer_calls import Egress
+from dkv.api.forwarding.repeats import Forwarding
 from dkv.api.guard import Guard, Policy
 from dkv.api.handling import Handling, OnFollower
 from dkv.api.https import Https
@@ -197,7 +198,6 @@ class ApiServer:
             self._clock,
             on_fatal=on_fatal,
             metrics=metrics,
-            on_follower=on_follower,
             cors=self._cors,
             value_bytes_max=lambda: value_bytes_max(store.keys.system()),
         )
@@ -205,9 +205,10 @@ class ApiServer:
         long = self._long_requests = LongRequests(self._admission, self._clock)
         egress, forwards = egress or Egress(), on_follower is OnFollower.FORWARD
         self._forwarder = Forwarder(self._clock, egress, long)
-        self._failover = Failover(store, self._handling, self._forwarder, self._limits, self._clock)
+        forwarding = Forwarding(by_default=forwards, is_of_page=self._cors.admits)
+        self._failover = Failover(store, self._handling, forwarding, self._forwarder, self._limits, self._clock)
         guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
-        self._ids = WriteIds(store, self._handling.is_forwardable)
+        self._ids = WriteIds(store, forwarding.is_forwardable)
         self._kv = KeyValueRoutes(store, guard, self._ids, self._envelope, self._limits, self._admission.bulk)
         self._watches = WatchRoutes(
             store, guard, operations, self._envelope, self._limits, self._clock, egress, long, forwards=forwards
@@ -215,7 +216,9 @@ class ApiServer:
         self._waits = KeyWaits(self._watches.ready_feed, self._clock)
         self._routes = Routes(self._resources(metrics), metrics)
         self._hot = (
-            HotRoutes(self._kv, self._watches, self._handling, guard, store, metrics, self._clock, self._serve)
+            HotRoutes(
+                self._kv, self._watches, self._handling, forwarding, guard, store, metrics, self._clock, self._serve
+            )
             if fast_lane
             else None
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dkv.api.forwarding.failover import Failover
+from dkv.api.forwarding.repeats import Repeats
 from dkv.api.lane.protocol import Lane
 from dkv.api.routes.kv import KeyValueRoutes
 from dkv.api.routes.locks import LockRoutes
@@ -68,7 +69,7 @@ CALLERS = (
     Mutant(
         "forwarded-again-under-new-id",
         "A follower gives a write a new id when it sends it to the next leader: the write takes effect twice.",
-        (edit(Failover, "_next_attempt", ("Attempt(stamp) if", "Attempt(None) if")),),
+        (edit(Repeats, "next_attempt", ("return Attempt(stamp)", "return Attempt(None)")),),
         faults="rough,reset-peers",
         pace=("--every", "1s", "--lasting", "0.3s"),
     ),

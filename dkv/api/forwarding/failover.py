@@ -1,8 +1,4 @@
-"""Sees a request through a change of leader: serves or forwards it, and does so again as ``repeats`` allows.
-
-A caller that repeats by itself, as the Python clients and forwarding nodes do, is better served by a quick refusal, and
-gets one.
-"""
+"""Sees a request through a change of leader: serves or forwards it, and does so again as ``repeats`` allows."""
 
 from __future__ import annotations
 
@@ -11,15 +7,14 @@ from typing import Final
 
 from dkv.api.admission.limits import Limits
 from dkv.api.admission.long_requests import hung_up
-from dkv.api.exchange import FORWARDED_BY, Attempt, Exchange
+from dkv.api.exchange import Attempt, Exchange
 from dkv.api.forwarding.forwarder import Forwarder, Relayed, passed_back
-from dkv.api.forwarding.repeats import PAUSE_S, Repeats, is_of_change
+from dkv.api.forwarding.repeats import PAUSE_S, Forwarding, Repeats, may_ask_holder, may_repeat
 from dkv.api.handling import Handling
 from dkv.api.response import Response
 from dkv.api.routing import Handler
-from dkv.api.stamps import Stamp
 from dkv.cluster.leader_changes import LeaderChanges
-from dkv.errors import AnswerLost, DkvError, NotLeader, Outcome, Timeout
+from dkv.errors import AnswerLost, DkvError, NotLeader, Outcome
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere
 from dkv.store.store import Store
@@ -37,14 +32,22 @@ End = Response | Relayed | DkvError
 class Failover:
     """Runs the handlers of one node's routes, at this node or at the leader."""
 
-    def __init__(self, store: Store, handling: Handling, forwarder: Forwarder, limits: Limits, clock: Clock) -> None:
+    def __init__(
+        self,
+        store: Store,
+        handling: Handling,
+        forwarding: Forwarding,
+        forwarder: Forwarder,
+        limits: Limits,
+        clock: Clock,
+    ) -> None:
         self._store, self._handling, self._forwarder, self._clock = store, handling, forwarder, clock
-        self._timeout_s = limits.request_timeout_s
+        self._forwarding, self._timeout_s = forwarding, limits.request_timeout_s
         self._leader_changes = LeaderChanges(lambda group: store.keys.leader_of(group))
 
     async def serve(self, exchange: Exchange, handler: Handler, failure: DkvError | None = None) -> Response:
         """Serve a request for keys or locks. ``failure`` is how the lane's attempt at this node has ended, if any."""
-        repeats, pause_s = Repeats(), 0.0
+        repeats, pause_s = Repeats(self._forwarding, lambda floor: self._store.keys.mark(floor)), 0.0
         try:
             end = await self._attempt(exchange, handler, self._timeout_s, failure)
             while (attempt := self._next_attempt(exchange, end, repeats)) is not None:
@@ -90,13 +93,13 @@ class Failover:
         return failure
 
     def _forwards(self, exchange: Exchange, error: DkvError) -> bool:
-        return self._handling.forwards(exchange, error, self._store.keys.view().node)
+        return self._forwarding.forwards(exchange, error, self._store.keys.view().node)
 
     async def _forward(self, exchange: Exchange, error: DkvError, timeout_s: float) -> Relayed:
         """Send the request to the node that ``error`` names, or raise the error if it is not to be forwarded."""
         node = self._store.keys.view().node
         if isinstance(error, HeldElsewhere):  # A load balancer may send each page of a scan to another node.
-            if FORWARDED_BY in exchange.headers or exchange.forward is False:
+            if not may_ask_holder(exchange):
                 raise error
             return await self._forwarder.forward(exchange, error.holder, node, exchange.deadline(timeout_s))
         if not isinstance(error, NotLeader) or error.leader is None or not self._forwards(exchange, error):
@@ -108,33 +111,12 @@ class Failover:
 
     def _next_attempt(self, exchange: Exchange, end: End, repeats: Repeats) -> Attempt | None:
         """Return the attempt that is to follow the current one, if any. Raises ``Timeout``."""
-        error = self._refusal(exchange, end)
-        if error is None:
+        error = end.error if isinstance(end, Relayed) else end
+        if not isinstance(error, DkvError) or not may_repeat(exchange, error, is_relayed=isinstance(end, Relayed)):
             return None
-        now, stamp, is_write = self._clock.now(), exchange.attempt.stamp, exchange.attempt.is_submitted
-        left_s = exchange.deadline(self._timeout_s) - now
-        if stamp is not None and repeats.may_renew_mark(error, is_waiter=exchange.may_wait_s > 0):
-            if left_s <= PAUSE_S:
-                raise Timeout("The time was over before the write could be sent again.", outcome=Outcome.NOT_APPLIED)
-            return Attempt(Stamp(stamp.id, error.details.get("mark") or self._store.keys.mark(error.floor or 0) or 0))
-        if not is_of_change(error):
-            return None
-        expects_leader = self._store.keys.expects_leader()
-        is_allowed = (is_write or expects_leader) and repeats.allow(
-            error,
-            exchange.attempt.outcome_of(error),
-            age_s=now - exchange.started,
-            left_s=left_s,
-            is_stamped=stamp is not None,
-            awaits_leader=expects_leader and (not is_write or self._handling.is_forwardable(exchange)),
-        )
-        return Attempt(stamp) if is_allowed else None
-
-    def _refusal(self, exchange: Exchange, end: End) -> DkvError | None:
-        """Return the error of an attempt, or None if the request is certainly not to be repeated."""
-        if isinstance(end, Relayed):
-            return None if end.error is None or exchange.repeats_itself else end.error
-        return end if isinstance(end, DkvError) and self._handling.may_repeat(exchange, end) else None
+        now, expects_leader = self._clock.now(), self._store.keys.expects_leader()
+        age_s, left_s = now - exchange.started, exchange.deadline(self._timeout_s) - now
+        return repeats.next_attempt(exchange, error, age_s=age_s, left_s=left_s, expects_leader=expects_leader)
 
 
 def _after_doubt(exchange: Exchange, end: End) -> End:

@@ -34,6 +34,7 @@ from dkv.api.exchange import (
     Exchange,
 )
 from dkv.api.forwarding.peer_calls import Egress
+from dkv.api.forwarding.repeats import loses_token
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, TXN_TARGET
 from dkv.api.response import JSON, Response
 from dkv.client.requests.protocol import Reply, Request, parse_refusal
@@ -135,7 +136,7 @@ class Forwarder:
             raise _error_of(end, leader)
         # The node is no longer the leader. Pass its redirect on only to a client that is known to be able to follow it:
         # one that asked for forwarding itself, and will not lose its token.
-        if end.status == HTTPStatus.TEMPORARY_REDIRECT and (exchange.loses_token or not exchange.forward):
+        if end.status == HTTPStatus.TEMPORARY_REDIRECT and (loses_token(exchange) or not exchange.forward):
             raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
         return Relayed(end)
 

@@ -1,13 +1,19 @@
-"""Decides whether a node serves a request again after a change of leader. Does no I/O.
+"""Decides whether a node forwards a request, and whether it serves it again after a change of leader. Does no I/O.
+
+``failover`` and the lane carry the decisions out.
 
 Invariant: after an attempt that may have taken effect, a write is sent again only under its stamp (``dkv.api.stamps``).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
-from dkv.errors import DkvError, MarkExpired, Outcome
+from dkv.api.exchange import CLUSTER, FORWARDED_BY, KEEPS_TOKEN, MARK, Attempt, Exchange
+from dkv.api.stamps import Stamp
+from dkv.errors import DkvError, LeadershipLost, MarkExpired, NoLeader, NotLeader, Outcome, Timeout
+from dkv.protocol import auth
 from dkv.protocol.error_body import kinds_in
 
 HANDOVER_S: Final = 0.25
@@ -24,32 +30,104 @@ PAUSE_S: Final = 0.02
 """The pause between two attempts, about one handover."""
 
 
-class Repeats:
-    """The attempts of one request. ``is_in_doubt`` says that an attempt before the latest may have taken effect."""
+class Forwarding:
+    """Which requests a node forwards, instead of redirecting their clients.
 
-    def __init__(self) -> None:
+    ``by_default`` is the setting ``on_follower``. ``is_of_page`` says whether an admitted web page has sent a request.
+    """
+
+    def __init__(self, *, by_default: bool, is_of_page: Callable[[Exchange], bool]) -> None:
+        self._by_default, self._is_of_page = by_default, is_of_page
+
+    def is_forwardable(self, exchange: Exchange) -> bool:
+        """Whether the request is forwarded if another node leads.
+
+        A request goes over one hop at most, so one that another node has forwarded gets a redirect. A web page's
+        request is forwarded by default, because a browser follows a redirect with ``Origin: null``, which the leader
+        would refuse.
+        """
+        if FORWARDED_BY in exchange.headers:
+            return False
+        if exchange.forward is not None:
+            return exchange.forward
+        return loses_token(exchange) or self._by_default or self._is_of_page(exchange)
+
+    def forwards(self, exchange: Exchange, error: DkvError, node: str) -> bool:
+        """Whether to forward the request to the leader that ``error`` names. ``node`` is this node."""
+        if not isinstance(error, NotLeader) or error.leader is None or error.leader.id == node:
+            return False
+        return exchange.attempt.outcome_of(error) is Outcome.NOT_APPLIED and self.is_forwardable(exchange)
+
+
+def may_ask_holder(exchange: Exchange) -> bool:
+    """Whether to forward the request for a scan's page to the node that holds the scan's snapshot."""
+    return FORWARDED_BY not in exchange.headers and exchange.forward is not False
+
+
+def loses_token(exchange: Exchange) -> bool:
+    """Whether following a redirect would get this client a 401.
+
+    curl, requests and most other clients drop their access token when they are redirected to another host.
+    """
+    return exchange.grant is not auth.ANYBODY and KEEPS_TOKEN not in exchange.headers
+
+
+def repeats_itself(exchange: Exchange) -> bool:
+    """Whether the caller follows a new leader by itself, and so is better served by a quick refusal.
+
+    That is a forwarding node, or a client like dkv's own, whose writes have marks and whose reads name the cluster.
+    """
+    return FORWARDED_BY in exchange.headers or (MARK if exchange.attempt.is_submitted else CLUSTER) in exchange.headers
+
+
+def may_repeat(exchange: Exchange, error: DkvError, *, is_relayed: bool = False) -> bool:
+    """Whether another attempt is worth considering after an error of this node, or one that another node has sent."""
+    if repeats_itself(exchange):
+        return False
+    if is_relayed or isinstance(error, NoLeader | LeadershipLost):
+        return True
+    is_safe_with_stamp = isinstance(error, NotLeader | MarkExpired) or "replies" in error.details
+    return is_safe_with_stamp and exchange.attempt.stamp is not None
+
+
+class Repeats:
+    """The attempts of one request. ``is_in_doubt`` says that an attempt before the latest may have taken effect.
+
+    ``mark`` returns a present mark of the log that is not below the given one, if this node knows any.
+    """
+
+    def __init__(self, forwarding: Forwarding, mark: Callable[[int], int | None]) -> None:
+        self._forwarding, self._mark = forwarding, mark
         self.is_in_doubt = False
 
-    def may_renew_mark(self, error: DkvError, *, is_waiter: bool) -> bool:
+    def next_attempt(
+        self, exchange: Exchange, error: DkvError, *, age_s: float, left_s: float, expects_leader: bool
+    ) -> Attempt | None:
+        """Return the attempt that is to follow an error that ``may_repeat``, if any. Raises ``Timeout``."""
+        stamp, is_write = exchange.attempt.stamp, exchange.attempt.is_submitted
+        if stamp is not None and self._may_renew_mark(error, is_waiter=exchange.may_wait_s > 0):
+            if left_s <= PAUSE_S:
+                raise Timeout("The time was over before the write could be sent again.", outcome=Outcome.NOT_APPLIED)
+            return Attempt(Stamp(stamp.id, error.details.get("mark") or self._mark(error.floor or 0) or 0))
+        if not is_of_change(error) or not (is_write or expects_leader):
+            return None
+        may_have_run = exchange.attempt.outcome_of(error) is Outcome.UNKNOWN or "replies" in error.details
+        if (may_have_run and stamp is None) or left_s < 2 * PAUSE_S:
+            return None
+        is_in_doubt = self.is_in_doubt or may_have_run
+        awaits_leader = expects_leader and (not is_write or self._forwarding.is_forwardable(exchange))
+        if age_s >= HANDOVER_S and not (awaits_leader and (is_in_doubt or age_s < ELECTION_S)):
+            return None
+        self.is_in_doubt = is_in_doubt
+        return Attempt(stamp)
+
+    def _may_renew_mark(self, error: DkvError, *, is_waiter: bool) -> bool:
         """Whether a write that was refused for its stamp's mark may be sent again with a new mark.
 
         Without a doubt nothing has run yet: the mark was merely old, as that of a follower which lags. A waiter for a
         lock may ask anew in any case, since that keeps its place or its grant. Delayed copies still have the old mark.
         """
         return (is_waiter or not self.is_in_doubt) and set(kinds_in(error)) == {MarkExpired}
-
-    def allow(
-        self, error: DkvError, outcome: Outcome, *, age_s: float, left_s: float, is_stamped: bool, awaits_leader: bool
-    ) -> bool:
-        """Return whether to make another attempt after an error that ``is_of_change``, and if so, note its doubt."""
-        may_have_run = outcome is Outcome.UNKNOWN or "replies" in error.details
-        if (may_have_run and not is_stamped) or left_s < 2 * PAUSE_S:
-            return False
-        is_in_doubt = self.is_in_doubt or may_have_run
-        if age_s >= HANDOVER_S and not (awaits_leader and (is_in_doubt or age_s < ELECTION_S)):
-            return False
-        self.is_in_doubt = is_in_doubt
-        return True
 
 
 def is_of_change(error: DkvError) -> bool:

@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol
 
 from dkv.api.admission.fair_queue import Job
 from dkv.api.exchange import REQUEST_ID, Attempt, Exchange
+from dkv.api.forwarding.repeats import Forwarding, may_repeat
 from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
 from dkv.api.lane.heads import Head
@@ -118,6 +119,7 @@ class HotRoutes:
         kv: KeyValueRoutes,
         watches: WatchRoutes,
         handling: Handling,
+        forwarding: Forwarding,
         guard: Guard,
         store: Store,
         metrics: Metrics,
@@ -130,6 +132,7 @@ class HotRoutes:
         self._kv = kv
         self._watches = watches
         self._handling = handling
+        self._forwarding = forwarding
         self._guard = guard
         self._store = store
         self._clock = clock
@@ -336,9 +339,9 @@ class HotRoutes:
     def _fails_over(self, exchange: HotExchange, error: DkvError) -> bool:
         if exchange.way is not ALONE or (exchange.head.shared_group and exchange.refusal is None):
             return False
-        if self._handling.may_repeat(exchange, error):
+        if may_repeat(exchange, error):
             return True
-        return self._handling.forwards(exchange, error, self._store.keys.view().node)
+        return self._forwarding.forwards(exchange, error, self._store.keys.view().node)
 
     def _reply(self, exchange: HotExchange, response: Response) -> None:
         exchange.pipeline.end(exchange, self._handling.finish(exchange, response))

@@ -25,6 +25,7 @@ from dkv.api.events import EventStream, end_event, is_event_source
 from dkv.api.exchange import AUTHORIZATION, FORWARDED_BY, ORIGIN, Exchange
 from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.forwarding.relays import RELAYS_MAX, Relay, last_id
+from dkv.api.forwarding.repeats import loses_token
 from dkv.api.guard import Guard
 from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.response import EVENTS, Response, StreamedResponse
@@ -397,7 +398,7 @@ class WatchRoutes:
             return False
         if exchange.forward is not None:
             return exchange.forward
-        return self._forwards or ORIGIN in exchange.headers or is_event_source(exchange) or exchange.loses_token
+        return self._forwards or ORIGIN in exchange.headers or is_event_source(exchange) or loses_token(exchange)
 
     async def _locate(self, prefix: str, token: str) -> Offsets:
         ticket = FutureTicket(asyncio.get_running_loop())

@@ -1,0 +1,94 @@
+"""Whether a request is forwarded, and whether it is sent again, as tables."""
+
+from __future__ import annotations
+
+import pytest
+from multidict import CIMultiDict
+
+from dkv.api.exchange import CLUSTER, FORWARDED_BY, KEEPS_TOKEN, MARK, Attempt, Exchange
+from dkv.api.forwarding.repeats import Forwarding, Repeats, may_repeat
+from dkv.api.stamps import Stamp
+from dkv.errors import BadRequest, LeadershipLost, MarkExpired, NoLeader, Timeout
+from dkv.protocol import auth
+from dkv.runtime.metrics import Metrics
+
+METER = Metrics("test").route("/v1/kv/{key}")
+REDIRECTS = Forwarding(by_default=False, is_of_page=lambda exchange: "Origin" in exchange.headers)
+FORWARDS = Forwarding(by_default=True, is_of_page=lambda exchange: False)
+STAMP = Stamp("0" * 24, 5)
+
+
+def request(*headers, stamp=None, is_write=True, forward=None, has_token=False):
+    exchange = Exchange("PUT", "/v1/kv/k", CIMultiDict(dict.fromkeys(headers, "1")), "id", 0.0, METER)
+    exchange.attempt = Attempt(stamp)
+    exchange.attempt.is_submitted, exchange.forward = is_write, forward
+    exchange.grant = auth.NOBODY if has_token else auth.ANYBODY
+    return exchange
+
+
+@pytest.mark.parametrize(
+    ("forwarding", "exchange", "is_forwardable"),
+    [
+        (REDIRECTS, request(), False),
+        (REDIRECTS, request(forward=True), True),
+        (REDIRECTS, request("Origin"), True),
+        (REDIRECTS, request(has_token=True), True),
+        (REDIRECTS, request(KEEPS_TOKEN, has_token=True), False),
+        (FORWARDS, request(), True),
+        (FORWARDS, request(forward=False), False),
+        (FORWARDS, request(FORWARDED_BY, forward=True), False),
+    ],
+)
+def test_which_requests_are_forwarded(forwarding, exchange, is_forwardable):
+    assert forwarding.is_forwardable(exchange) is is_forwardable
+
+
+@pytest.mark.parametrize(
+    ("exchange", "error", "is_considered"),
+    [
+        (request(), NoLeader(""), True),
+        (request(), BadRequest(""), False),
+        (request(), MarkExpired(""), False),
+        (request(stamp=STAMP), MarkExpired(""), True),
+        (request(FORWARDED_BY), NoLeader(""), False),
+        (request(MARK), NoLeader(""), False),
+        (request(CLUSTER), NoLeader(""), True),
+        (request(CLUSTER, is_write=False), NoLeader(""), False),
+    ],
+)
+def test_a_caller_that_repeats_by_itself_gets_a_quick_refusal(exchange, error, is_considered):
+    assert may_repeat(exchange, error) is is_considered
+
+
+@pytest.mark.parametrize(
+    ("stamp", "error", "age_s", "expects_leader", "is_repeated"),
+    [
+        (None, NoLeader(""), 0.1, False, True),
+        (None, NoLeader(""), 1.0, False, False),
+        (None, NoLeader(""), 1.0, True, True),
+        (None, NoLeader(""), 4.0, True, False),
+        (None, LeadershipLost(""), 0.1, True, False),
+        (STAMP, LeadershipLost(""), 4.0, True, True),
+        (STAMP, LeadershipLost(""), 4.99, True, False),
+    ],
+)
+def test_a_write_in_doubt_is_sent_again_only_under_its_stamp(stamp, error, age_s, expects_leader, is_repeated):
+    repeats = Repeats(FORWARDS, lambda floor: 9)
+    times = {"age_s": age_s, "left_s": 5 - age_s}
+    attempt = repeats.next_attempt(request(stamp=stamp), error, **times, expects_leader=expects_leader)
+    assert (attempt is not None) is is_repeated
+    assert attempt is None or attempt.stamp is stamp
+    assert repeats.is_in_doubt is (is_repeated and isinstance(error, LeadershipLost))
+
+
+def test_a_mark_is_renewed_only_while_nothing_is_in_doubt():
+    repeats, exchange = Repeats(FORWARDS, lambda floor: 9), request(stamp=STAMP)
+
+    def after(error, left_s=1.0):
+        return repeats.next_attempt(exchange, error, age_s=0.0, left_s=left_s, expects_leader=True)
+
+    assert (after(MarkExpired("")).stamp.id, after(MarkExpired("")).stamp.mark) == (STAMP.id, 9)
+    with pytest.raises(Timeout):
+        after(MarkExpired(""), left_s=0.0)
+    assert after(LeadershipLost("")).stamp is STAMP
+    assert after(MarkExpired("")) is None
