@@ -1,7 +1,6 @@
 """Injected disk faults: a disk that is full, failing or slow, or that loses unflushed data in a power cut.
 
-All of a node's writes pass through here: SQLite's through ``disk_sqlite``, and the others through ``FaultyFiles``. The
-faults are the fields of ``DiskState``:
+All of a node's writes pass through ``FaultyFiles``. The faults are the fields of ``DiskState``:
 
 - ``volatile`` keeps writes in this process's memory until they are fsynced, so that SIGKILL acts as a power cut. The
   next start finds no byte that was not fsynced, and no rename whose directory was not. An orderly stop (``flush``)
@@ -9,7 +8,7 @@ faults are the fields of ``DiskState``:
 - ``torn`` imitates a real disk, which may keep any part of unflushed data. A prefix of each unflushed write reaches the
   disk at once, with a length that is not a multiple of a sector. At random, the rest may follow at the next write. A
   power cut then leaves earlier writes whole or partial, and the newest partial. Flushed data stays, and bytes outside a
-  write never change (SQLite's "powersafe overwrite").
+  write never change.
 - ``full`` refuses every write, even over existing bytes, as copy-on-write file systems do.
 - ``io_error`` refuses new files, writes, renames and flushes, but not reads or deletions. A failed flush has flushed
   nothing.
@@ -92,11 +91,9 @@ class Renames:
 ReadAt = Callable[[int, int], bytes]
 """Takes ``(offset, size_bytes)`` and returns the bytes, fewer at the end of the file."""
 
-_TRUNCATED = None
-
 
 class Unflushed:
-    """One file's unflushed writes and truncations, in order. Reads see them, as they would see the page cache.
+    """One file's unflushed writes, in order. Reads see them, as they would see the page cache.
 
     A list suffices, because there are few at a time: the writes of one commit, or a checkpoint's blocks. ``size_bytes``
     begins as the size on disk, and then tracks the size that the program sees.
@@ -105,17 +102,12 @@ class Unflushed:
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes = size_bytes
         self._base_bytes = size_bytes
-        self._changes: list[tuple[int, bytes | None]] = []
+        self._changes: list[tuple[int, bytes]] = []
 
     def write(self, offset: int, data: bytes) -> None:
         """Record a write. A gap before it reads as zeros."""
         self._changes.append((offset, data))
         self.size_bytes = max(self.size_bytes, offset + len(data))
-
-    def truncate(self, size_bytes: int) -> None:
-        """Record a change of the file's size, down or up."""
-        self._changes.append((size_bytes, _TRUNCATED))
-        self.size_bytes = size_bytes
 
     def read(self, offset: int, size_bytes: int, read_base: ReadAt) -> bytes:
         """Read with all changes applied. Bytes on disk beyond the old size, from torn writes, are ignored."""
@@ -126,30 +118,22 @@ class Unflushed:
         base = read_base(offset, max(0, min(size_bytes, self._base_bytes - offset)))
         seen[: len(base)] = base
         for at, data in self._changes:
-            if data is _TRUNCATED:
-                cut = max(0, at - offset)
-                seen[cut:] = bytes(max(0, size_bytes - cut))
-            else:
-                first, last = max(at, offset), min(at + len(data), offset + size_bytes)
-                if first < last:
-                    seen[first - offset : last - offset] = data[first - at : last - at]
+            first, last = max(at, offset), min(at + len(data), offset + size_bytes)
+            if first < last:
+                seen[first - offset : last - offset] = data[first - at : last - at]
         return bytes(seen[: end - offset])
 
-    def replay(self, write_at: Callable[[int, bytes], None], truncate: Callable[[int], None]) -> None:
+    def replay(self, write_at: Callable[[int, bytes], None]) -> None:
         """Apply all changes to the disk, in order."""
         for at, data in self._changes:
-            if data is _TRUNCATED:
-                truncate(at)
-            else:
-                write_at(at, data)
+            write_at(at, data)
 
 
 class RawFile(Protocol):
-    """The real file under a ``FaultyFile``: the operating system's or SQLite's."""
+    """The real file under a ``FaultyFile``."""
 
     def read_at(self, offset: int, size_bytes: int) -> bytes: ...
     def write_at(self, offset: int, data: bytes) -> None: ...
-    def truncate(self, size_bytes: int) -> None: ...
     def size_bytes(self) -> int: ...
     def sync(self) -> None: ...
 
@@ -157,7 +141,7 @@ class RawFile(Protocol):
 class FaultyFile:
     """One file on a faulty disk. While the disk is volatile, writes stay in memory until ``sync``.
 
-    ``write_at``, ``truncate`` and ``sync`` raise the injected faults as ``OSError``.
+    ``write_at`` and ``sync`` raise the injected faults as ``OSError``.
     """
 
     def __init__(self, raw: RawFile, disk: DiskFaults) -> None:
@@ -191,14 +175,6 @@ class FaultyFile:
             if self._disk.state.torn:
                 self._disk.tear(self._raw, offset, data)
 
-    def truncate(self, size_bytes: int) -> None:
-        with self._disk.lock:
-            self._disk.check_io()
-            if self._disk.state.volatile:
-                self._changes().truncate(size_bytes)
-            else:
-                self._raw.truncate(size_bytes)
-
     def sync(self) -> None:
         """Make all changes durable. The real fsync is called too, so that the real disk still behaves as usual."""
         self._disk.before_sync()
@@ -209,13 +185,8 @@ class FaultyFile:
         """Write the changes in memory to the real file, without fsync."""
         with self._disk.lock:
             if self._unflushed is not None:
-                self._unflushed.replay(self._raw.write_at, self._raw.truncate)
+                self._unflushed.replay(self._raw.write_at)
             self._drop()
-
-    def close(self) -> None:
-        """Flush and release the file, so that nothing is lost."""
-        self.flush()
-        self.discard()
 
     def discard(self) -> None:
         """Drop any unflushed changes and stop tracking the file. Call after it was deleted, or flushed and closed."""
@@ -245,9 +216,6 @@ class OsRawFile:
     def write_at(self, offset: int, data: bytes) -> None:
         write_all_at(self.fd, offset, data)
 
-    def truncate(self, size_bytes: int) -> None:
-        os.ftruncate(self.fd, size_bytes)
-
     def size_bytes(self) -> int:
         return os.fstat(self.fd).st_size
 
@@ -259,7 +227,7 @@ Inode = tuple[int, int]
 
 
 class FaultyFiles:
-    """Implements ``dkv.runtime.files.Files`` on a faulty disk, for all of a node's files except SQLite's.
+    """Implements ``dkv.runtime.files.Files`` on a faulty disk.
 
     A file that is closed before it is flushed stays unflushed, as in a page cache. It is kept open here until it is
     flushed or deleted, or the process dies. Injected faults are raised as ``OSError``.
@@ -466,7 +434,7 @@ class DiskState(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class DiskFaults:
-    """The injected faults of one node's disk. Thread-safe. ``files`` serves all files except SQLite's."""
+    """The injected faults of one node's disk. Thread-safe."""
 
     def __init__(
         self,
