@@ -17,13 +17,20 @@ from pathlib import Path
 import psutil
 
 from dkv.client import Client
-from tests.benchmarks.recovery import fill
 from tests.system.kept_data import settle
-from tests.system.processes import Process
+from tests.system.processes import PATIENCE_S, Process
 
 DKV = (sys.executable, "-m", "dkv")
 SAMPLE_S = 0.005
 COMMAND_S_MAX = 600.0
+
+
+def fill(address: str, keys: int, batch: int = 1000) -> None:
+    """Write keys of 100 bytes."""
+    with Client([address], timeout=PATIENCE_S) as client:
+        for first in range(0, keys, batch):
+            numbers = range(first, min(first + batch, keys))
+            client.batch([{"cmd": "set", "key": f"key{n:08d}", "val": f"{n:089d}"} for n in numbers], idempotent=False)
 
 
 def resident_mb(pid: int) -> float:

@@ -17,7 +17,8 @@ import tempfile
 from pathlib import Path
 
 from dkv.client import Client
-from tests.benchmarks.http import HARNESS, leader_of
+
+HARNESS = (sys.executable, "-m", "dkv_harness")
 
 TARGET = 2.5
 BARE, GETS = "bare FastHttpUser, get", "MixedUser, get"
@@ -57,6 +58,14 @@ def block(files: str, *flags: str) -> tuple[float, float]:
     assert done.returncode == 0, done.stdout + done.stderr
     requests, seconds, cpu_s = json.loads(done.stdout.partition("measured ")[2].partition("\n")[0])
     return requests / seconds, cpu_s * 1e6 / requests
+
+
+def leader_of(run_directory: str) -> str:
+    """The leader's REST address."""
+    status = subprocess.run([*HARNESS, "--dir", run_directory, "-o", "json", "status"], capture_output=True, text=True)
+    report = json.loads(status.stdout.splitlines()[-1])
+    nodes = report["nodes"]
+    return next(str(node["url"]).removeprefix("http://") for node in nodes if node.get("role") == "leader")
 
 
 def main() -> int:

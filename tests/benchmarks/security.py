@@ -32,9 +32,9 @@ from pathlib import Path
 
 import msgspec
 import psutil
-from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.traffic import Traffic, key
 from dkv_harness.cluster.process import die_with_parent
+from dkv_harness.generators.dialects import DkvDialect
 
 import dkv
 from dkv.client import Client

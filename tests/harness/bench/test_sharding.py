@@ -8,15 +8,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.bench import index, summary
-from dkv_harness.bench.routed_load import RoutedLoad
+from dkv_harness.bench import summary
 from dkv_harness.bench.sharding import percentile_ms
 from dkv_harness.bench.systems import sharded_nodes
 from dkv_harness.cluster.builds import part
+from dkv_harness.generators.routed_load import RoutedLoad
 from dkv_harness.measures import recording
 from dkv_harness.measures.measurements import Figure
 from dkv_harness.measures.wording import ONE_GROUP, SIX_OF_3
 
+from tests import results_index
 from tests.dkv.client.conftest import Answer, ScriptedNode
 
 
@@ -81,6 +82,6 @@ def test_the_summary_has_ratios_to_one_group_and_the_worst_round_of_errors(tmp_p
     assert re.search(r"\| 6 groups of 3 \| 4 \| 55.0 \| 90.0 \| 1.00–90.0 \| 1.82 \[", page)
     assert "| errors while 64 slots move, 5 nodes | 6 groups of 3 | 3 | 0 | 1.00 | 0–1.00 |" in page
     assert "Growth is measured with 16% of a core for each node" in page
-    assert "in turn: 4 single figures." in index.index(tmp_path)
+    assert "in turn: 4 single figures." in results_index.index(tmp_path)
     assert SIX_OF_3 in (files.path / "plots" / "cpu.svg").read_text()
     assert sorted(path.name for path in (files.path / "plots").iterdir()) == ["cpu.svg", "growth.svg"]

@@ -5,13 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from dkv_harness.bench import index
 
-RESULTS = Path(__file__).parent.parent.parent.parent / "results"
+from tests import results_index as index
+
+RESULTS = Path(__file__).parent.parent / "results"
 
 
 def test_the_committed_index_is_what_the_directories_say() -> None:
-    """If this fails: ``python -m dkv_harness.bench.index results``."""
+    """If this fails: ``python -m tests.results_index results``."""
     assert (RESULTS / index.README).read_text("utf-8") == index.index(RESULTS)
 
 
