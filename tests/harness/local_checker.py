@@ -6,8 +6,7 @@ import asyncio
 from collections.abc import Sequence
 
 from dkv_harness.checker.promises.ladder import Promise
-from dkv_harness.experiment.checker_process import JUDGE_INTERVAL_S, HistoryChecker
-from dkv_harness.experiment.online_checker import CheckerReport
+from dkv_harness.experiment.checker_process import JUDGE_INTERVAL_S, CheckerReport, HistoryChecker
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.records import Check, Validity
 

@@ -10,9 +10,7 @@ from dkv_harness.cluster.process import module_command
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("module", "arguments"), [("dkv_harness.experiment.checker_process", ()), ("dkv", ("--help",))]
-)
+@pytest.mark.parametrize(("module", "arguments"), [("dkv_harness", ("--help",)), ("dkv", ("--help",))])
 def test_beside_somebody_elses_packages(
     module: str, arguments: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

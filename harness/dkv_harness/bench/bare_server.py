@@ -10,6 +10,8 @@ import asyncio
 import uvloop
 from aiohttp import web
 
+from dkv_harness.cluster.child_process import Parent
+
 BODY = b'{"val":"0123456789abcdef","revision":123456,"found":true}'
 
 
@@ -18,14 +20,14 @@ async def _answer(request: web.BaseRequest) -> web.Response:
     return web.Response(body=BODY, content_type="application/json")
 
 
-async def main() -> None:
-    """Print the port, and serve until the process is killed."""
-    runner = web.ServerRunner(web.Server(_answer, access_log=None))
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", 0).start()
-    print(runner.addresses[0][1], flush=True)
-    await asyncio.Event().wait()
+def serve(host: str, parent: Parent) -> None:
+    """Send the port, and serve until the process is killed."""
 
+    async def listen() -> None:
+        runner = web.ServerRunner(web.Server(_answer, access_log=None))
+        await runner.setup()
+        await web.TCPSite(runner, host, 0).start()
+        parent.send(runner.addresses[0][1])
+        await asyncio.Event().wait()
 
-if __name__ == "__main__":
-    uvloop.run(main())
+    uvloop.run(listen())

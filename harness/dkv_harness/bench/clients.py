@@ -20,13 +20,13 @@ import msgspec
 
 from dkv_harness.bench import generator_process, traffic
 from dkv_harness.bench.contenders import Leader, counted_at
-from dkv_harness.bench.dialects import LINEARIZABLE
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.matrix import BUSY, KEYS
 from dkv_harness.bench.run import WARM_UP, load_settled
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.errors import HarnessError
+from dkv_harness.generators.dialects import LINEARIZABLE
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.wording import OURS, is_other_build
 
@@ -95,9 +95,7 @@ async def _async_client(runner: Runner, nodes: DkvNodes, number: int) -> float:
     async def once() -> float:
         async with _checked(nodes, "AsyncClient") as (leader, check):
             words = map(str, (CLIENT_LOAD, nodes.address(leader.name), TASKS, KEYS, runner.block_s))
-            output = await generator_process.output_of(
-                "AsyncClient", [*nodes.build.python, *words], b"", runner.block_s
-            )
+            output = await generator_process.output_of("AsyncClient", [*nodes.build.python, *words], runner.block_s)
             counted = msgspec.json.decode(output, type=LoadResult)
             check(counted.replies)
         return counted.completed / counted.duration_s
@@ -119,7 +117,7 @@ async def _import(runner: Runner, nodes: DkvNodes, number: int) -> float:
             async with _checked(nodes, "dkv import", KEYS_METRIC) as (leader, check):
                 arguments = ["-m", "dkv", "import", "--nodes", nodes.address(leader.name), file.name]
                 began_s = time.monotonic()
-                await generator_process.output_of("dkv import", [*nodes.build.python, *arguments], b"", IMPORT_S)
+                await generator_process.output_of("dkv import", [*nodes.build.python, *arguments], IMPORT_S)
                 took_s = time.monotonic() - began_s
                 check(IMPORTED_KEYS)
         return IMPORTED_KEYS / took_s

@@ -20,16 +20,14 @@ from typing import Any, cast
 import msgspec
 
 from dkv_harness.bench import generator_process
-from dkv_harness.bench.dialects import Request
 from dkv_harness.bench.generator_process import LoadResult, cpu_s, divided
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.bench.wires.wire import FAILED, Wire
+from dkv_harness.cluster.child_process import Parent
+from dkv_harness.generators.dialects import Request
+from dkv_harness.generators.link import CONNECT_S, DIALLING_MAX
 
 NAME = "closed loop of dkv-harness"
-CONNECT_S = 20.0
-"""The timeout for all connections and their first replies. It is long because ZooKeeper commits each new session."""
-DIALLING_MAX = 64
-"""The most connections opened at a time. More would overflow a server's backlog, and wait a second for TCP's retry."""
 LAST_ANSWERS_S = 10.0
 """How long to wait for the requests that are in flight at the end. After that they count as failed."""
 NS_PER_S = 1_000_000_000
@@ -77,7 +75,7 @@ async def load(
         duration_s=duration_s,
         once=once,
     )
-    return await generator_process.run(__name__, job, duration_s)
+    return await generator_process.run(_generate, job, duration_s)
 
 
 class ClosedLoop:
@@ -194,5 +192,5 @@ async def _work(job: Job) -> LoadResult:
     return await ClosedLoop(job).run()
 
 
-if __name__ == "__main__":
-    generator_process.serve(Job, _work)
+def _generate(job: Job, parent: Parent) -> None:
+    generator_process.report(_work(job), parent)

@@ -25,12 +25,12 @@ from typing import Any, ClassVar
 import psutil
 
 from dkv_harness.bench import fairness
-from dkv_harness.bench.dialects import Dialect
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
+from dkv_harness.generators.dialects import Dialect
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.supervised.dkv import DkvSystem

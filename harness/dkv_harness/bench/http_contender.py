@@ -9,13 +9,14 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 
 from dkv_harness.bench import closed_loop, openloop
 from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
-from dkv_harness.bench.dialects import NONE, Request
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.startup import PROBE_KEY
 from dkv_harness.errors import HarnessError
+from dkv_harness.generators.dialects import NONE, Request
+from dkv_harness.generators.link import connect
 from dkv_harness.measures.measurements import Cell, Loop
 
 TRIED_AMONG = 100
@@ -116,7 +117,7 @@ async def fill(address: str, requests: Iterable[Request]) -> None:
 
 async def _work(address: str, left: Iterator[Request]) -> None:
     answered: asyncio.Queue[tuple[int, bytes]] = asyncio.Queue(1)
-    link = await openloop.connect(address, lambda status, body: answered.put_nowait((status, body)), keep_bodies=True)
+    link = await connect(address, lambda status, body: answered.put_nowait((status, body)), keep_bodies=True)
     for request in left:
         await _until_acknowledged(request.encoded(address), link.send, answered)
     link.close()

@@ -6,10 +6,8 @@ configuration), since the speed of a shared machine changes within minutes.
 
 from __future__ import annotations
 
-import asyncio
 import os
 import random
-import subprocess
 import threading
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping
@@ -22,11 +20,11 @@ import psutil
 
 from dkv.runtime import linux
 from dkv_harness.bench import closed_loop, traffic
-from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.matrix import BUSY
 from dkv_harness.bench.wires.http1 import Http1Wire
-from dkv_harness.cluster.process import die_with_parent, module_command
-from dkv_harness.errors import HarnessError
+from dkv_harness.cluster.child_process import ChildProcess
+from dkv_harness.cluster.ports import HOST
+from dkv_harness.generators.dialects import DkvDialect
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.recording import Recording, RunFiles
 from dkv_harness.measures.statistics import Spread, spread
@@ -90,7 +88,6 @@ def _measured(recording: Recording) -> Iterator[float]:
 
 
 SECONDS = 1.0
-START_S = 20.0
 CELL = Cell(operation="set", target="leader", connections=BUSY)
 
 
@@ -110,29 +107,13 @@ async def calibrating(files: RunFiles) -> AsyncIterator[Callable[[], Awaitable[N
 
 @asynccontextmanager
 async def _serving() -> AsyncIterator[str]:
-    process = await asyncio.create_subprocess_exec(
-        *module_command("dkv_harness.bench.bare_server"),
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        preexec_fn=die_with_parent(os.getpid()),
-    )
+    from dkv_harness.bench import bare_server  # Imported late: only this measurement needs aiohttp.
+
+    child = ChildProcess("the bare server, by which this machine is measured,", bare_server.serve, HOST)
     try:
-        yield f"127.0.0.1:{await _port(process)}"
+        yield f"{HOST}:{await child.receive_async(int)}"
     finally:
-        with suppress(ProcessLookupError):
-            process.kill()
-        await process.wait()
-
-
-async def _port(process: asyncio.subprocess.Process) -> int:
-    assert process.stdout is not None, "the process has no pipe for stdout"
-    try:
-        async with asyncio.timeout(START_S):
-            return int(await process.stdout.readline())
-    except (TimeoutError, ValueError):
-        raise HarnessError(
-            f"the bare server, by which this machine is measured, did not tell its port within {START_S:g} s"
-        ) from None
+        child.end()
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,8 +12,8 @@ from fnmatch import fnmatchcase
 
 import msgspec
 
-from dkv_harness.bench.dialects import LINEARIZABLE, NONE
 from dkv_harness.errors import UsageError
+from dkv_harness.generators.dialects import LINEARIZABLE, NONE
 from dkv_harness.measures.measurements import Cell, Loop
 from dkv_harness.workloads import ycsb
 

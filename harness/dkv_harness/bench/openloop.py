@@ -9,19 +9,18 @@ from __future__ import annotations
 
 import asyncio
 import os
-import ssl
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from typing import cast
 
-import httptools
 import msgspec
 
 from dkv.runtime import linux
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
+from dkv_harness.cluster.child_process import Parent
+from dkv_harness.generators.link import LAST_ANSWERS_S, Link, connect
 from dkv_harness.measures.statistics import p99_ms
 
 TICK_NS_MIN = 200_000
@@ -52,76 +51,11 @@ class PeriodicTimer:
         os.close(self._descriptor)
 
 
-OnReply = Callable[[int, bytes], None]
-"""Is called with the status and the body of each reply. Status 0 means that the connection is lost."""
-
-
-class Link(asyncio.Protocol):
-    """An HTTP/1.1 client connection that sends prepared bytes and reports the replies in order.
-
-    It has no timeouts and no queue. httptools parses the replies, so that one core keeps up with the servers. Without
-    ``keep_bodies``, ``on_reply`` gets an empty body.
-    """
-
-    def __init__(self, on_reply: OnReply, *, keep_bodies: bool = False) -> None:
-        self._on_reply, self._keep_bodies = on_reply, keep_bodies
-        self._parser = httptools.HttpResponseParser(self)
-        self._transport: asyncio.Transport | None = None
-        self._body: list[bytes] = []
-        self.keeps_alive = True
-        """False once a reply has said that the server takes no further request on this connection."""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = cast(asyncio.Transport, transport)  # uvloop's transport is not a subclass of it.
-
-    def connection_lost(self, error: Exception | None) -> None:
-        self._transport = None
-        self._on_reply(0, b"")
-
-    def data_received(self, data: bytes) -> None:
-        self._parser.feed_data(data)
-
-    def send(self, request: bytes) -> None:
-        """Send one request. The link must be connected."""
-        assert self._transport is not None, "a request is sent on a link that is not connected"
-        if not self._transport.is_closing():  # Else ``connection_lost`` is about to fail the request.
-            self._transport.write(request)
-
-    def close(self) -> None:
-        """Abort the connection. ``on_reply`` is then called once more, with status 0."""
-        if self._transport is not None:
-            self._transport.abort()
-
-    def on_message_begin(self) -> None:
-        """Start a new reply. httptools calls this method, ``on_body`` and ``on_message_complete``."""
-        self._body.clear()
-
-    def on_body(self, data: bytes) -> None:
-        if self._keep_bodies:
-            self._body.append(data)
-
-    def on_message_complete(self) -> None:
-        self.keeps_alive = self._parser.should_keep_alive()
-        self._on_reply(self._parser.get_status_code(), b"".join(self._body))
-
-
-async def connect(
-    address: str, on_reply: OnReply, *, keep_bodies: bool = False, tls: ssl.SSLContext | None = None
-) -> Link:
-    """Open a ``Link`` to ``host:port``. Raises OSError."""
-    host, _, port = address.rpartition(":")
-    loop = asyncio.get_running_loop()
-    _, link = await loop.create_connection(lambda: Link(on_reply, keep_bodies=keep_bodies), host, int(port), ssl=tls)
-    return link
-
-
 NAME = "open loop of dkv-harness"
 LATE_MS_MAX = 1.0
 """If more than 1 % of the operations are sent with a lag above this, the generator reports that the measured latencies
 include its own delay.
 """
-LAST_ANSWERS_S = 10.0
-"""How long to wait for in-flight and queued requests after the end. After that they count as failed."""
 NS_PER_S = 1_000_000_000
 
 
@@ -151,7 +85,7 @@ async def load(
         duration_s=duration_s,
         offered_per_s=offered_per_s,
     )
-    return await generator_process.run(__name__, job, duration_s)
+    return await generator_process.run(_generate, job, duration_s)
 
 
 class OpenLoop:
@@ -263,5 +197,5 @@ async def _work(job: Job) -> LoadResult:
     return await OpenLoop(job).run()
 
 
-if __name__ == "__main__":
-    generator_process.serve(Job, _work)
+def _generate(job: Job, parent: Parent) -> None:
+    generator_process.report(_work(job), parent)

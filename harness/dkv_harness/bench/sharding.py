@@ -17,15 +17,15 @@ from statistics import fmean
 
 from dkv.client import Client
 from dkv.slots import SLOTS
-from dkv_harness.bench import fairness, routed_load
+from dkv_harness.bench import fairness, routed_work
 from dkv_harness.bench.control_groups import SHARE, ControlGroups, NoControlGroups
-from dkv_harness.bench.routed_load import RoutedLoad, Work
 from dkv_harness.bench.run import BUSY_GENERATOR, Unreliable
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.sharded_nodes import RoutedBlock, ShardedNodes, moved_slots, moves, unevenness
 from dkv_harness.bench.traffic import Values
 from dkv_harness.cluster import layout
 from dkv_harness.errors import HarnessError
+from dkv_harness.generators.routed_load import RoutedLoad, Work
 from dkv_harness.measures.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5
 from dkv_harness.report.statistics import percentile
 
@@ -73,11 +73,11 @@ class ShardingBenchmark:
     def __init__(self, runner: Runner, systems: Sequence[str], rounds: int, block_s: float) -> None:
         self._runner, self._systems, self._block_s = runner, systems, block_s
         self._rounds = range(1, rounds + 1)
-        self._sets = routed_load.sets(random.Random(runner.seed))
+        self._sets = routed_work.sets(random.Random(runner.seed))
 
     async def costs(self) -> None:
         """Measure sets and batches on each cluster in turn, while the others are paused."""
-        batches = routed_load.batches(random.Random(self._runner.seed))
+        batches = routed_work.batches(random.Random(self._runner.seed))
         async with self._all_up(
             [(system, NODES) for system in self._systems if system != PER_NODE], "costs"
         ) as clusters:
@@ -154,7 +154,7 @@ class ShardingBenchmark:
 
     async def hot(self) -> None:
         """Measure how a skewed load is spread over nodes and groups, before and after the cluster has balanced it."""
-        work = routed_load.sets(random.Random(self._runner.seed), ZIPF)
+        work = routed_work.sets(random.Random(self._runner.seed), ZIPF)
         async with self._up(SIX_OF_3, "hot") as nodes:
             await nodes.balance(is_on=False)
             before = await nodes.wait_placed()
@@ -178,7 +178,7 @@ class ShardingBenchmark:
             for number in self._rounds:
                 for nodes in in_turn(clusters, number):
                     note = partial(self._note, nodes, number=number)
-                    batches = routed_load.batches(random.Random(self._runner.seed), atomic=nodes.name != PER_NODE)
+                    batches = routed_work.batches(random.Random(self._runner.seed), atomic=nodes.name != PER_NODE)
                     await nodes.resume_all()
                     block = await self._block(nodes, self._sets, CLIENTS, self._block_s)
                     note("set-rate", block.count / block.duration_s, "sets/s")
@@ -239,7 +239,7 @@ class ShardingBenchmark:
         self._runner.progress.say(f"starting {size} nodes: {system}")
         async with self._runner.up(system, size, what) as nodes:
             assert isinstance(nodes, ShardedNodes), f"expected ShardedNodes, got {type(nodes).__name__}"
-            await nodes.fill(routed_load.KEYS, Values(len(routed_load.VALUE), random.Random(self._runner.seed)))
+            await nodes.fill(routed_work.KEYS, Values(len(routed_work.VALUE), random.Random(self._runner.seed)))
             if system in SHAPES:
                 await nodes.shard(*SHAPES[system])
             yield nodes

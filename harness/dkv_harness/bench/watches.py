@@ -18,8 +18,8 @@ from statistics import median
 from typing import cast
 
 from dkv_harness.bench.contenders import Contender, Unmeasurable
-from dkv_harness.bench.dialects import FullDialect
 from dkv_harness.bench.runner import Runner, in_turn
+from dkv_harness.generators.dialects import FullDialect
 
 WATCHERS = 100
 SETS = 40

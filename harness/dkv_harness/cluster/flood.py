@@ -1,28 +1,23 @@
 """A *flood* is a busy program beside the measured load: it keeps a number of costly requests in flight.
 
-``Flood`` controls its process, ``dkv_harness.bench.flood_load``, which appends what it gets done to a file in the run
-directory. The process ends when that file is deleted, so that anyone's ``heal`` ends it, and when its standard input
-closes, so that it never outlives its starter.
+``Flood`` controls its process, ``flood_load``, which appends what it gets done to a file in the run directory. The
+process ends when that file is deleted, so that anyone's ``heal`` ends it.
 """
 
 from __future__ import annotations
 
 import math
-import os
 import re
-import select
-import subprocess
 import time
 import uuid
 from collections import Counter
-from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
 
-from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.child_process import ChildProcess, death
 from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.errors import Refused, UsageError, describe_exit
+from dkv_harness.errors import HarnessError, Refused, UsageError
 
 KINDS = ("batches", "values", "scans", "gets")
 SYSTEMS = ("dkv", "etcd")
@@ -30,26 +25,8 @@ IN_FLIGHT, IN_FLIGHT_MAX = 64, 4_096
 """The default and the greatest number of requests in flight. Each has a connection of its own."""
 START_S = 40.0
 """The timeout for the process to start, and to write the keys that it will read."""
-READY = "ready"
-
-
-class Job(msgspec.Struct, frozen=True):
-    """The argument of the process. It begins at the address ``first``, and appends its ticks to ``file``."""
-
-    kind: str
-    in_flight: int
-    run_dir: str
-    first: str
-    file: str
-
-
-class Tick(msgspec.Struct, frozen=True):
-    """The requests that ended between the previous tick and ``at_s``. The other fields are those of ``Tally``."""
-
-    at_s: float
-    succeeded: int
-    failures: dict[str, int]
-    unknown: int
+GRACE_S = 5.0
+"""How long the process may outlive its starter, to delete its file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,29 +64,26 @@ class Flood:
     """Starts the process, and waits until it is ready to ``begin`` at the address ``first``. Raises Refused."""
 
     def __init__(self, run_dir: RunDir, kind: str, in_flight: int, first: str) -> None:
+        from dkv_harness.cluster import flood_load  # Imported late: no other command needs uvloop and the client.
+
         self._path = run_dir.flood(uuid.uuid4().hex[:8])
-        self._job = Job(kind, in_flight, str(run_dir.path), first, str(self._path))
-        self._ticks: list[Tick] = []
+        self._job = flood_load.Job(kind, in_flight, str(run_dir.path), first, str(self._path))
+        self._ticks: list[flood_load.Tick] = []
+        self._decoder = msgspec.json.Decoder(flood_load.Tick)
         self._unread, self._death = b"", ""
         self.began_s = self.ended_s = math.inf
         self._file = self._path.open("x+b", buffering=0)
-        command = [*module_command("dkv_harness.bench.flood_load"), msgspec.json.encode(self._job).decode()]
-        # In a group of its own it gets no Ctrl-C, which is for its starter to handle.
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, process_group=0)
-        assert self._process.stdout is not None, "the process has no pipe for stdout"
-        poll = select.poll()
-        poll.register(self._process.stdout, select.POLLIN)
-        said = self._process.stdout.readline().decode().strip() if poll.poll(START_S * 1e3) else "it took too long"
-        if said != READY:
+        self._child = ChildProcess("the flood's process", flood_load.flood, self._job, start_s=START_S, grace_s=GRACE_S)
+        try:
+            self._child.receive(str)
+        except HarnessError as error:
             self.end()
-            raise Refused(f"the flood did not start: {said or 'its process ended'}")
+            raise Refused(f"the flood did not start: {error}") from error
 
     def begin(self) -> None:
         """Let the process send."""
-        assert self._process.stdin is not None, "the process has no pipe for stdin"
         self.began_s = time.time()
-        with suppress(BrokenPipeError):  # ``trouble`` tells that the process has ended.
-            os.write(self._process.stdin.fileno(), b"\n")
+        self._child.send("begin")
 
     def end(self) -> None:
         """Kill the process, which hangs up on the requests in flight; they count nowhere. Idempotent."""
@@ -117,8 +91,7 @@ class Flood:
             return
         self._read()
         self.ended_s = min(self.ended_s, time.time())
-        self._process.kill()
-        self._process.communicate()
+        self._child.end()
         self._file.close()
         self._path.unlink(missing_ok=True)
 
@@ -140,9 +113,9 @@ class Flood:
     def _read(self) -> None:
         if self._file.closed:
             return
-        code = self._process.poll()
+        code = self._child.exit_code
         *lines, self._unread = (self._unread + self._file.read()).split(b"\n")
-        self._ticks += [msgspec.json.decode(line, type=Tick) for line in lines]
+        self._ticks += map(self._decoder.decode, lines)
         if code is not None:
             self.ended_s = self._ticks[-1].at_s if self._ticks else self.began_s
-            self._death = f"the flood's process ended {describe_exit(code)}" if code else ""
+            self._death = death(self._child.name, code) if code else ""

@@ -61,12 +61,6 @@ def module_command(name: str) -> tuple[str, ...]:
     return (sys.executable, *(() if in_checkout else ("-P",)), "-m", name)
 
 
-def write_output(result: bytes) -> None:
-    """Write all of a child's result to standard output. With PYTHONUNBUFFERED, ``sys.stdout`` may write only a part."""
-    with open(sys.stdout.fileno(), "wb", closefd=False) as output:
-        output.write(result)
-
-
 def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the environment without ``DKV_*`` variables, which the user set for a client or for another cluster."""
     return {name: value for name, value in environ.items() if not name.startswith("DKV_")}

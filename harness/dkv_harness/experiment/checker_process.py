@@ -1,15 +1,12 @@
 """The online checker's process, which ``SubprocessChecker`` starts beside an experiment.
 
-It reads history lines on stdin and writes one ``CheckerReport`` per line on stdout. When its input ends, it writes the
-final report. An optional argument names the promise (the consistency level) to check, which is linearizability by
-default.
+It receives the history's events, and sends a ``CheckerReport`` at its start and whenever it has judged more. When its
+input ends, it sends the final report.
 """
 
 from __future__ import annotations
 
 import os
-import select
-import sys
 import time
 from typing import Any
 
@@ -21,8 +18,8 @@ from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.promises.assessment import PromiseVerdict, standing_of
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.checker.verdicts import Explanation, Judgement
-from dkv_harness.experiment.online_checker import CheckerReport
-from dkv_harness.history.events import Event, Header
+from dkv_harness.cluster.child_process import Parent
+from dkv_harness.history.events import Event
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.records import Check, Validity
 
@@ -33,9 +30,26 @@ INTERIM_STEPS_MAX = 100_000
 """The search steps allowed per key and report, which take some tenths of a second. A key that needs more is tried again
 later, and checked in full at the end.
 """
-READ_BYTES = 1 << 20
 NICE = 5
 """Lowers this process's priority below that of nodes and clients, since a slightly late report does no harm."""
+
+
+class CheckerJob(msgspec.Struct, frozen=True):
+    """What to check: the name of the checker's model, and the promise (the consistency level)."""
+
+    workload: str
+    promise: Promise
+
+
+class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
+    """The checker's verdict so far."""
+
+    judged: int
+    """How many events it has taken into account."""
+    validity: Validity
+    checks: tuple[Check, ...] = ()
+    """The checks. They are included only in the last report and in reports of a violation."""
+    last: bool = False
 
 
 class HistoryChecker:
@@ -139,37 +153,15 @@ def _without_violation(judgement: Judgement) -> Check:
     return Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"not decided: {reasons}", detail=detail)
 
 
-def main() -> None:
-    """Read events and report on them periodically. Write the last report when the input ends."""
+def check_history(job: CheckerJob, parent: Parent) -> None:
+    """Receive events and report on them periodically. Send the last report when the input ends."""
+    checker, due = HistoryChecker(job.workload, job.promise), 0.0
+    parent.send(CheckerReport(judged=0, validity=Validity.VALID))
     os.nice(NICE)
-    promise = Promise(sys.argv[1]) if sys.argv[1:] else Promise.LINEARIZABLE
-    checker: HistoryChecker | None = None
-    rest, due, events = b"", 0.0, msgspec.json.Decoder(Event)
-    while True:
-        ready, _, _ = select.select([sys.stdin], [], [], JUDGE_INTERVAL_S)
-        if ready:
-            data = os.read(sys.stdin.fileno(), READ_BYTES)
-            if not data:
-                break
-            *lines, rest = (rest + data).split(b"\n")
-            if checker is None and lines:
-                checker = HistoryChecker(msgspec.json.decode(lines.pop(0), type=Header).workload, promise)
-            for line in lines:
-                assert checker is not None, "an event came before the history's header"
-                checker.feed(events.decode(line))
-        now = time.monotonic()
-        if checker is not None and checker.behind and now >= due:
-            tell(checker.report())
+    while (events := parent.receive_all(Event, JUDGE_INTERVAL_S)) is not None:
+        for event in events:
+            checker.feed(event)
+        if checker.behind and time.monotonic() >= due:
+            parent.send(checker.report())
             due = time.monotonic() + JUDGE_INTERVAL_S
-    if checker is not None:
-        tell(checker.report(last=True))
-
-
-def tell(report: CheckerReport) -> None:
-    """Write the report to stdout as one line of JSON."""
-    sys.stdout.buffer.write(msgspec.json.encode(report) + b"\n")
-    sys.stdout.buffer.flush()
-
-
-if __name__ == "__main__":
-    main()
+    parent.send(checker.report(last=True))

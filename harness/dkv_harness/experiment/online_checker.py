@@ -11,11 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-import msgspec
-
 from dkv_harness.checker.promises.ladder import Promise
-from dkv_harness.cluster.process import module_command
-from dkv_harness.errors import HarnessError
+from dkv_harness.cluster.child_process import ChildProcess
+from dkv_harness.experiment.checker_process import CheckerJob, CheckerReport, check_history
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.records import Check, Validity
 
@@ -25,19 +23,6 @@ FINISH_S = 60.0
 """How long ``finish`` waits for the last report. Checking the history, and reducing a violation to a minimal
 sub-history, take only seconds at the concurrency of the testbed's workloads.
 """
-LINE_BYTES_MAX = 16 << 20
-"""The size limit of one report, which may hold a check with its operations."""
-
-
-class CheckerReport(msgspec.Struct, frozen=True, kw_only=True):
-    """The checker's verdict so far."""
-
-    judged: int
-    """How many events it has taken into account."""
-    validity: Validity
-    checks: tuple[Check, ...] = ()
-    """The checks. They are included only in the last report and in reports of a violation."""
-    last: bool = False
 
 
 class OnlineChecker(Protocol):
@@ -59,45 +44,30 @@ class OnlineChecker(Protocol):
 
 @dataclass
 class SubprocessChecker:
-    """The ``OnlineChecker`` of real runs. It starts ``python -m dkv_harness.experiment.checker_process``."""
+    """The ``OnlineChecker`` of real runs. Its process is that of ``checker_process``."""
 
     promise: str = Promise.LINEARIZABLE
     violated: asyncio.Event = field(default_factory=asyncio.Event)
     report: CheckerReport = field(default_factory=lambda: CheckerReport(judged=0, validity=Validity.VALID))
-    _pending: bytearray = field(default_factory=bytearray)
-    _encoder: msgspec.json.Encoder = field(default_factory=msgspec.json.Encoder)
-    _child: asyncio.subprocess.Process | None = None
+    _pending: list[Event] = field(default_factory=list)
+    _is_fed: bool = False
     _finished: asyncio.Event = field(default_factory=asyncio.Event)
 
     def feed(self, event: Event) -> None:
-        self._pending += self._encoder.encode(event) + b"\n"
+        self._pending.append(event)
 
     async def run(self, header: Header) -> None:
-        self._child = await asyncio.create_subprocess_exec(
-            *module_command("dkv_harness.experiment.checker_process"),
-            self.promise,
-            stdin=asyncio.subprocess.PIPE,
-            stdout=asyncio.subprocess.PIPE,
-            limit=LINE_BYTES_MAX,
-            # Keep Ctrl-C from reaching the checker. The run handles the signal, and then ends the checker.
-            start_new_session=True,
-        )
-        self._pending[:0] = self._encoder.encode(header) + b"\n"
+        child = ChildProcess("the checker's process", check_history, CheckerJob(header.workload, Promise(self.promise)))
         try:
+            self.report = await child.receive_async(CheckerReport)
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._listen(self._child))
-                group.create_task(self._send(self._child))
+                group.create_task(self._listen(child))
+                group.create_task(self._send(child))
         finally:
-            if self._child.returncode is None:
-                self._child.kill()
-                await self._child.wait()
+            child.end()
 
     async def finish(self) -> Sequence[Check]:
-        assert self._child is not None, "the checker was finished before it was started"
-        stdin = self._child.stdin
-        assert stdin is not None, "the process has no pipe for stdin"
-        await self._flush(stdin)
-        stdin.close()
+        self._is_fed = True
         try:
             async with asyncio.timeout(FINISH_S):
                 await self._finished.wait()
@@ -108,25 +78,18 @@ class SubprocessChecker:
             return (Check(name="linearizability", validity=Validity.UNKNOWN, sentence=sentence),)
         return self.report.checks
 
-    async def _send(self, child: asyncio.subprocess.Process) -> None:
-        assert child.stdin is not None, "the process has no pipe for stdin"
-        while not child.stdin.is_closing():
-            await self._flush(child.stdin)
+    async def _send(self, child: ChildProcess) -> None:
+        is_last = False
+        while not is_last:
             await asyncio.sleep(FEED_S)
+            events, self._pending, is_last = self._pending, [], self._is_fed
+            child.send(*events)
+            await child.drain()
+        child.close_input()
 
-    async def _flush(self, stdin: asyncio.StreamWriter) -> None:
-        data, self._pending = bytes(self._pending), bytearray()
-        if data:
-            stdin.write(data)
-            await stdin.drain()
-
-    async def _listen(self, child: asyncio.subprocess.Process) -> None:
-        assert child.stdout is not None, "the process has no pipe for stdout"
-        while line := await child.stdout.readline():
-            self.report = msgspec.json.decode(line, type=CheckerReport)
+    async def _listen(self, child: ChildProcess) -> None:
+        while not self.report.last:
+            self.report = await child.receive_async(CheckerReport)
             if self.report.validity is Validity.INVALID:
                 self.violated.set()
-            if self.report.last:
-                self._finished.set()
-        if not self._finished.is_set():
-            raise HarnessError(f"the checker's process ended with exit code {await child.wait()} before its verdict")
+        self._finished.set()

@@ -12,13 +12,14 @@ from typing import Any, ClassVar
 
 import pytest
 from dkv_harness.bench import closed_loop, openloop
-from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect
 from dkv_harness.bench.generator_process import divided
 from dkv_harness.bench.http_contender import fill, refusal
 from dkv_harness.bench.traffic import Traffic, generate
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire
 from dkv_harness.errors import HarnessError
+from dkv_harness.generators.dialects import LINEARIZABLE, DkvDialect
+from dkv_harness.generators.link import connect
 from dkv_harness.measures.measurements import Cell
 
 
@@ -130,7 +131,7 @@ async def test_a_link_tells_of_its_loss() -> None:
     told: asyncio.Queue[int] = asyncio.Queue()
     server, address = await served()
     async with server:
-        link = await openloop.connect(address, lambda status, _: told.put_nowait(status))
+        link = await connect(address, lambda status, _: told.put_nowait(status))
         link.send(http_load().requests[0].encoded(address))
         assert await told.get() == 200
         link.close()

@@ -15,7 +15,6 @@ from dkv_harness.bench import commands, matrix, run
 from dkv_harness.bench import run as run_module
 from dkv_harness.bench.commands import FigureGroup
 from dkv_harness.bench.contenders import ONE_EACH, Contender, Leader, Unmeasurable
-from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.progress import medians
 from dkv_harness.bench.run import MatrixRun
@@ -23,6 +22,7 @@ from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError, Refused, UsageError
+from dkv_harness.generators.dialects import DkvDialect
 from dkv_harness.measures import recording
 from dkv_harness.measures.measurements import Cell, Figure, Sample
 from dkv_harness.measures.recording import RunFiles

@@ -9,9 +9,9 @@ from collections import Counter
 
 import pytest
 from dkv_harness.bench import matrix, traffic
-from dkv_harness.bench.dialects import Dialect, DkvDialect, EtcdDialect
 from dkv_harness.bench.traffic import generate
 from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect
+from dkv_harness.generators.dialects import Dialect, DkvDialect, EtcdDialect
 from dkv_harness.measures.measurements import Cell
 
 DKV, ETCD = DkvDialect(), EtcdDialect()

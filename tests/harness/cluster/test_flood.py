@@ -13,12 +13,11 @@ from pathlib import Path
 import msgspec
 import psutil
 import pytest
-from dkv_harness.bench import flood_load
-from dkv_harness.bench.flood_load import FloodLoad
 from dkv_harness.chaos.flooding import Flooding
-from dkv_harness.cluster import acts
+from dkv_harness.cluster import acts, flood_load
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.flood import KINDS, Job, Tick
+from dkv_harness.cluster.flood import KINDS
+from dkv_harness.cluster.flood_load import FloodLoad, Job, Tick
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -42,8 +41,17 @@ def wait(condition: Callable[[], object]) -> None:
 
 
 def processes(path: Path) -> list[psutil.Process]:
-    commands = {each: " ".join(each.info["cmdline"] or ()) for each in psutil.process_iter(["cmdline"])}
-    return [each for each, command in commands.items() if flood_load.__name__ in command and str(path) in command]
+    commands = {
+        each: " ".join(each.info["cmdline"] or ()) for each in psutil.process_iter(["cmdline", "environ"], ad_value={})
+    }
+    floods = [each for each, command in commands.items() if flood_load.__name__ in command]
+    return [each for each in floods if (each.info["environ"] or {}).get("FLOODS_OF") == str(path)]
+
+
+@pytest.fixture(autouse=True)
+def marked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """By this variable ``processes`` tells this test's floods from those of another worker."""
+    monkeypatch.setenv("FLOODS_OF", str(tmp_path))
 
 
 @pytest.fixture

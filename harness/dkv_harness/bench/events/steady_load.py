@@ -1,15 +1,14 @@
 """The load generator of ``bench --matrix events``: sets and gets at a constant rate, timed from their due times.
 
 It runs in its own process, so that the threads that carry out events and relay packets do not delay it. The process
-reads a ``Job`` as one line of JSON, prints a line after its warm-up, and sends load until its standard input closes.
-Each further input line is a ``Node`` that has joined. At the end it prints every request's result.
+sends a message after its warm-up, and then load until its input ends. Each message to it is a ``Node`` that has joined.
+At the end it sends every request's result.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
-import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -21,21 +20,19 @@ import msgspec
 import uvloop
 
 from dkv.client import AsyncClient, Client, DkvError
-from dkv_harness.bench import dialects
 from dkv_harness.bench.events.policy import CommonPolicy
-from dkv_harness.bench.generator_process import SLACK_S, finish, started
+from dkv_harness.bench.generator_process import NAME, SLACK_S
 from dkv_harness.bench.matrix import KEYS
 from dkv_harness.bench.openloop import PeriodicTimer
 from dkv_harness.bench.traffic import key
-from dkv_harness.cluster.process import module_command, write_output
-from dkv_harness.errors import HarnessError
+from dkv_harness.cluster.child_process import ChildProcess, Parent
+from dkv_harness.generators import dialects
 from dkv_harness.measures.event_costs import Request, RequestLog
 from dkv_harness.system import NotApplied, Unknown, Version
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Connection, Node
 from dkv_harness.systems.connections import HttpConnection
 
-NAME = "the load generator"
 RATE_PER_S = 300
 """The rate of sets, and also of gets. No system is busy at this rate, yet a request starts every few milliseconds."""
 VALUE = "v" * 16
@@ -74,31 +71,26 @@ async def running(job: Job, members: Callable[[], Sequence[Node]]) -> AsyncItera
     ``members`` returns the current nodes. Nodes that join must get load too, or their faults would have no effect on
     it.
     """
-    async with started(module_command(__name__)) as process:
-        assert process.stdin is not None, "the process has no pipe for stdin"
-        assert process.stdout is not None, "the process has no pipe for stdout"
-        process.stdin.write(msgspec.json.encode(job) + b"\n")
-        try:
-            is_warm = await asyncio.wait_for(process.stdout.readline(), job.warm_s + SLACK_S)
-        except TimeoutError:
-            raise HarnessError(f"{NAME} was not warm within {job.warm_s + SLACK_S:g} s") from None
-        if not is_warm:
-            await finish(NAME, process)  # The process has died, so this raises with its error output.
+    child = ChildProcess(NAME, _generate, job, start_s=job.warm_s + SLACK_S, is_quiet=True)
+    try:
+        await child.receive_async(str)
         requests: list[Request] = []
-        announcing = asyncio.create_task(_announce_joins(process.stdin, set(job.nodes), members))
+        announcing = asyncio.create_task(_announce_joins(child, set(job.nodes), members))
         try:
             yield requests
         finally:
             announcing.cancel()
-        process.stdin.close()
-        requests += msgspec.json.decode(await finish(NAME, process), type=list[Request])
+        child.close_input()
+        requests += await child.receive_async(list[Request], SLACK_S)
+    finally:
+        child.end()
 
 
-async def _announce_joins(to: asyncio.StreamWriter, known: set[Node], members: Callable[[], Sequence[Node]]) -> None:
-    while not to.is_closing():
+async def _announce_joins(child: ChildProcess, known: set[Node], members: Callable[[], Sequence[Node]]) -> None:
+    while True:
         for node in set(members()) - known:
             known.add(node)
-            to.write(msgspec.json.encode(node) + b"\n")
+            child.send(node)
         await asyncio.sleep(MEMBERS_POLL_S)
 
 
@@ -180,7 +172,7 @@ async def offer(send: Send, until: Awaitable[object]) -> list[Request]:
     return log.requests()
 
 
-async def _work(job: Job) -> list[Request]:
+async def _work(job: Job, parent: Parent) -> list[Request]:
     names = map(key, range(KEYS))
     on_join: list[Callable[[Node], None]] = []
 
@@ -190,10 +182,10 @@ async def _work(job: Job) -> list[Request]:
 
     async def until_input_closes() -> None:
         await asyncio.sleep(job.warm_s)
-        print("warm", flush=True)
-        while line := await asyncio.to_thread(sys.stdin.buffer.readline):
+        parent.send("warm")
+        while node := await asyncio.to_thread(parent.receive, Node):
             for add in on_join:
-                add(msgspec.json.decode(line, type=Node))
+                add(node)
 
     async with _sender(job, on_join) as send:
         await asyncio.gather(*(fill() for _ in range(FILLERS)))
@@ -201,5 +193,5 @@ async def _work(job: Job) -> list[Request]:
         return await offer(send, until_input_closes())
 
 
-if __name__ == "__main__":
-    write_output(msgspec.json.encode(uvloop.run(_work(msgspec.json.decode(sys.stdin.buffer.readline(), type=Job)))))
+def _generate(job: Job, parent: Parent) -> None:
+    parent.send(uvloop.run(_work(job, parent)))

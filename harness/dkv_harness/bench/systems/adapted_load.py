@@ -13,10 +13,11 @@ import msgspec
 
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.contenders import Unmeasurable
-from dkv_harness.bench.dialects import Pairs, Request
 from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.clients.adapted_client import AdaptedClient, answer_of
+from dkv_harness.cluster.child_process import Parent
+from dkv_harness.generators.dialects import Pairs, Request
 from dkv_harness.supervised.adapted import PROBE_KEY
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
@@ -58,7 +59,7 @@ async def load(
     system: str, nodes: Sequence[Node], targets: Sequence[Node], traffic: Traffic, duration_s: float, *, once: bool
 ) -> LoadResult:
     """Run the closed loop in a process of its own. Raises HarnessError."""
-    return await generator_process.run(__name__, Job(system, nodes, targets, traffic, duration_s, once), duration_s)
+    return await generator_process.run(_generate, Job(system, nodes, targets, traffic, duration_s, once), duration_s)
 
 
 async def _work(job: Job) -> LoadResult:
@@ -97,5 +98,5 @@ async def _work(job: Job) -> LoadResult:
     )
 
 
-if __name__ == "__main__":
-    generator_process.serve(Job, _work)
+def _generate(job: Job, parent: Parent) -> None:
+    generator_process.report(_work(job), parent)

@@ -14,7 +14,6 @@ from typing import Any, ClassVar, TypeVar
 
 from dkv_harness.bench import closed_loop, matrix
 from dkv_harness.bench.contenders import POLL_S, STATUS_S, Contender, Unmeasurable
-from dkv_harness.bench.dialects import LINEARIZABLE, NONE, Dialect, Pairs, Request
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.systems import adapted_load
@@ -24,6 +23,7 @@ from dkv_harness.clients.adapted_client import answer_of
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import HarnessError
+from dkv_harness.generators.dialects import LINEARIZABLE, NONE, Dialect, Pairs, Request
 from dkv_harness.measures.measurements import Cell, Loop
 from dkv_harness.supervised.adapted import PROBE_KEY, AdaptedSystem
 from dkv_harness.systems.adapter import Adapter, Connection, Node

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from dkv_harness.bench.contenders import ONE_EACH, counted_at
-from dkv_harness.bench.dialects import DkvDialect
 from dkv_harness.bench.http_contender import HttpContender
 from dkv_harness.cluster.builds import Build
 from dkv_harness.cluster.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.generators.dialects import DkvDialect
 from dkv_harness.supervised.dkv import DkvSystem
 
 OBSERVED = ('route="/metrics"', 'route="/status"', 'route="/v1/shards"')

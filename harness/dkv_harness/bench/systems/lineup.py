@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import ClassVar
 
 from dkv_harness.bench.contenders import METRICS_S, ONE_EACH, Contender, counted_at
-from dkv_harness.bench.dialects import NONE, Dialect, EtcdDialect, ExampleDialect
 from dkv_harness.bench.http_contender import HttpContender, ask
 from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
@@ -19,6 +18,7 @@ from dkv_harness.bench.wires.nats import NatsDialect, NatsWire
 from dkv_harness.clients.adapted_client import answer_of
 from dkv_harness.cluster.builds import Build, this_build
 from dkv_harness.errors import Refused
+from dkv_harness.generators.dialects import NONE, Dialect, EtcdDialect, ExampleDialect
 from dkv_harness.measures.wording import ETCD_GRPC, ETCD_JSON, OURS
 from dkv_harness.systems import nats, registry
 from dkv_harness.systems.adapter import Adapter

@@ -17,10 +17,10 @@ from typing import Any
 from dkv.client import Client, DkvError
 from dkv.slots import HOME, SLOTS
 from dkv_harness.bench import machine
-from dkv_harness.bench.routed_load import Counts, RoutedLoad, Work
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.cluster.layout import ONE_GROUP
 from dkv_harness.errors import HarnessError, Undecided
+from dkv_harness.generators.routed_load import Counts, RoutedLoad, Work
 
 SETTLE_S = 90.0
 """The timeout for replicas and leaderships to be placed, on a machine with fewer cores than nodes."""

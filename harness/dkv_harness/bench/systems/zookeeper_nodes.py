@@ -8,12 +8,12 @@ from collections.abc import Iterable, Sequence
 from typing import ClassVar
 
 from dkv_harness.bench.contenders import METRICS_S, STATUS_S
-from dkv_harness.bench.dialects import NONE, Pairs, Request
 from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes, chunks
 from dkv_harness.bench.traffic import Values
 from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire, creations
 from dkv_harness.cluster.startup import PROBE_KEY
 from dkv_harness.errors import Undecided
+from dkv_harness.generators.dialects import NONE, Pairs, Request
 from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK, Replies, close, connect, create
 
 SESSION_MS = 10_000

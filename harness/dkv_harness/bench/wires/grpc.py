@@ -13,8 +13,8 @@ from collections import deque
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from dkv_harness.bench.dialects import LINEARIZABLE, Pairs, Request
 from dkv_harness.bench.wires.wire import FAILED, Wire
+from dkv_harness.generators.dialects import LINEARIZABLE, Pairs, Request
 
 # Protocol buffers, by the field numbers of etcd's ``rpc.proto``.
 

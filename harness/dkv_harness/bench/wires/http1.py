@@ -6,8 +6,8 @@ from collections.abc import Sequence
 
 import httptools
 
-from dkv_harness.bench.dialects import Request
 from dkv_harness.bench.wires.wire import Wire
+from dkv_harness.generators.dialects import Request
 
 
 class Http1Wire(Wire[bytes]):

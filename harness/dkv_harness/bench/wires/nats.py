@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dkv_harness.bench.dialects import Pairs, Request
 from dkv_harness.bench.wires.wire import Wire
+from dkv_harness.generators.dialects import Pairs, Request
 
 
 class NatsDialect:

@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Generic, TypeVar
 
-from dkv_harness.bench.dialects import Request
+from dkv_harness.generators.dialects import Request
 
 Prepared = TypeVar("Prepared")
 

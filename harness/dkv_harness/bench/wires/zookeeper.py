@@ -6,8 +6,8 @@ import re
 from collections import deque
 from collections.abc import Sequence
 
-from dkv_harness.bench.dialects import LINEARIZABLE, Pairs, Request
 from dkv_harness.bench.wires.wire import Wire
+from dkv_harness.generators.dialects import LINEARIZABLE, Pairs, Request
 from dkv_harness.systems import zookeeper_wire as jute
 from dkv_harness.systems.zookeeper_wire import NODE_EXISTS, OK
 

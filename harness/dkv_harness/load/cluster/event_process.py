@@ -1,27 +1,25 @@
 """The process that carries out a load test's events, so that a busy load generator cannot delay them.
 
-It reads an ``Order`` from standard input, and writes a ``Report`` after each event. At the next line, or when the input
-closes because Locust was killed, it gives the cluster the faults that it had before. It also starts the nodes of a
+It receives an ``Order``, and sends a ``Report`` after each event. At the next message, or when its input
+ends because Locust was killed, it gives the cluster the faults that it had before. It also starts the nodes of a
 system other than dkv, because only their starter can break their links and disks.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import random
 import shutil
-import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from contextlib import AsyncExitStack, closing, suppress
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
+from dkv_harness.cluster.child_process import ChildLost, ChildProcess, Parent
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import HarnessError, Refused
@@ -35,6 +33,8 @@ from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
 
+START_S = 180.0
+"""The timeout for the process to get ready. Another system may take 90 s to serve, after its disks were mounted."""
 END_S = 60.0
 """The timeout for ending a test. A change of members may be under way, and each silent node delays the healing."""
 
@@ -74,43 +74,36 @@ class EventProcess:
     """Starts the process, and waits until it is ready. ``nodes`` are those that it has started. Raises Refused."""
 
     def __init__(self, setup: Setup) -> None:
-        command = [*module_command("dkv_harness.load.cluster.event_process"), msgspec.json.encode(setup).decode()]
-        self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, start_new_session=True)
-        first = next(self.reports())
-        self.setup, self.pid, self.nodes = setup, self._process.pid, first.nodes
-        if first.error:
+        self._child = ChildProcess("the process of the events", _work, setup, start_s=START_S, grace_s=END_S)
+        try:
+            self.setup, self.pid, self.nodes = setup, self._child.pid, self._child.receive(Report).nodes
+        except BaseException as error:
             self.close()
-            raise Refused(first.error)
+            if isinstance(error, ChildLost):
+                raise Refused(str(error)) from error
+            raise
 
     def send(self, order: Order | None) -> None:
         """Begin a test's events, or with None end them."""
-        assert self._process.stdin is not None, "the process has no pipe for stdin"
-        with suppress(BrokenPipeError):  # ``reports`` tells that the process has ended.
-            self._process.stdin.write(msgspec.json.encode(order) + b"\n")
-            self._process.stdin.flush()
+        self._child.send(order)
 
     def reports(self) -> Iterator[Report]:
         """Yield the reports up to the next ``ready``."""
-        assert self._process.stdout is not None, "the process has no pipe for stdout"
-        while line := self._process.stdout.readline():
-            yield (report := msgspec.json.decode(line, type=Report))
+        while True:
+            try:
+                report = self._child.receive(Report)
+            except HarnessError as error:
+                report = Report("ready", error=f"{error}, and may have left faults: `dkv-harness status` shows them")
+            yield report
             if report.kind == "ready":
                 return
-        ended = f"the process of the events ended with code {self._process.wait()}"
-        yield Report("ready", error=f"{ended}, and may have left faults: `dkv-harness status` shows them")
 
     def close(self) -> None:
         """End the process, and the nodes that it has started."""
-        try:
-            self._process.communicate(timeout=END_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
+        self._child.end(END_S)
 
 
-Send = Callable[[Report], None]
-
-
-async def _serve(setup: Setup, send: Send) -> None:
+async def _serve(setup: Setup, parent: Parent) -> None:
     run_dir, nodes = RunDir(Path(setup.path)), tuple[Node, ...]()
     async with AsyncExitStack() as stack:
         if setup.system == registry.DKV:
@@ -124,24 +117,24 @@ async def _serve(setup: Setup, send: Send) -> None:
             stack.push_async_callback(system.stop)
             await system.start()
             cluster, nodes = cluster_of(adapted_target(system, kernel)), system.layout
-        send(Report("ready", nodes=nodes))
-        while line := await asyncio.to_thread(sys.stdin.readline):
-            await _carry_out(msgspec.json.decode(line, type=Order), cluster, send)
+        parent.send(Report("ready", nodes=nodes))
+        while order := await asyncio.to_thread(parent.receive, Order):
+            await _carry_out(order, cluster, parent)
 
 
-async def _carry_out(order: Order, cluster: Cluster, send: Send) -> None:
+async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
     def wait_for_end() -> None:
-        sys.stdin.readline()
+        parent.receive(object)
         cluster.cancelled.set()
 
     def keep_faults_until_end() -> None:
-        send(Report("over", driver.windows))
+        parent.send(Report("over", driver.windows))
         cluster.cancelled.wait()
 
     driver: EventDriver = EventDriver(
         order.events,
         cluster,
-        lambda number: send(Report("done", driver.windows, number)),
+        lambda number: parent.send(Report("done", driver.windows, number)),
         began_s=order.began_s,
         window_s=order.window_s,
         healed_s=order.window_s,
@@ -155,26 +148,10 @@ async def _carry_out(order: Order, cluster: Cluster, send: Send) -> None:
     except HarnessError as refusal:
         error = str(refusal)
     finally:
-        send(Report("ready", driver.windows, error=error))
+        parent.send(Report("ready", driver.windows, error=error))
     await ending
 
 
-def main() -> None:
-    setup = msgspec.json.decode(sys.argv[1], type=Setup)
+def _work(setup: Setup, parent: Parent) -> None:
     sys.path += setup.import_paths
-    reports = os.fdopen(os.dup(1), "wb")
-    os.dup2(2, 1)  # An adapter may print.
-
-    def send(report: Report) -> None:
-        with suppress(BrokenPipeError):  # Locust was killed.
-            reports.write(msgspec.json.encode(report) + b"\n")
-            reports.flush()
-
-    try:
-        asyncio.run(_serve(setup, send))
-    except HarnessError as error:
-        send(Report("ready", error=str(error)))
-
-
-if __name__ == "__main__":
-    main()
+    asyncio.run(_serve(setup, parent))

@@ -1,8 +1,7 @@
 """A few clients that run alongside the load and record their operations for a linearizability check.
 
 The checker is that of ``dkv-harness chaos``. The clients run in a separate process, so that checking never delays the
-load generator. That process works until its standard input closes, then reads every key once more, and prints one
-``Judged`` as JSON.
+load generator. That process works until its input ends, then reads every key once more, and sends one ``Judged``.
 """
 
 from __future__ import annotations
@@ -10,12 +9,10 @@ from __future__ import annotations
 import asyncio
 import random
 import shlex
-import subprocess
 import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -25,8 +22,9 @@ from dkv_harness.clients.adapted_client import AdaptedClient
 from dkv_harness.clients.dkv_client import DkvClient
 from dkv_harness.cluster import security
 from dkv_harness.cluster.acts import Act
-from dkv_harness.cluster.process import module_command, write_output
+from dkv_harness.cluster.child_process import ChildProcess, Parent
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks, files
 from dkv_harness.history import files as history_files
 from dkv_harness.history.events import Event, EventType, Header
@@ -62,24 +60,36 @@ class Judged(msgspec.Struct):
     began_s: float = 0.0
 
 
+class Job(msgspec.Struct):
+    """The cluster of the clients. ``nodes`` is empty unless the system is not dkv."""
+
+    run_dir: str
+    system: str
+    nodes: Sequence[Node]
+    import_paths: list[str]
+    """Where Locust finds modules, since a user's adapter may lie beside the locustfile."""
+
+
 class RecordedClients:
-    """Starts the process, and waits until its clients are running. ``nodes`` is empty unless the system is not dkv."""
+    """Starts the process, and waits until its clients are running. If they fail, the verdict says why."""
 
     def __init__(self, run_dir: RunDir, system: str, nodes: Sequence[Node]) -> None:
-        arguments = (str(run_dir.path), system, msgspec.json.encode(nodes).decode())
-        command = [*module_command("dkv_harness.load.events.recorded_clients"), *arguments]
-        pipe = subprocess.PIPE
-        self._process = subprocess.Popen(command, stdin=pipe, stdout=pipe, start_new_session=True)
-        assert self._process.stdout is not None, "the process has no pipe for stdout"
-        self._process.stdout.readline()
+        self._child = ChildProcess("their process", _work, Job(str(run_dir.path), system, nodes, sys.path))
+        self._failure = ""
+        try:
+            self._child.receive(str)
+        except HarnessError as error:
+            self._failure = str(error)
 
     def verdict(self) -> Judged:
         """Stop the clients, wait for the final reads and the checker, and return the result."""
+        self._child.close_input()
         try:
-            return msgspec.json.decode(self._process.communicate(timeout=VERDICT_S)[0], type=Judged)
-        except (subprocess.TimeoutExpired, msgspec.DecodeError):
-            self._process.kill()
-            return unjudged(f"their process gave no verdict (exit code {self._process.wait()})")
+            return unjudged(self._failure) if self._failure else self._child.receive(Judged, VERDICT_S)
+        except HarnessError as error:
+            return unjudged(str(error))
+        finally:
+            self._child.end()
 
 
 def unjudged(why: str) -> Judged:
@@ -164,18 +174,12 @@ def _client_maker(run_dir: RunDir, system: str, nodes: Sequence[Node]) -> Callab
     return of_dkv
 
 
-def main() -> None:
-    path, system, nodes = sys.argv[1:]
-    make_client = _client_maker(RunDir(Path(path)), system, msgspec.json.decode(nodes, type=list[Node]))
+def _work(job: Job, parent: Parent) -> None:
+    sys.path += job.import_paths
+    make_client = _client_maker(RunDir(Path(job.run_dir)), job.system, job.nodes)
 
     def wait_for_end() -> None:
-        print("ready", flush=True)
-        sys.stdin.read()
+        parent.send("ready")
+        parent.receive(object)
 
-    judged = asyncio.run(record_and_judge(make_client, wait_for_end))
-    with suppress(BrokenPipeError):  # Locust may have been killed.
-        write_output(msgspec.json.encode(judged))
-
-
-if __name__ == "__main__":
-    main()
+    parent.send(asyncio.run(record_and_judge(make_client, wait_for_end)))

@@ -7,13 +7,13 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from dkv_harness.bench.dialects import Request
 from dkv_harness.bench.wires import grpc
 from dkv_harness.bench.wires.grpc import EtcdGrpcDialect, GrpcWire, frame
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.bench.wires.nats import NatsDialect, NatsWire
 from dkv_harness.bench.wires.wire import FAILED, Wire
 from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire
+from dkv_harness.generators.dialects import Request
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -7,47 +7,24 @@ clients draw from one sequence of keys, so a slow node gets its full share and h
 from __future__ import annotations
 
 import asyncio
-import random
 import ssl
 import time
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import cycle
 
 from dkv.client.kernel.choice import HOPS_MAX
 from dkv.client.requests.protocol import Reply, parse_refusal
-from dkv.slots import SLOTS, slot_of
-from dkv_harness.bench import openloop
-from dkv_harness.bench.closed_loop import CONNECT_S, DIALLING_MAX
-from dkv_harness.bench.dialects import NONE, DkvDialect
-from dkv_harness.bench.traffic import key
-from dkv_harness.workloads.zipf import Zipf
+from dkv.slots import SLOTS
+from dkv_harness.generators.dialects import NONE, DkvDialect
+from dkv_harness.generators.link import CONNECT_S, DIALLING_MAX, LAST_ANSWERS_S, Link, OnReply, connect
 
-KEYS = 100 * SLOTS
-VALUE = "v" * 16
-BATCH = 100
-DRAWN = 200_000
-"""The number of sets that are drawn in advance. The sequence then repeats."""
-
-GREETING = DkvDialect().get(key(0), NONE).encoded("dkv")
+GREETING = DkvDialect().get("k0000000", NONE).encoded("dkv")
 
 Work = Sequence[tuple[int, bytes]]
 """Encoded requests, each with the slot that decides which node gets it."""
-
-
-def sets(rng: random.Random, zipf_exponent: float = 0.0) -> Work:
-    each = [(slot_of(name), DkvDialect().set(name, VALUE).encoded("dkv")) for name in map(key, range(KEYS))]
-    zipf = Zipf(KEYS, zipf_exponent)
-    return [each[zipf.draw(rng)] for _ in range(DRAWN)]
-
-
-def batches(rng: random.Random, *, atomic: bool = True) -> Work:
-    pairs = [(key(number), VALUE) for number in rng.sample(range(KEYS), KEYS)]
-    chunks = (pairs[first : first + BATCH] for first in range(0, KEYS, BATCH))
-    path = "/" if atomic else "/?atomic=false"
-    return [(slot_of(chunk[0][0]), replace(DkvDialect().batch(chunk), path=path).encoded("dkv")) for chunk in chunks]
 
 
 @dataclass(slots=True)
@@ -104,7 +81,7 @@ class RoutedLoad:
         self._work = iter(())
         try:
             if self._clients:
-                await asyncio.wait_for(self._ended.wait(), openloop.LAST_ANSWERS_S)
+                await asyncio.wait_for(self._ended.wait(), LAST_ANSWERS_S)
         except TimeoutError:
             self.counts.failures["TIMEOUT"] += self._clients
         finally:
@@ -171,7 +148,7 @@ class RoutedLoad:
 class Connection:
     """A connection with one request at a time. If ``awaited`` is set, ``request`` is sent as soon as it connects."""
 
-    link: openloop.Link
+    link: Link
 
     def __init__(self, generator: RoutedLoad, node: str, request: bytes) -> None:
         self.node, self._tls, self.was_open = node, generator.tls, False
@@ -186,9 +163,9 @@ class Connection:
             self.link.send(GREETING)
             await self.greeted.wait()
 
-    async def _dial(self, on_reply: openloop.OnReply, request: bytes) -> None:
+    async def _dial(self, on_reply: OnReply, request: bytes) -> None:
         try:
-            self.link = await openloop.connect(self.node, on_reply, keep_bodies=True, tls=self._tls)
+            self.link = await connect(self.node, on_reply, keep_bodies=True, tls=self._tls)
             self.was_open = True
         except OSError:
             on_reply(0, b"")

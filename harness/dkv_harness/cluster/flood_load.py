@@ -13,7 +13,6 @@ import json
 import os
 import random
 import resource
-import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
@@ -26,13 +25,14 @@ import uvloop
 
 from dkv.client.requests.protocol import Reply, parse_refusal
 from dkv.slots import SLOTS, slot_of
-from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect, EtcdDialect, FullDialect, Request
-from dkv_harness.bench.routed_load import Connection, Counts, RoutedLoad
 from dkv_harness.cluster import security
+from dkv_harness.cluster.child_process import Parent
 from dkv_harness.cluster.exchange import Unanswered, exchange
-from dkv_harness.cluster.flood import READY, Job, Tick
 from dkv_harness.cluster.ports import HOST
 from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.errors import Refused
+from dkv_harness.generators.dialects import LINEARIZABLE, DkvDialect, EtcdDialect, FullDialect, Request
+from dkv_harness.generators.routed_load import Connection, Counts, RoutedLoad
 
 PREFIX = "flood/"
 BATCHES, BATCH_KEYS, SMALL_BYTES = 64, 1_000, 100
@@ -46,6 +46,25 @@ TICK_S = 0.05
 NICENESS = 19
 OVERLOADED = ("BUSY", "TIMEOUT", "HTTP_429")
 """The failures that are no reason to try another node."""
+
+
+class Job(msgspec.Struct, frozen=True):
+    """The job of the process. It begins at the address ``first``, and appends its ticks to ``file``."""
+
+    kind: str
+    in_flight: int
+    run_dir: str
+    first: str
+    file: str
+
+
+class Tick(msgspec.Struct, frozen=True):
+    """The requests that ended between the previous tick and ``at_s``. The other fields are as in ``flood.Tally``."""
+
+    at_s: float
+    succeeded: int
+    failures: dict[str, int]
+    unknown: int
 
 
 def requests_of(kind: str, dialect: FullDialect) -> tuple[Request | None, list[tuple[str, Request]]]:
@@ -140,24 +159,24 @@ class FloodLoad(RoutedLoad):
         asyncio.get_running_loop().call_later(PAUSE_S, self._next)
 
 
-async def _run_until_input_closes(load: FloodLoad, ticks: BinaryIO) -> None:
+async def _run_until_input_closes(load: FloodLoad, ticks: BinaryIO, parent: Parent) -> None:
     closed = asyncio.Event()
-    asyncio.get_running_loop().add_reader(sys.stdin.fileno(), closed.set)
+    asyncio.get_running_loop().add_reader(parent.fileno(), closed.set)
     await load.run(ticks, closed)
 
 
-def main() -> None:
-    job = msgspec.json.decode(sys.argv[1], type=Job)
+def flood(job: Job, parent: Parent) -> None:
+    """Get ready, say so, and send from the parent's next message on."""
     with suppress(ValueError):  # macOS refuses its own hard limit.
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    with Path(job.file).open("ab", buffering=0) as ticks, suppress(BrokenPipeError):  # The starter is gone.
-        load = FloodLoad(job)
-        os.write(sys.stdout.fileno(), f"{load.fill() or READY}\n".encode())
-        if sys.stdin.readline():
-            os.nice(NICENESS)  # Only now, or a busy machine would hardly let it start.
-            uvloop.run(_run_until_input_closes(load, ticks))
-    Path(job.file).unlink(missing_ok=True)
-
-
-if __name__ == "__main__":
-    main()
+    try:
+        with Path(job.file).open("ab", buffering=0) as ticks:
+            load = FloodLoad(job)
+            if why := load.fill():
+                raise Refused(why)
+            parent.send("ready")
+            if parent.receive(str):
+                os.nice(NICENESS)  # Only now, or a busy machine would hardly let it start.
+                uvloop.run(_run_until_input_closes(load, ticks, parent))
+    finally:
+        Path(job.file).unlink(missing_ok=True)
