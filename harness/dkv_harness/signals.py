@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import sys
 import time
 from collections.abc import Callable, Coroutine
-from types import FrameType
+from types import FrameType, TracebackType
 from typing import Any, TypeVar
 
 T = TypeVar("T")
@@ -29,6 +30,17 @@ def install() -> None:
     signal.signal(signal.SIGTERM, _interrupt)
     if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
         signal.signal(signal.SIGHUP, _interrupt)
+
+
+def hide_interrupts() -> None:
+    """Let an uncaught Ctrl-C end the process without a traceback. Python still ends it by SIGINT, as shells expect."""
+    report = sys.excepthook
+
+    def report_others(kind: type[BaseException], error: BaseException, traceback: TracebackType | None) -> None:
+        if not isinstance(error, KeyboardInterrupt):
+            report(kind, error, traceback)
+
+    sys.excepthook = report_others
 
 
 def _interrupt(number: int, frame: FrameType | None) -> None:

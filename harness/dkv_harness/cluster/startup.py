@@ -201,16 +201,17 @@ def _hold_ports(known: Roster) -> Held:
 
 
 def launch(
-    run_dir: RunDir, held: Held, *, attached: bool, allowed_hosts: Sequence[str] = ()
+    run_dir: RunDir, held: Held, *, attached: bool, is_temporary: bool = False, allowed_hosts: Sequence[str] = ()
 ) -> subprocess.Popen[bytes]:
     """Start the supervisor, which starts the nodes, and hand the ``held`` ports over to it.
 
-    An ``attached`` supervisor dies with this process, however this process ends. ``allowed_hosts`` are the names that
-    the nodes accept in the ``Host`` header; if there are none, they accept all.
+    An ``attached`` supervisor dies with this process, however this process ends. With ``is_temporary`` it then deletes
+    the run directory. ``allowed_hosts`` are the names that the nodes accept in the ``Host`` header; if there are none,
+    they accept all.
     """
     command = [*module_command("dkv_harness.cluster.supervisor"), "--dir", str(run_dir.path)]
     if attached:
-        command += ["--parent", str(os.getpid())]
+        command += ["--parent", str(os.getpid()), *(["--temporary"] if is_temporary else [])]
     if allowed_hosts:
         command += ["--allowed-hosts", ",".join(allowed_hosts)]
     with closing(held), run_dir.supervisor_log.open("ab") as log:

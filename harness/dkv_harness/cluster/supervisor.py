@@ -12,6 +12,7 @@ import argparse
 import asyncio
 import json
 import os
+import shutil
 import signal
 import sys
 import time
@@ -375,9 +376,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="dkv_harness.cluster.supervisor")
     parser.add_argument("--dir", required=True)
     parser.add_argument("--parent", type=int, help="die with this process")
+    parser.add_argument("--temporary", action="store_true", help="delete the directory if the parent ends first")
     parser.add_argument("--allowed-hosts", default="", help="the names that nodes take in Host")
     arguments = parser.parse_args()
-    if arguments.parent is not None and (die_with_parent := linux.parent_death_signal()):
+    dies_at_once = arguments.parent is not None and not arguments.temporary  # Otherwise it polls its parent.
+    if dies_at_once and (die_with_parent := linux.parent_death_signal()):
         die_with_parent()
     run_dir = find(arguments.dir)
     cluster = run_dir.load()
@@ -390,6 +393,9 @@ def main() -> None:
         asyncio.run(Supervisor(run_dir, cluster, origin, lock, arguments.parent, arguments.allowed_hosts).run())
     except OSError as error:  # For example, a node's folder cannot be written. `up` shows this message.
         sys.exit(f"{run_dir.path}: {explained(error)}")
+    finally:
+        if arguments.temporary and os.getppid() != arguments.parent and run_dir.has_lock(lock):
+            shutil.rmtree(run_dir.path, ignore_errors=True)
 
 
 if __name__ == "__main__":

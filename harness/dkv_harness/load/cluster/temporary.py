@@ -1,4 +1,4 @@
-"""A temporary cluster for a load test that was given none. It ends with this process, even after a crash."""
+"""A temporary cluster for a load test that was given none. It is deleted when this process ends, in any way."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Temporary:
         try:
             startup.check_room(count)
             plan = startup.prepare(run_dir, ClusterSpec(nodes=count, port_offset=PORT_OFFSET))
-            self._supervisor = startup.launch(run_dir, plan.held, attached=True)
+            self._supervisor = startup.launch(run_dir, plan.held, attached=True, is_temporary=True)
             cluster = Cluster(run_dir, random.Random(), lambda _: None)
             startup.wait_serving(cluster, self._supervisor, time.time())  # It may give up on the votes.
             cluster.wait(all_vote, startup.VOTERS_S, "the votes of all nodes")

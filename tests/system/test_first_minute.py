@@ -1,0 +1,71 @@
+"""What a new user types first, and how such a user ends Locust."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import sys
+
+import pytest
+from dkv_harness.cli.bench import LOADTESTS
+
+from tests.system.processes import eventually
+from tests.system.testbed import PATIENCE_S
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture(autouse=True)
+def in_a_new_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    for name in [name for name in os.environ if name.startswith(("DKV_", "LOCUST_"))]:
+        monkeypatch.delenv(name)
+
+
+def typed(line: str) -> str:
+    program, *words = shlex.split(line)
+    command = [sys.executable, "-m", program.replace("-", "_"), *words]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
+
+
+def test_up_set_kill_leader_get():
+    told = typed("dkv-harness up -d --tokens")
+    try:
+        write = re.search(r"^  write +(.*)", told, re.MULTILINE)[1]
+        assert typed(write).startswith("ok")
+        reach = write.removeprefix("dkv set greeting hello") + " --timeout 1m"  # Flags only if the ports were taken.
+        assert ("--nodes" in reach) == ("usual addresses" in told)
+        typed(f"dkv set offset -5 {reach}")
+        typed(f"dkv txn --then 'set seat taken 1h30m' {reach}")
+        killed = json.loads(typed("dkv-harness kill leader -o json"))
+        assert re.fullmatch(rf"{killed['leader']} took over .* no leader for at most [\d.]+ s", killed["done"][-1])
+        assert typed(f"dkv get offset {reach}") == "-5"
+        assert 3600 < json.loads(typed(f"dkv get seat --meta -o json {reach}"))["ttl"] <= 5400
+    finally:
+        typed("dkv-harness down")
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP], ids=["Ctrl-C", "closed terminal"])
+def test_locust_ended_during_its_start_leaves_no_traceback_and_no_folder(tmp_path, number):
+    command = [sys.executable, "-m", "locust", "-f", LOADTESTS, "--headless", "--dkv-nodes", "1"]
+    with subprocess.Popen(
+        command,
+        env={**os.environ, "TMPDIR": str(tmp_path)},
+        stdin=subprocess.DEVNULL,
+        stderr=subprocess.PIPE,
+        text=True,
+        preexec_fn=lambda: signal.signal(number, signal.SIG_DFL),  # The tests may run in the background, or by nohup.
+    ) as locust:
+        try:
+            eventually(lambda: any(tmp_path.glob("dkv-*/control.sock")), True)
+            locust.send_signal(number)
+            assert "Traceback" not in locust.communicate(timeout=PATIENCE_S)[1]
+        finally:
+            locust.kill()
+    eventually(lambda: [*tmp_path.glob("dkv-*")], [])
