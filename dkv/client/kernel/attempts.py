@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.split_outcomes import unknown
+from dkv.client.requests.advice import in_python
 from dkv.client.requests.calls import Call
 from dkv.client.requests.steps import Failed, Failure, Send
 from dkv.errors import DkvError, Outcome, Timeout, Unreachable
@@ -127,12 +128,12 @@ class Attempts:
         last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
         is_verdict = self._call.resendable and last.is_final and last.outcome is Outcome.NOT_APPLIED
         if self.is_in_doubt() and not is_verdict:
-            return unknown(last)
+            return in_python(unknown(last))
         error = self._reason or last  # A refusal's reason is more useful than a later failure to connect.
         if not self._call.mutation:
             error.outcome = Outcome.NOT_APPLIED  # A read changes nothing, however it ended.
         assert error.outcome is Outcome.NOT_APPLIED, f"{error.code} is {error.outcome}, but no attempt is in doubt"
-        return error
+        return in_python(error)
 
 
 def _as_error(failed: Failed, node: str, earlier_refusal: str) -> DkvError:

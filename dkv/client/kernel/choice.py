@@ -6,11 +6,13 @@ import math
 from typing import Any, Final
 
 from dkv.client.kernel import hedging
-from dkv.client.kernel.attempts import Attempt
+from dkv.client.kernel.admission import LARGE_BYTES
+from dkv.client.kernel.attempts import Attempt, Attempts
 from dkv.client.kernel.latencies import CallLatency
-from dkv.client.kernel.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes
+from dkv.client.kernel.nodes import EXCLUSION_S, Nodes
 from dkv.client.kernel.probes import Probes
-from dkv.client.requests.calls import Call
+from dkv.client.kernel.refusals import NO_REPLY, Reach, Rule, reach_of, rule_for
+from dkv.client.requests.calls import Call, Kind
 from dkv.errors import DkvError
 
 HOPS_MAX: Final = 3
@@ -21,8 +23,7 @@ CHANGE_EXCLUSION_S_MIN: Final = 0.02
 The node cannot know how long a change takes, so its ``Retry-After`` is only a guess, and the call retries sooner.
 """
 
-_OF_ONE_GROUP: Final = frozenset({"NO_LEADER", "LEADERSHIP_LOST", "TIMEOUT"})
-"""Error codes that concern only one Raft group. The node is still used for the keys of its other groups."""
+_RENEWAL: Final = Kind.RENEWAL
 
 
 class NodeChoice:
@@ -37,6 +38,9 @@ class NodeChoice:
         self._is_get = call.f == "get" and not call.at_leader
         """Whether this is a get that any node serves. These take similar times, so they measure a node's latency."""
         self._is_long = call.wait_s > 0
+        self._kind = Kind.LARGE if len(call.request.body) > LARGE_BYTES and call.kind is not _RENEWAL else call.kind
+        self.copy_interval_s = 0.0
+        """For a renewal that may pass a load balancer, the interval between its copies (``hedging``). Otherwise 0."""
         self._latency: CallLatency | None = None
         self._failed: list[str] = []
         self._failed_at: float | None = None
@@ -52,27 +56,26 @@ class NodeChoice:
             avoid = avoid + [attempt.node for attempt in unanswered]
         if self._is_long and not any_speed:  # Waits need room rather than speed, so they spread over all sound nodes.
             avoid, any_speed = self._unsound(avoid), True
-        return self._nodes.choose(now, at_leader=self._at_leader, slot=self._scope(), avoid=avoid, any_speed=any_speed)
+        return self._nodes.choose(
+            now, at_leader=self._at_leader, slot=self.slot, avoid=avoid, any_speed=any_speed, kind=self._kind
+        )
 
     def _unsound(self, failed: list[str]) -> list[str]:
         """Return ``failed`` together with the suspects, unless that would leave no node."""
         both = failed + [node for node in self._nodes.suspects() if node not in failed]
         return both if len(both) < len(self._nodes) else failed
 
-    def _scope(self) -> int | None:
-        """Return the slot whose exclusions apply to this call."""
-        return LONG_REQUESTS if self._is_long else self.slot
-
     def has_failed(self, node: str, now: float) -> bool:
-        return node in self._failed or self._nodes.is_excluded(node, now, self._scope())
+        return node in self._failed or self._nodes.is_excluded(node, now, self.slot, self._kind)
 
     def redirected(self, node: str, error: DkvError, now: float) -> str | None:
         """Return the target of a redirect. None if the target has just failed, so that the redirect is out of date."""
         nodes = self._nodes
-        nodes.forget_leader(node, self.slot)
+        if rule_for(error).reach >= Reach.GROUP:
+            nodes.forget_leader(node, self.slot)
         leader = nodes.learn(error.leader, self.slot) if error.leader else None
         is_usable = leader != node and self.only is None and self.hops < HOPS_MAX
-        if leader is None or not is_usable or nodes.is_excluded(leader, now, self._scope()):
+        if leader is None or not is_usable or nodes.is_excluded(leader, now, self.slot, self._kind):
             return None
         self.hops += 1
         return leader
@@ -100,6 +103,15 @@ class NodeChoice:
             self._probes.want_leader(now, self.slot, last.node)
         return node
 
+    def for_copy(self, attempts: Attempts, now: float) -> str | None:
+        """Return the address for a renewal's next copy, or None to keep waiting."""
+        newest = attempts.newest
+        if newest is None or now - newest.sent_at < self.copy_interval_s:
+            return None
+        if attempts.count >= hedging.COPIES_ON_OLD_CONNECTIONS:
+            self._failed_at = newest.sent_at
+        return self._nodes.choose(now, at_leader=False, avoid=[newest.node], any_speed=True, kind=self._kind)
+
     def connection_age_s_max(self, now: float) -> float:
         """See ``Send.connection_age_s_max``."""
         return math.inf if self._failed_at is None or len(self._nodes) > 1 else now - self._failed_at
@@ -108,29 +120,35 @@ class NodeChoice:
 
     def lost(self, node: str, now: float) -> None:
         """Avoid a node that has not answered."""
-        self._nodes.exclude(node, now, EXCLUSION_S, LONG_REQUESTS if self._is_long else None)
-        self.blame(node, now)
+        self._nodes.exclude(node, now, EXCLUSION_S, NO_REPLY.reach, self.slot, self._kind)
+        self.blame(node, NO_REPLY, now)
         if self.only is None:
             self._probes.miss(node, now)
 
-    def blame(self, node: str, now: float) -> None:
-        self._nodes.forget_leader(node, self.slot)
-        self._nodes.latencies.of_node(node).is_suspect = True
+    def blame(self, node: str, rule: Rule, now: float) -> None:
+        """Make this call leave ``node``. The client stops trusting the node only as far as the ``rule`` reaches."""
+        is_wide = self._reach(rule) >= Reach.GROUP
+        if is_wide:
+            self._nodes.forget_leader(node, self.slot)
+        if is_wide or self._is_get:
+            self._nodes.latencies.of_node(node).is_suspect = True
         self._failed.append(node)
         self._failed_at = now
+
+    def _reach(self, rule: Rule) -> Reach:
+        return reach_of(rule, self._kind, is_sharded=self._nodes.routes.is_sharded)
 
     def is_busy_leader(self, node: str, error: DkvError) -> bool:
         return error.code == "BUSY" and self._at_leader and self._nodes.leader_of(self.slot) == node
 
-    def exclude(self, node: str, error: DkvError, call_age_s: float, now: float) -> float | None:
+    def exclude(self, node: str, error: DkvError, rule: Rule, call_age_s: float, now: float) -> float | None:
         """Avoid a node that has refused, and return how long the call should pause if no other node is left."""
         wait_s = error.retry_after_s
         exclusion_s = EXCLUSION_S if wait_s is None else wait_s
         if error.is_of_change and exclusion_s <= EXCLUSION_S:  # An election or a transfer is soon over.
             wait_s = min(exclusion_s, call_age_s / 2)
             exclusion_s = max(wait_s, CHANGE_EXCLUSION_S_MIN)
-        is_partial = self._is_long or error.code in _OF_ONE_GROUP
-        self._nodes.exclude(node, now, exclusion_s, self._scope() if is_partial else None)
+        self._nodes.exclude(node, now, exclusion_s, self._reach(rule), self.slot, self._kind)
         if error.code == "SHUTTING_DOWN" and self.only is None:
             self._probes.miss(node, now)
         return wait_s
@@ -152,6 +170,10 @@ class NodeChoice:
             return hedging.STALLED_S_MIN
         self._latency = latencies.of_calls(group, call.queue or call.f) if may_overlap else None
         return math.inf if self._latency is None else self._latency.late_s()
+
+    def plan_copies(self, late_s: float, timeout_s: float) -> None:
+        """Decide whether a renewal gets copies, when its only open attempt begins."""
+        self.copy_interval_s = 0.0 if self._nodes.is_direct else hedging.copy_interval_s(late_s, timeout_s)
 
     def began(self, attempt: Attempt, *, may_be_copied: bool) -> None:
         if self._is_get:
@@ -176,4 +198,4 @@ class NodeChoice:
                 nodes.latencies.of_node(other.node).is_suspect = True
         # A deposed leader may still answer for writes that it committed, so an old attempt does not show who leads.
         is_current = is_newest and (attempt.elections == nodes.elections or nodes.leader is None)
-        nodes.answered(attempt.node, at_leader=self._at_leader and is_current, slot=self.slot)
+        nodes.answered(attempt.node, at_leader=self._at_leader and is_current, slot=self.slot, kind=self._kind)

@@ -5,7 +5,7 @@ contributors' guide has a diagram of its states. Three parts keep what the call 
 
 - ``attempts.Attempts``: the call's requests, and whether one may have been applied.
 - ``marks.CallMark``: the *mark* of a write, by which the cluster knows whether it may have forgotten the write's id.
-- ``choice.NodeChoice``: which node to ask.
+- ``choice.NodeChoice``: which node to ask. ``refusals`` says what each refusal means for that.
 
 Invariant: a mutation that may have been applied is sent again only with its idempotency id.
 """
@@ -19,16 +19,17 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar, cast
 from msgspec.structs import replace
 
 from dkv import slots
-from dkv.client.kernel import hedging, marks, strangers
+from dkv.client.kernel import hedging, marks, refusals, strangers
 from dkv.client.kernel.attempts import IDS_KEPT_S, LARGE_ATTEMPT_S, Attempt, Attempts
 from dkv.client.kernel.choice import NodeChoice
 from dkv.client.kernel.marks import CallMark
 from dkv.client.kernel.nodes import EXCLUSION_S, Nodes
 from dkv.client.kernel.probes import LAST_ON_CONNECTION, Probes
+from dkv.client.kernel.refusals import Reaction, Rule
 from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.split_outcomes import SplitOutcomes
 from dkv.client.requests import routes
-from dkv.client.requests.calls import ID_HEADER, Call, part_of
+from dkv.client.requests.calls import ID_HEADER, Call, Kind, part_of
 from dkv.client.requests.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
 from dkv.client.requests.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, WaitTimeout, WrongCluster
@@ -77,26 +78,7 @@ class State(Enum):
 _AWAITING_ANSWER: Final = State.AWAITING_ANSWER
 
 
-class _Reaction(Enum):
-    """What a call does after a retryable refusal."""
-
-    FOLLOW = "the hint to the leader, at once"
-    ELSEWHERE = "another node at once; this one may be left alone for a while"
-    PAUSE = "nobody will do better just now"
-
-
-_REACTIONS: Final = {
-    "NOT_LEADER": _Reaction.FOLLOW,
-    "BUSY": _Reaction.ELSEWHERE,
-    "SHUTTING_DOWN": _Reaction.ELSEWHERE,
-    "NOT_READY": _Reaction.ELSEWHERE,
-    "LEADERSHIP_LOST": _Reaction.ELSEWHERE,
-    "NO_LEADER": _Reaction.ELSEWHERE,  # The other side of a partition may have one.
-    "TIMEOUT": _Reaction.ELSEWHERE,  # Perhaps a leader that is cut off from its quorum.
-    "WRONG_CLUSTER": _Reaction.ELSEWHERE,
-    "INTERNAL": _Reaction.ELSEWHERE,
-}
-"""The reaction to each error code; every other retryable code pauses."""
+_RENEWAL: Final = Kind.RENEWAL
 
 _SHARDS: Final = slots.HEADER.lower()
 
@@ -211,7 +193,11 @@ class Operation(Generic[T]):
             return self._wait(now)
         if not self.unanswered:
             return self._resume(now)
-        node = self._choice.second(self.unanswered, now) if self._may_overlap(now) else None
+        if not self._may_overlap(now):
+            return self._wait(now)
+        node = self._choice.for_copy(self._attempts, now) if self._has_copies() else None
+        if node is None and not (self._has_copies() and len(self._nodes) == 1):
+            node = self._choice.second(self.unanswered, now)
         return self._wait(now) if node is None else self._send(node, now)
 
     def close(self) -> None:
@@ -291,6 +277,12 @@ class Operation(Generic[T]):
             late_s = max(left_s - hedging.POLL_RETRY_S, left_s / 2) if is_last_poll else (left_s + call.wait_s) / 2
         elif late_s > timeout_s / 2:
             late_s = timeout_s / 2
+        if may_overlap and call.kind is _RENEWAL:
+            if not attempts.open:
+                choice.plan_copies(late_s, timeout_s)
+            if self._has_copies():
+                late_s = choice.copy_interval_s
+                timeout_s = min(timeout_s, hedging.COPY_TIMEOUT_INTERVALS * late_s) if attempts.open else timeout_s
         send = Send(
             node,
             self._request(timeout_s),
@@ -322,6 +314,9 @@ class Operation(Generic[T]):
     def _may_overlap(self, now: float) -> bool:
         is_allowed = self._choice.only is None and hedging.may_overlap(self._call)
         return is_allowed and len(self.unanswered) < hedging.OPEN_MAX and self._attempts.allow_another(now)
+
+    def _has_copies(self) -> bool:
+        return self._choice.copy_interval_s > 0 and not self._nodes.is_direct
 
     # The outcome of an attempt
 
@@ -417,6 +412,10 @@ class Operation(Generic[T]):
         self._attempts.note_failure(failed, attempt.node)
         if failed.is_local:
             return self._begin_pause(now, None)
+        if self._has_copies() and self.unanswered:  # The balancer is not at fault, and the next copy has its time.
+            if failed.failure is not Failure.NOT_SENT:
+                self._doubt(attempt)
+            return self._wait(now)
         self._choice.lost(attempt.node, now)
         if failed.failure is not Failure.NOT_SENT and self._call.mutation:
             self._doubt(attempt)
@@ -433,12 +432,15 @@ class Operation(Generic[T]):
             self._nodes.answered(attempt.node, at_leader=False)
         if not refusal.retryable or (self._attempts.may_be_applied and not self._call.resendable):
             return self._give_up()
-        match _REACTIONS.get(error.code, _Reaction.PAUSE):
-            case _Reaction.FOLLOW:
+        if refusals.is_of_large_requests(error):
+            self._attempts.least_s = max(self._attempts.least_s, LARGE_ATTEMPT_S)
+        rule = refusals.rule_for(error)
+        match rule.reaction:
+            case Reaction.FOLLOW:
                 return self._follow(attempt.node, error, now)
-            case _Reaction.ELSEWHERE:
-                return self._avoid(attempt.node, error, now)
-            case _Reaction.PAUSE:
+            case Reaction.ELSEWHERE:
+                return self._avoid(attempt.node, error, rule, now)
+            case Reaction.PAUSE:
                 return self._begin_pause(now, error.retry_after_s)
 
     def _doubt(self, attempt: Attempt) -> None:
@@ -489,16 +491,13 @@ class Operation(Generic[T]):
             return self._begin_pause(now, error.retry_after_s, awaits_leader=True)
         return self._retry_at(leader, now)
 
-    def _avoid(self, node: str, error: DkvError, now: float) -> Step[T]:
+    def _avoid(self, node: str, error: DkvError, rule: Rule, now: float) -> Step[T]:
         """Avoid the node that refused, and try another. But wait for a busy leader, as others would redirect to it."""
         choice = self._choice
-        if "waiting" in error.details:  # Only large requests wait there, so the client's other calls go on.
-            self._attempts.least_s = max(self._attempts.least_s, LARGE_ATTEMPT_S)
-            return self._begin_pause(now, error.retry_after_s)
-        wait_s = choice.exclude(node, error, now - self._began_at, now)
+        wait_s = choice.exclude(node, error, rule, now - self._began_at, now)
         if choice.is_busy_leader(node, error):
             return self._begin_pause(now, wait_s)
-        choice.blame(node, now)
+        choice.blame(node, rule, now)
         choice.take_hint(node, error)
         return self._elsewhere(now, wait_s, awaits_leader=error.is_of_change)
 
@@ -554,6 +553,8 @@ class Operation(Generic[T]):
         if self._is_pausing():
             return self._pause.wait(now, poll_s if self.state is State.AWAITING_LEADER else _NEVER)
         assert self.unanswered, "the call would wait for nothing"
+        if self._has_copies():
+            poll_s = min(self._choice.copy_interval_s / 4, POLL_S_MAX)
         return Wait(_NEVER, poll_s if self._may_overlap(now) else _NEVER)
 
     def _resume(self, now: float) -> Step[T]:

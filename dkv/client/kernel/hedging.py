@@ -8,6 +8,8 @@ The first request stays open, and the first answer ends the call (Dean and Barro
 - A call that only the leader serves is sent again only if there is a new leader. That is a retry, and is not charged.
 - A poll that has no time for a retry, as at the end of a wait, stays open to the end. If it is for a key and its answer
   is overdue, a second node is asked too.
+- A renewal that a load balancer may have passed to a frozen node is sent again and again, since each *copy* may reach
+  another node. The first request stays open for a cluster that is only slow. A copy is soon given up.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ from typing import Any, Final
 
 from dkv.client.kernel.attempts import Attempt
 from dkv.client.kernel.nodes import Nodes
-from dkv.client.requests.calls import Call
+from dkv.client.requests.calls import Call, Kind
 
 OPEN_MAX: Final = 4
 """How many requests of one call may be open at once: enough for a forwarding node, the old leader, and two
@@ -32,6 +34,28 @@ late, and for at least ``STALLED_S_MIN``. A checkpoint or a garbage collection s
 POLL_RETRY_S: Final = 0.5
 """The time that a second node gets to answer in place of an overdue poll."""
 
+COPY_INTERVAL_S: Final = 0.2
+COPIES_MIN: Final = 8
+"""The interval between the copies of a renewal, unless renewals usually take longer, or fewer than ``COPIES_MIN`` would
+fit into its timeout. With one of three nodes frozen, a copy on a new connection gets through in four of nine cases,
+since its ping must too. The default ``Retry`` allows 20 attempts, which take 4 s. All fail once in 100,000.
+"""
+
+COPY_TIMEOUT_INTERVALS: Final = 2.0
+"""A copy's timeout. So a renewal has three requests open at most."""
+
+COPIES_ON_OLD_CONNECTIONS: Final = 4
+"""A balancer of HTTP chooses a node for each request, so these first attempts take any idle connection. Later ones take
+a new connection, for a balancer of TCP.
+"""
+
+_SNAPSHOT: Final = Kind.SNAPSHOT
+
+
+def copy_interval_s(late_s: float, timeout_s: float) -> float:
+    """Return when a renewal with this timeout is sent again, if calls like it count as late after ``late_s``."""
+    return min(max(late_s, min(COPY_INTERVAL_S, timeout_s / COPIES_MIN)), timeout_s / 2)
+
 
 def is_last_poll(call: Call[Any], left_s: float) -> bool:
     """Return whether ``call`` is a poll whose time beyond its wait is too short to be split between two attempts."""
@@ -43,7 +67,7 @@ def may_overlap(call: Call[Any]) -> bool:
 
     That must be harmless even if the slower one reaches its node long after the call has ended.
     """
-    return call.resendable and not call.opens_snapshot
+    return call.resendable and call.kind is not _SNAPSHOT
 
 
 def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: float) -> str | None:
@@ -51,8 +75,8 @@ def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: 
     last, asked = unanswered[-1], [attempt.node for attempt in unanswered]
     if last.call.at_leader:
         return _new_leader(nodes, last, asked, slot, now)
-    other = nodes.choose(now, at_leader=False, slot=slot, avoid=asked)
-    if other in asked or nodes.is_excluded(other, now, slot):
+    other = nodes.choose(now, at_leader=False, slot=slot, avoid=asked, kind=last.call.kind)
+    if other in asked or nodes.is_excluded(other, now, slot, last.call.kind):
         return None
     if last.call.wait_s:
         return other
@@ -76,6 +100,6 @@ def _new_leader(nodes: Nodes, last: Attempt, asked: list[str], slot: int | None,
     if slot is None and nodes.elections != last.elections:
         # Ask the new leader even if it was asked before: it may still be forwarding that request to the old leader.
         return leader or nodes.choose(now, at_leader=False, avoid=asked)
-    if leader is None or leader in asked or nodes.is_excluded(leader, now, slot):
+    if leader is None or leader in asked or nodes.is_excluded(leader, now, slot, last.call.kind):
         return None
     return nodes.admit(leader)

@@ -1,8 +1,8 @@
 """Parses addresses, and chooses the node for each request. Does no I/O.
 
 A request goes to the leader if only the leader serves it, and otherwise to the quick nodes in turn. A node that has
-failed is *excluded* for a while. It is still asked if no other is left, so a wrong exclusion only costs time, and never
-makes a call fail.
+failed is *excluded* for a while, for the calls that ``refusals`` names. It is still asked if no other is left, so a
+wrong exclusion only costs time, and never makes a call fail.
 
 In a sharded cluster each key belongs to a *slot*, and each slot to a Raft group. The leader is then that of the key's
 group, and nodes without a replica of that group are left out.
@@ -10,16 +10,19 @@ group, and nodes without a replica of that group are left out.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Collection, Iterable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlsplit
 from weakref import WeakSet
 
 from dkv.client.kernel.latencies import Latencies
 from dkv.client.kernel.marks import Marks
+from dkv.client.kernel.refusals import LONG_KINDS, Reach
 from dkv.client.kernel.strangers import Survey, label_in
 from dkv.client.requests import arguments
+from dkv.client.requests.calls import Kind
 from dkv.client.requests.routes import Routes
 from dkv.errors import LeaderHint
 from dkv.protocol import cluster_header as lineage
@@ -33,10 +36,12 @@ EXCLUSION_S = 1.0
 followed meanwhile.
 """
 
-LONG_REQUESTS = -1
-"""Stands for the slot of waits and watches. A node that has no room or no time for these still serves other calls, so
-what a long request finds excludes the node only for long requests.
-"""
+_Scope = tuple[int, str]
+"""The calls for which a node is excluded: a Raft group, and a ``Kind``. 0 means all groups, and "" all kinds."""
+
+_ALL: Final[_Scope] = (0, "")
+_ALL_LONG: Final[_Scope] = (0, "long requests")
+_ANY_KIND: Final = Kind.OTHER
 
 NODES_MAX = 64
 """The maximum number of addresses, given and learnt. It is far above any sensible number of voters, and only keeps
@@ -108,7 +113,7 @@ class Nodes:
         if not self._known:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
         self.given = tuple(self._known)
-        self._is_direct = False
+        self.is_direct = False
         """Whether the client uses the nodes' own advertised addresses, and so is not behind a load balancer."""
         self._term = -1
         """The highest term in which a node has named a leader; -1 until a member has answered."""
@@ -121,7 +126,8 @@ class Nodes:
         self.watches: WeakSet[object] = WeakSet()
         self.watches_opened = 0
         self._turn = rng.randrange(len(self._known))
-        self._excluded_until: dict[tuple[str, int | None], float] = {}
+        self._excluded_until: dict[str, dict[_Scope, float]] = {}
+        self._all_free_at = -math.inf
         self.routes = Routes()
         self.marks = Marks()
         self.leader: str | None = None
@@ -157,6 +163,7 @@ class Nodes:
         slot: int | None = None,
         avoid: Collection[str] = (),
         any_speed: bool = False,
+        kind: Kind = _ANY_KIND,
     ) -> str:
         """Choose the node to ask next. If all are excluded, choose the one whose exclusion ends first.
 
@@ -164,16 +171,19 @@ class Nodes:
         have recently failed get their turn too.
         """
         self.avoided = None
-        if at_leader and (leader := self.admit(self.leader_of(slot))) and not self.is_excluded(leader, now, slot):
+        if self._excluded_until and now >= self._all_free_at:
+            self._excluded_until = {}
+        leader = self.admit(self.leader_of(slot)) if at_leader else None
+        if leader and not self.is_excluded(leader, now, slot, kind):
             return leader
         self._turn += 1
         nodes = self._known
         if avoid:
             nodes = [node for node in nodes if node not in avoid] or nodes
         if self._excluded_until:
-            free = [node for node in nodes if not self.is_excluded(node, now, slot)]
+            free = [node for node in nodes if not self.is_excluded(node, now, slot, kind)]
             if not free:
-                return self._soonest_free(nodes, now, slot)
+                return self._soonest_free(nodes, now, slot, kind)
             nodes = free
         if slot is not None and (without := self.routes.without_replica.get(slot)):
             nodes = [node for node in nodes if node not in without] or nodes
@@ -190,29 +200,48 @@ class Nodes:
         """Return the nodes that have failed, and have not answered since."""
         return [node for node in self._known if self.latencies.of_node(node).is_suspect]
 
-    def _soonest_free(self, nodes: list[str], now: float, slot: int | None) -> str:
+    def _soonest_free(self, nodes: list[str], now: float, slot: int | None, kind: Kind) -> str:
         first = self._turn % len(nodes)
-        return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot))
+        return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot, kind))
 
-    def is_excluded(self, node: str, now: float, slot: int | None = None) -> bool:
-        """Whether ``node`` is currently excluded, either entirely or for this slot."""
-        return bool(self._excluded_until) and self._free_at(node, now, slot) > now
+    def is_excluded(self, node: str, now: float, slot: int | None = None, kind: Kind = _ANY_KIND) -> bool:
+        """Whether ``node`` is currently excluded for a call of this slot and kind."""
+        return node in self._excluded_until and self._free_at(node, now, slot, kind) > now
 
-    def _free_at(self, node: str, now: float, slot: int | None) -> float:
-        return max(self._excluded_until.get((node, None), now), self._excluded_until.get((node, slot), now), now)
+    def _free_at(self, node: str, now: float, slot: int | None, kind: Kind) -> float:
+        if ends := self._excluded_until.get(node):
+            for scope in self._scopes(slot, kind):
+                now = max(now, ends.get(scope, now))
+        return now
 
-    def exclude(self, node: str, now: float, seconds: float = EXCLUSION_S, slot: int | None = None) -> None:
-        """Avoid ``node`` for ``seconds``, because it failed or asked for that. With ``slot``, only for that slot."""
-        self._excluded_until[node, slot] = now + seconds
+    def _scopes(self, slot: int | None, kind: Kind) -> list[_Scope]:
+        """Return the scopes that a call is in: those of its kind and its group, and its widest two."""
+        group = self.routes.group_of(slot) or -1 - (slot or 0)  # Without a table, each slot stands for itself.
+        return [(group, kind.name), (group, ""), _ALL_LONG if kind in LONG_KINDS else _ALL, _ALL]
 
-    def answered(self, node: str, *, at_leader: bool, slot: int | None = None) -> None:
+    def exclude(
+        self,
+        node: str,
+        now: float,
+        seconds: float = EXCLUSION_S,
+        reach: Reach = Reach.NODE,
+        slot: int | None = None,
+        kind: Kind = _ANY_KIND,
+    ) -> None:
+        """Avoid ``node`` for ``seconds``, within the ``reach`` of what a call of this slot and kind has met there."""
+        if reach is not Reach.CALL:
+            scope = self._scopes(slot, kind)[0 if reach is Reach.KIND else 1 if reach is Reach.GROUP else 2]
+            self._all_free_at = max(self._all_free_at, now + seconds)
+            self._excluded_until.setdefault(node, {})[scope] = now + seconds
+
+    def answered(self, node: str, *, at_leader: bool, slot: int | None = None, kind: Kind = _ANY_KIND) -> None:
         """Record that ``node`` has served a request. If only the leader can serve that request, the node leads."""
-        self._excluded_until.pop((node, None), None)
+        if ends := self._excluded_until.get(node):
+            for scope in self._scopes(slot, kind):
+                ends.pop(scope, None)
         self.latencies.of_node(node).is_suspect = False
-        if slot is not None:
-            self._excluded_until.pop((node, slot), None)
-            if at_leader:
-                self.routes.leaders.setdefault(slot, node)  # It may only have relayed, so keep a known leader.
+        if at_leader and slot is not None:
+            self.routes.leaders.setdefault(slot, node)  # It may only have relayed, so keep a known leader.
         elif at_leader:
             self.leader = node
 
@@ -269,11 +298,10 @@ class Nodes:
         An unknown address is ignored if the client may be behind a load balancer, because it may be unreachable.
         """
         elections = self.elections
-        if self.hear_term(headers) and (self._is_direct or address in self._known):
-            self._is_direct, self.leader = True, self.admit(address)
+        if self.hear_term(headers) and (self.is_direct or address in self._known):
+            self.is_direct, self.leader = True, self.admit(address)
             if self.leader is not None and self.elections != elections:
-                self._excluded_until.pop((self.leader, None), None)
-                self._excluded_until.pop((self.leader, LONG_REQUESTS), None)
+                self._excluded_until.pop(self.leader, None)
 
     def hear_members(self, is_voter: Mapping[str, bool], *, is_current: bool = True) -> None:
         """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
@@ -284,7 +312,7 @@ class Nodes:
         """
         if not any(address in is_voter for address in self._known):
             return
-        self._is_direct = True
+        self.is_direct = True
         if is_current:
             gone = [address for address in self._known if address not in is_voter and address not in self.given]
             self._known = [address for address in self._known if address not in gone]
@@ -310,7 +338,7 @@ class Nodes:
         leader = self.admit(hint.rest)
         if leader is None:
             return None
-        self._is_direct = True
+        self.is_direct = True
         if slot is None:
             self.leader = leader
         else:

@@ -7,6 +7,7 @@ idempotency id, so a batch may be sent again as freely as a single command.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+from enum import StrEnum
 from typing import Any, Generic, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -46,6 +47,25 @@ Command = dict[str, Any]
 """A command's JSON object: ``cmd`` and ``key``, and optionally ``val``, ``level``, ``cas``, ``ttl`` and ``id``."""
 
 
+class Kind(StrEnum):
+    """Calls of one kind meet the same limits at a node, so the refusal of one may concern the others (``refusals``)."""
+
+    READ = "a get that any node serves"
+    LEADER_READ = "a get that only the leader serves"
+    WRITE = "a write of one key"
+    BATCH = "a batch or a transaction"
+    LARGE = "a write or a batch with a large body"
+    SCAN = "a page or a count"
+    SNAPSHOT = "a page of a snapshot scan"
+    PREFIX_DELETION = "the deletion of a prefix"
+    LOCK = "a request for a lock without a wait, a release or a revocation"
+    RENEWAL = "a renewal that the client sends by itself"
+    LOCK_WAIT = "a wait for a lock"
+    KEY_WAIT = "a wait for a key"
+    WATCH = "a watch"
+    OTHER = "a status, or a change of the cluster or its tokens"
+
+
 class Call(msgspec.Struct, Generic[T], frozen=True):
     """The description of one call, independent of the node that serves it.
 
@@ -81,10 +101,9 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     has_ids: bool = False
     wait_s: float = 0.0
     """How long the node may hold the request while it waits for a lock or a key."""
-    opens_snapshot: bool = False
-    """Whether the node that answers keeps a snapshot for the later pages of a scan."""
     waits: Waits | None = None
     """If the call is part of a wait, the open waits of its client. The call ends when those are closed."""
+    kind: Kind = Kind.OTHER
 
 
 Steps = Generator[tuple[Call[Any] | None, float], Any, None]
@@ -100,10 +119,12 @@ def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:
 
 
 def _get(key: str, command: Command) -> Call[Answer]:
+    at_leader = command["level"] in LEADER_LEVELS
     return Call(
         _post("/", command),
         parse_answer,
-        at_leader=command["level"] in LEADER_LEVELS,
+        at_leader=at_leader,
+        kind=Kind.LEADER_READ if at_leader else Kind.READ,
         parse_refused=parse_absence,
         f="get",
         key=key,
@@ -146,7 +167,7 @@ def wait(key: str, condition: Mapping[str, str | int], wait_s: float) -> Call[An
     """Wait for a key, for ``wait_s``. ``condition`` has the route's ``until`` and ``revision``."""
     json_body(arguments.text("key", key))  # Refuses a lone surrogate.
     path = f"/v1/wait/{quote(key, safe='')}?{urlencode({**condition, 'timeout': f'{wait_s:.3f}'})}"
-    return Call(Request("GET", path), parse_answer, wait_s=float(wait_s))
+    return Call(Request("GET", path), parse_answer, wait_s=float(wait_s), kind=Kind.KEY_WAIT)
 
 
 def renew(key: str, ttl_s: Duration, *, cas: int | None, id: str) -> Call[Answer]:
@@ -188,6 +209,7 @@ def batch(commands: Sequence[Command], level: str, id: str, *, atomic: bool = Tr
         at_leader=mutation or leader_level,
         routed_by=_first_key(sent),
         is_split=mutation and not atomic,
+        kind=Kind.BATCH,
         f="batch",
         value=sent,
         in_base64=None
@@ -207,6 +229,7 @@ def sets(commands: list[Command], id: str, *, atomic: bool) -> Call[list[Answer 
         at_leader=True,
         routed_by=_first_key(commands),
         is_split=not atomic,
+        kind=Kind.BATCH,
         value=commands,
     )
 
@@ -223,6 +246,7 @@ def together(writes: Sequence[Call[Answer]]) -> Call[list[Answer | DkvError]]:
         at_leader=True,
         routed_by=writes[0].routed_by,
         is_split=True,
+        kind=Kind.RENEWAL if any(each.kind is Kind.RENEWAL for each in writes) else Kind.BATCH,
         f="batch" if any(each.f for each in writes) else "",
         value=msgspec.json.decode(body),
     )
@@ -257,6 +281,7 @@ def sets_in_txn(commands: list[Command], id: str) -> Call[list[Answer | DkvError
         has_ids=True,
         at_leader=True,
         routed_by=_first_key(commands),
+        kind=Kind.BATCH,
         f="txn",
         value=sent,
     )
@@ -282,6 +307,7 @@ def txn(
         has_ids=bool(id),
         at_leader=True,
         routed_by=_first_key(sent["then"] or sent["compare"] or ()),
+        kind=Kind.BATCH,
         f="txn",
         value=sent,
     )
@@ -366,6 +392,7 @@ def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answ
         at_leader=True,
         routed_by=command["key"],
         queue="log",
+        kind=Kind.WRITE,
         **described,
     )
 

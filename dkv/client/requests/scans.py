@@ -7,6 +7,7 @@ read.
 
 from __future__ import annotations
 
+import threading
 import weakref
 from base64 import b64decode
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
@@ -18,7 +19,7 @@ from urllib.parse import urlencode
 import msgspec
 
 from dkv.client.requests import arguments
-from dkv.client.requests.calls import LEADER_LEVELS, Call
+from dkv.client.requests.calls import LEADER_LEVELS, Call, Kind
 from dkv.client.requests.protocol import Garbage, Reply, Request, parser
 from dkv.client.requests.steps import Done
 from dkv.errors import BadArgument
@@ -100,7 +101,12 @@ def delete_prefix(prefix: str, id: str) -> Call[int]:
         raise BadArgument("The prefix is empty, and so would mean every key; nothing was sent.")
     request = Request("DELETE", f"/v1/kv?{_query(prefix=prefix)}", headers={"Idempotency-Key": id} if id else {})
     return Call(
-        request, lambda reply: _parse_deleted(reply).deleted, mutation=True, resendable=bool(id), at_leader=True
+        request,
+        lambda reply: _parse_deleted(reply).deleted,
+        mutation=True,
+        resendable=bool(id),
+        at_leader=True,
+        kind=Kind.PREFIX_DELETION,
     )
 
 
@@ -113,7 +119,10 @@ def count(prefix: str, level: str) -> Call[int]:
     query = _query(prefix=arguments.text("prefix", prefix), level=arguments.text("level", level))
     parse = parser(_Count)
     return Call(
-        Request("GET", f"/v1/count?{query}"), lambda reply: parse(reply).count, at_leader=level in LEADER_LEVELS
+        Request("GET", f"/v1/count?{query}"),
+        lambda reply: parse(reply).count,
+        at_leader=level in LEADER_LEVELS,
+        kind=Kind.SCAN,
     )
 
 
@@ -170,14 +179,15 @@ class Paging(Generic[T]):
     def closing(self) -> Call[Page]:
         """Build the smallest request that makes the node drop the scan's snapshot."""
         path = f"/v1/kv?{_query(token=self._query['token'], limit=1, keys=1, last=1)}"
-        return Call(Request("GET", path), partial(parse_page, keys_only=True))
+        return Call(Request("GET", path), partial(parse_page, keys_only=True), kind=Kind.SNAPSHOT)
 
     def call(self, level: str) -> Call[Page]:
         """Build the request for the next page. ``level`` is used unless the scan has its own."""
         level = self._level or level
         parse = partial(parse_page, keys_only="keys" in self._query)
         request = Request("GET", f"/v1/kv?{_query(**self._query, level=level)}")
-        return Call(request, parse, at_leader=level in LEADER_LEVELS, opens_snapshot=self.snapshot)
+        kind = Kind.SNAPSHOT if self.snapshot else Kind.SCAN
+        return Call(request, parse, at_leader=level in LEADER_LEVELS, kind=kind)
 
     def take(self, done: Done[Page]) -> list[T]:
         """Advance past a received page, and return its items."""
@@ -223,9 +233,10 @@ class OpenScans:
 
 
 class Scan(Iterator[T]):
-    """The iterator that ``Client.scan`` returns, for one thread. It fetches a page when it has run out of items."""
+    """The iterator that ``Client.scan`` returns. Threads may share it, and then each item goes to one of them."""
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]]) -> None:
+        self._fetching = threading.RLock()
         self._paging = paging
         self._fetch = fetch
         self._items: Iterator[T] = iter(())
@@ -244,15 +255,21 @@ class Scan(Iterator[T]):
         while True:
             for item in self._items:
                 return item
-            if not self._paging.has_more:
-                raise StopIteration
-            self._items = iter(self._paging.take(self._fetch(self._paging)))
+            with self._fetching:
+                for item in self._items:  # Another thread has fetched a page meanwhile.
+                    return item
+                if not self._paging.has_more:
+                    raise StopIteration
+                self._items = iter(self._paging.take(self._fetch(self._paging)))
 
 
 class AsyncScan(AsyncIterator[T]):
-    """The iterator that ``AsyncClient.scan`` returns, for one task."""
+    """The iterator that ``AsyncClient.scan`` returns. Tasks may share it, and then each item goes to one of them."""
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Awaitable[Done[Page]]]) -> None:
+        import asyncio  # Imported here to keep the blocking client's import fast.
+
+        self._fetching = asyncio.Lock()
         self._paging = paging
         self._fetch = fetch
         self._items: Iterator[T] = iter(())
@@ -271,6 +288,9 @@ class AsyncScan(AsyncIterator[T]):
         while True:
             for item in self._items:
                 return item
-            if not self._paging.has_more:
-                raise StopAsyncIteration
-            self._items = iter(self._paging.take(await self._fetch(self._paging)))
+            async with self._fetching:
+                for item in self._items:  # Another task has fetched a page meanwhile.
+                    return item
+                if not self._paging.has_more:
+                    raise StopAsyncIteration
+                self._items = iter(self._paging.take(await self._fetch(self._paging)))

@@ -49,8 +49,10 @@ nothing was sent, where a timeout would mean an unknown outcome.
 """
 
 THREAD_POLL_S = 0.002
-"""How often a caller that is waiting on sockets checks whether a thread has finished sending another of its
-requests.
+THREAD_POLL_S_MAX = 0.025
+THREAD_POLL_SHARE = 0.25
+"""How often a caller that is waiting on sockets checks whether a thread has finished sending another of its requests:
+after ``THREAD_POLL_SHARE`` of the time that the thread has taken so far, within the two bounds.
 """
 
 
@@ -238,7 +240,10 @@ class Pool:
             return
         sent = [(each, each.connection) for each in exchanges if each.sending is None and each.outcome is None]
         connections = [connection for _, connection in sent if connection is not None]
-        _wait_readable(connections, timeout_s if len(sent) == len(exchanges) else THREAD_POLL_S)
+        if len(sent) < len(exchanges):
+            age_s = time.monotonic() - (exchanges[-1].deadline - exchanges[-1].send.timeout_s)
+            timeout_s = max(min(age_s * THREAD_POLL_SHARE, THREAD_POLL_S_MAX, timeout_s), THREAD_POLL_S)
+        _wait_readable(connections, timeout_s)
         for exchange, connection in sent:
             if connection is not None:
                 exchange.outcome = connection.receive(0.0)

@@ -16,11 +16,14 @@ from urllib.parse import urlencode, urlsplit
 
 import msgspec
 
-from dkv.client.kernel.nodes import EXCLUSION_S, LONG_REQUESTS, Nodes, parse_address
+from dkv.client.kernel.nodes import EXCLUSION_S, Nodes, parse_address
 from dkv.client.kernel.probes import Probes
+from dkv.client.kernel.refusals import NO_REPLY, RULES, Reaction, Rule, reach_of, rule_for
 from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.strangers import Survey
 from dkv.client.requests import arguments
+from dkv.client.requests.advice import in_python
+from dkv.client.requests.calls import Kind
 from dkv.client.requests.protocol import Reply, parse_refusal
 from dkv.client.requests.steps import Failed, Failure, Raise, Wait
 from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unreachable, WrongCluster
@@ -262,9 +265,9 @@ class Watching:
             pause_s = max(self._retry.pause_s(self._pauses, self._rng), self._retry_after_s)
             self._pauses, self._retry_after_s = self._pauses + 1, 0.0
             return Wait(min(pause_s, max(self._deadline - now, 0.0)))
-        node, self._sent_to = self._sent_to or self._nodes.choose(now, at_leader=False, slot=LONG_REQUESTS), None
+        node, self._sent_to = self._sent_to or self._nodes.choose(now, at_leader=False, kind=Kind.WATCH), None
         self._asked, self._asked_at, self._opened_before = node, now, self._nodes.watches_opened
-        self._was_excluded = self._nodes.is_excluded(node, now, LONG_REQUESTS)
+        self._was_excluded = self._nodes.is_excluded(node, now, kind=Kind.WATCH)
         asked = {"prefix": self._prefix, "key": self._key, "from": self.token}
         query = urlencode({name: text for name, text in asked.items() if text})
         left_s = max(self._deadline - now, LEAST_S)
@@ -288,7 +291,7 @@ class Watching:
 
     def should_choose_again(self, now: float) -> bool:
         """Whether the chosen node has failed another watch while this one waited for its turn."""
-        return not self._was_excluded and self._nodes.is_excluded(self._asked, now, LONG_REQUESTS)
+        return not self._was_excluded and self._nodes.is_excluded(self._asked, now, kind=Kind.WATCH)
 
     def watches_of_client(self) -> int:
         return len(self._nodes.watches)
@@ -305,7 +308,7 @@ class Watching:
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
         self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
-        self._nodes.answered(self._asked, at_leader=False, slot=LONG_REQUESTS)
+        self._nodes.answered(self._asked, at_leader=False, kind=Kind.WATCH)
         self._nodes.watches_opened += 1
         self._error, self._opened_at, self._hops = None, now, 0
 
@@ -313,7 +316,7 @@ class Watching:
         """Record that no answer came, or that the stream ended. ``is_refused``: nothing listens at the address."""
         if is_refused:
             self._note(Failed(Failure.NOT_SENT, reason, is_refused=True))
-        self._nodes.exclude(self._asked, now, EXCLUSION_S, LONG_REQUESTS)
+        self._exclude(NO_REPLY, now)
         self._probes.miss(self._asked, now)
         self._clusters_seen.note(self._asked, None, now)
         self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
@@ -326,12 +329,12 @@ class Watching:
     def refused(self, reply: Reply, now: float) -> DkvError | None:
         """Record a node's refusal. If it is final, return the error that ends the watch."""
         refusal = parse_refusal(reply)
-        error = refusal.error
+        error, rule = in_python(refusal.error), rule_for(refusal.error)
         error.node = self._asked
         self._note(reply)
         is_ours = self._is_ours(reply, error)
         self._clusters_seen.note(self._asked, is_ours, now)
-        if reply.status == 307 and is_ours is not False and self._hops < HOPS_MAX:
+        if rule.reaction is Reaction.FOLLOW and is_ours is not False and self._hops < HOPS_MAX:
             self._hops += 1
             self._sent_to = _address_in(reply.headers.get("location", ""))
             self._fail(error, now)
@@ -342,11 +345,15 @@ class Watching:
             if error.code == "COMPACTED":
                 error.details.setdefault("oldest", None)
             return error
-        self._nodes.exclude(self._asked, now, EXCLUSION_S, LONG_REQUESTS)
+        self._exclude(RULES[WrongCluster.code] if is_ours is False else rule, now)
         self._retry_after_s = min(error.retry_after_s or 0.0, 1.0) if len(self._nodes) == 1 else 0.0
         self._fail(error, now)
         self._must_wait = True
         return None
+
+    def _exclude(self, rule: Rule, now: float) -> None:
+        reach = reach_of(rule, Kind.WATCH, is_sharded=self._nodes.routes.is_sharded)
+        self._nodes.exclude(self._asked, now, EXCLUSION_S, reach, kind=Kind.WATCH)
 
     def _note(self, outcome: Reply | Failed) -> None:
         if self._survey is not None:
@@ -363,7 +370,7 @@ class Watching:
 
     def _fail(self, error: DkvError, now: float) -> None:
         error.node = self._asked
-        self._error = error
+        self._error = in_python(error)
         if self._failing_since is None or self._is_well(now):
             self._failing_since, self._trouble = now, None
         elif now - self._failing_since >= TROUBLE_S:

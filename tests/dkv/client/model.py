@@ -67,10 +67,13 @@ class Run:
         if seconds < math.inf:
             heapq.heappush(self._events, (self.now + seconds, next(self._order), action))
 
-    def finish(self) -> None:
-        while self._events:
+    def until(self, is_done: Callable[[], bool]) -> None:
+        while self._events and not is_done():
             self.now, _, action = heapq.heappop(self._events)
             action()
+
+    def finish(self) -> None:
+        self.until(lambda: False)
         assert all(trace.end is not None for trace in self.traces), "a call never ended"
 
     def call(self, call: Call[Any], timeout_s: float = 5.0, retry: Retry | None = None) -> None:

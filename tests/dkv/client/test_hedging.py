@@ -28,7 +28,7 @@ GET = calls.get("k", "linearizable")
 SET = calls.put("k", "v", cas=None, ttl_s=None, id="one")
 BARE = calls.put("k", "v", cas=None, ttl_s=None, id="")
 LOCK_WAIT = locks.ask("l", "me", 10, 1.0, "", "one")
-SNAPSHOT = replace(GET, f="", opens_snapshot=True)
+SNAPSHOT = replace(GET, f="", kind=calls.Kind.SNAPSHOT)
 
 
 def under_load(cluster, *events, seconds=4, rate=600):
@@ -249,7 +249,10 @@ MUTANTS = {
         edit(hedging, "may_overlap", ("call.resendable and ", "")),
         edit(Operation, "_begin_attempt", ("call.resendable and ", "")),
     ),
-    "a snapshot is opened twice": ("two requests", edit(hedging, "may_overlap", (" and not call.opens_snapshot", ""))),
+    "a snapshot is opened twice": (
+        "two requests",
+        edit(hedging, "may_overlap", (" and call.kind is not _SNAPSHOT", "")),
+    ),
     "an open request counts as refused": (
         "not_applied, but",
         edit(Attempts, "error", ("self.is_in_doubt()", "self.may_be_applied")),

@@ -1,0 +1,27 @@
+"""Rewrites the advice in an error for a Python program. Nodes write theirs for callers of HTTP, and for ``dkv``."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from dkv.errors import DkvError
+
+WAIT_LONGER: Final = "To wait longer for it, give a larger timeout=, or None to wait for ever."
+
+_IN_PYTHON: Final = {
+    r"Ask with wait=SECONDS to be given it in turn\.$": WAIT_LONGER,
+    r"You are number \d+ in the queue; ask again within \S+ s to keep your place\.$": WAIT_LONGER,
+    r"send the header Authorization: Bearer TOKEN, or give dkv": "give a Python client token=, or dkv",
+    r"write https://, or give dkv": "write https://, or give a Python client ca=, or dkv",
+    r"see --tls-ca, and that": "see --tls-ca or a Python client's ca=, and that",
+}
+"""Patterns of advice, and what replaces each. ``dkv`` prints these messages too, so its flags stay in them."""
+
+
+def in_python(error: DkvError) -> DkvError:
+    """Make the message of ``error`` name Python's arguments, and return ``error``."""
+    for pattern, advice in _IN_PYTHON.items():
+        error.message = re.sub(pattern, advice, error.message)
+    error.args = (error.message,)
+    return error
