@@ -26,9 +26,10 @@ import click
 
 from dkv.cli import lock_watchdog
 from dkv.cli.commands import Options, client_command, complain
-from dkv.client.locking.locks import Lock
+from dkv.client.locking.lock_objects import Lock
 from dkv.client.requests import arguments
-from dkv.errors import LockLost
+from dkv.client.requests.advice import WAIT_LONGER
+from dkv.errors import Locked, LockLost
 from dkv.runtime.command_line import Time
 
 PASSED_ON: Final = (
@@ -96,10 +97,21 @@ def lock_command(
         options.client() as client,
         _signals_to(run.take_signal),
         run.watched(),
+        _advising_wait(),
         client.lock(name, ttl=ttl, timeout=wait_s, label=label, on_lost=run.end) as lock,
     ):
         code = run.carry_out(lock) if command else run.hold(lock, options)
     raise click.exceptions.Exit(code)
+
+
+@contextmanager
+def _advising_wait() -> Iterator[None]:
+    """Make ``Locked`` name this command's option, and not the Python client's argument."""
+    try:
+        yield
+    except Locked as error:
+        error.message = error.message.replace(WAIT_LONGER, "To wait longer for it, give a larger --wait, or none.")
+        raise
 
 
 @client_command("unlock")

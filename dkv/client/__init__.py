@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any
 from dkv.client.history import Event, EventType, History
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral, Ephemeral
-from dkv.client.locking.locks import AsyncLock, Election, Holder, Lock, LockState, Revocation
+from dkv.client.locking.lock_objects import AsyncLock, Election, Lock
+from dkv.client.locking.locks import Holder, LockState, Revocation
 from dkv.client.requests.protocol import Answer, Overloaded
 from dkv.client.requests.scans import AsyncScan, Item, Scan
 from dkv.client.requests.tokens import TokenInfo

@@ -24,9 +24,8 @@ from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Qu
 from dkv.client.kernel.probes import Probe
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral
+from dkv.client.locking.lock_objects import AsyncLock, Election
 from dkv.client.locking.locks import (
-    AsyncLock,
-    Election,
     Holder,
     LockState,
     Revocation,
@@ -35,6 +34,7 @@ from dkv.client.locking.locks import (
     new_renewals,
     revoke,
 )
+from dkv.client.locking.on_lost import OnLost
 from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.loop_resources import LoopResources
 from dkv.client.requests import calls, tokens
@@ -267,7 +267,7 @@ class AsyncClient(Forkable):
         ttl: Duration = 10.0,
         timeout: Duration | None = None,
         label: str | None = None,
-        on_lost: Callable[[], None] | None = None,
+        on_lost: OnLost | None = None,
     ) -> AsyncLock:
         """Return a lock that is held and renewed while a block runs: ``async with client.lock("jobs") as lock:``.
 
@@ -276,18 +276,22 @@ class AsyncClient(Forkable):
 
         If a renewal comes too late, ``on_lost`` is called in the event loop, and both ``lock.check()`` and leaving the
         block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
+
+        ``on_lost`` may be a coroutine function. Tasks may share the result as they would an ``asyncio.Lock``. Each turn
+        is a new grant with its own token.
         """
         terms = Terms.of(name, ttl, timeout, label)
         return AsyncLock(terms, self._ask, self._blocking, on_lost, self._renewals, self._resources)
 
     def ephemeral(
-        self, key: str, value: str | bytes, *, ttl: Duration = 10.0, on_lost: Callable[[], None] | None = None
+        self, key: str, value: str | bytes, *, ttl: Duration = 10.0, on_lost: OnLost | None = None
     ) -> AsyncEphemeral:
         """A key that lives while a block runs: ``async with client.ephemeral("services/a", "10.0.0.1:80", ttl=10):``.
 
         Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
         process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
-        write the key is left alone, ``is_lost`` turns true, and ``on_lost`` is called in the event loop.
+        write the key is left alone, ``is_lost`` turns true, and ``on_lost`` is called in the event loop. It may be a
+        coroutine function.
         """
         return AsyncEphemeral(
             key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost, self._renewals
@@ -426,7 +430,7 @@ class AsyncClient(Forkable):
 
     async def _close_resources(self) -> None:
         if (resources := self._resources_by_loop.pop(asyncio.get_running_loop(), None)) is not None:
-            resources.waits.is_closed = True
+            resources.waits.close()
             await resources.end.aclose()
 
     async def __aenter__(self) -> AsyncClient:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from dkv.client.cleanup import Backlog
@@ -25,15 +27,32 @@ is put off for more than ``SLEEP_S_MAX``, so that a waiter reaches a new leader 
 class Waits:
     """The open waits of one client, or of one event loop of a client.
 
-    A client that is closed sets ``is_closed``, and takes a new object for later waits. That needs no lock, so any
+    A client that is closed calls ``close``, and takes a new object for later waits. That needs no lock, so any
     thread or signal handler may close the client.
     """
 
     def __init__(self) -> None:
         self.open: set[object] = set()
         self.is_closed = False
+        self._wakers: set[Callable[[], None]] = set()
         self.leaving = Backlog()
         """Takes the waiters for locks out of their queues after the client was closed."""
+
+    def close(self) -> None:
+        self.is_closed = True
+        for wake in self._wakers.copy():
+            wake()
+
+    @contextmanager
+    def waking(self, wake: Callable[[], None]) -> Iterator[None]:
+        """Call ``wake`` if these waits are closed during the block, which then raises ``ClientClosed``."""
+        self._wakers.add(wake)
+        try:
+            self.check()
+            yield
+            self.check()
+        finally:
+            self._wakers.discard(wake)
 
     def check(self) -> None:
         """Raises ``ClientClosed`` if these waits must end."""

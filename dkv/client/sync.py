@@ -22,10 +22,9 @@ from dkv.client.kernel.admission import Admission, Queue, Ticket
 from dkv.client.kernel.probes import Probe
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import Ephemeral
+from dkv.client.locking.lock_objects import Election, Lock
 from dkv.client.locking.locks import (
-    Election,
     Holder,
-    Lock,
     LockState,
     Revocation,
     Terms,
@@ -286,6 +285,8 @@ class Client(Forkable):
 
         If a renewal comes too late, ``on_lost`` is called from another thread, and both ``lock.check()`` and leaving
         the block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
+
+        Threads may share the result as they would a ``threading.Lock``. Each turn is a new grant with its own token.
         """
         return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost, self._renewals, lambda: self._waits)
 
@@ -417,7 +418,7 @@ class Client(Forkable):
         Watches, held locks and ephemeral keys go on, and later calls work. Idempotent.
         """
         waits, self._waits = self._waits, Waits()
-        waits.is_closed = True
+        waits.close()
         try:
             self._close_scans(only_dropped=False)
         finally:

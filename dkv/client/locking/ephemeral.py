@@ -22,10 +22,11 @@ from msgspec.structs import replace
 
 from dkv.client import cleanup
 from dkv.client.locking.locks import drive, drive_async, new_renewals, random_id
+from dkv.client.locking.on_lost import OnLost, for_loop, for_thread
 from dkv.client.locking.renewals import Renewals, Run, Runner
 from dkv.client.requests import arguments, calls
 from dkv.client.requests.arguments import Duration
-from dkv.client.requests.calls import Call, Steps
+from dkv.client.requests.calls import Call, Kind, Steps
 from dkv.client.requests.protocol import Answer
 from dkv.client.waits import log_warning
 from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome
@@ -118,7 +119,7 @@ class Registration:
 
     def _extending(self, revision: int, timeout_s: float) -> Steps:
         # A renewal can be repeated as it is. Ids for thousands of keys would push other programs' ids out of the table.
-        call = replace(calls.renew(self.key, self.ttl_s, cas=revision, id=""), resendable=True)
+        call = replace(calls.renew(self.key, self.ttl_s, cas=revision, id=""), resendable=True, kind=Kind.RENEWAL)
         try:
             found = revision if (yield call, timeout_s).found else 0
         except CasMismatch as error:
@@ -215,6 +216,8 @@ class _Block:
         self._registration: Registration | None = None
         self._lease: _KeyLease | None = None
         self._pid = 0
+        self._open: dict[int, Registration] = {}
+        """The registration of the open block, by process id. ``setdefault`` is atomic, so only one caller enters."""
 
     @property
     def revision(self) -> int:
@@ -232,11 +235,16 @@ class _Block:
             raise CasMismatch(_loss(self.key))
 
     def _begin(self) -> Registration:
-        if self._registration is not None and not self._registration.is_over and self._pid == os.getpid():
+        registration, pid = Registration(self.key, self._value, self._ttl_s), os.getpid()
+        if self._open.setdefault(pid, registration) is not registration:
             raise BadArgument(f"This object keeps the key {self.key!r} already; make one for each block.")
-        self._registration = Registration(self.key, self._value, self._ttl_s)
-        self._pid = os.getpid()
-        return self._registration
+        self._registration, self._pid = registration, pid
+        return registration
+
+    def _close_if_over(self, registration: Registration) -> None:
+        """Let the object be entered again, if the registration has failed or was removed."""
+        if registration.is_over:
+            self._open.pop(os.getpid(), None)
 
     def _end(self) -> Registration | None:
         """Stop renewing, and return the registration to remove.
@@ -275,7 +283,7 @@ class Ephemeral(_Block):
         renewals: Renewals | None = None,
     ) -> None:
         super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(run)))
-        self._run, self._on_lost = run, on_lost
+        self._run, self._on_lost = run, for_thread(on_lost)
 
     def set(self, value: str | bytes) -> int:
         """Change the key's value, and return its new revision. Raises ``CasMismatch`` if the key ``is_lost``."""
@@ -299,6 +307,7 @@ class Ephemeral(_Block):
         try:
             drive(steps, self._run)
         finally:
+            self._close_if_over(registration)
             if registration.is_removal_pending:
                 cleanup.detach(lambda: drive(registration.removing(), self._run))
 
@@ -318,11 +327,11 @@ class AsyncEphemeral(_Block):
         timeout_s: float,
         run: Callable[[Call[Any], float], Awaitable[Any]],
         blocking: Callable[[], tuple[Run, Callable[[], None]]],
-        on_lost: Callable[[], None] | None,
+        on_lost: OnLost | None,
         renewals: Renewals | None = None,
     ) -> None:
         super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(*blocking())))
-        self._run, self._blocking, self._on_lost = run, blocking, on_lost
+        self._run, self._blocking, self._on_lost = run, blocking, for_loop(on_lost)
 
     async def set(self, value: str | bytes) -> int:
         """Change the key's value, and return its new revision. Raises ``CasMismatch`` if the key ``is_lost``."""
@@ -356,6 +365,8 @@ class AsyncEphemeral(_Block):
             if registration.is_removal_pending:
                 await cleanup.detach_and_wait(partial(_remove, registration, *self._blocking()))
             raise
+        finally:
+            self._close_if_over(registration)
 
 
 def _remove(registration: Registration, run: Run, close: Callable[[], None]) -> None:

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import Awaitable, Callable
 from concurrent.futures import CancelledError, Future
+from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import dataclass
 from typing import Any
 
+from dkv.client.locking.on_lost import OnLost
 from dkv.client.requests.calls import Call
 from dkv.errors import UnknownOutcome
 
@@ -43,11 +47,31 @@ class LoopCalls:
             begun.cancel()  # A loop that runs again much later must not send the call.
             raise UnknownOutcome("The event loop has not carried the renewal out in time.") from None
 
-    def callback(self, on_lost: Callable[[], None] | None) -> Callable[[], None]:
-        """Return a function for any thread, which calls ``on_lost`` in the loop."""
+    def callback(self, on_lost: OnLost | None) -> Callable[[], None]:
+        """Return a function for any thread, which runs ``on_lost`` in the loop, with the caller's context variables."""
+        context = copy_context()
 
         def tell() -> None:
-            if on_lost is not None and not self.loop.is_closed():
-                self.loop.call_soon_threadsafe(on_lost)
+            if on_lost is not None:
+                with suppress(RuntimeError):  # The loop is closed.
+                    self.loop.call_soon_threadsafe(_start, on_lost, context=context)
 
         return tell
+
+
+_running: set[asyncio.Future[Any]] = set()
+"""The tasks of ``on_lost``. An event loop alone does not keep a task from being collected."""
+
+
+def _start(on_lost: OnLost) -> None:
+    result = on_lost()
+    if inspect.isawaitable(result) and not asyncio.isfuture(result):
+        task = asyncio.ensure_future(result)
+        _running.add(task)
+        task.add_done_callback(_on_ended)
+
+
+def _on_ended(task: asyncio.Future[Any]) -> None:
+    _running.discard(task)
+    if not task.cancelled() and (error := task.exception()) is not None:
+        task.get_loop().call_exception_handler({"message": "dkv: on_lost has failed", "exception": error})

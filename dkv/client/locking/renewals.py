@@ -5,6 +5,9 @@ delays another renewal: one queue for each Raft group's keys, one for the locks,
 A group's keys are renewed in batches. The asyncio client uses these threads too, because a task would be late whenever
 another one blocks the event loop. No thread runs while there is nothing to renew.
 
+A worker *hangs* if its work takes far longer than usual, as when a load balancer has passed its request to a frozen
+node. Its queue then gets more workers, so that no renewal waits behind it.
+
 A renewal that is *late* is sent a second time, by other workers: its connection may be dead, or a node in a storm of
 connections slow to accept a new one. The asyncio client sends that copy by the connections of the lease's event loop.
 """
@@ -14,6 +17,7 @@ from __future__ import annotations
 import math
 import os
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
@@ -30,8 +34,30 @@ learns within this time that its lock has expired.
 
 WORKERS_MAX: Final = 8
 """The threads that renew locks, each with one request at a time, and likewise those that call ``on_lost``. With commits
-of 5 ms they renew 1,600 locks a second.
+of 5 ms they renew 1,600 locks a second. Workers that hang do not count.
 """
+
+
+class _Crew(NamedTuple):
+    """How many workers a queue gets: ``usual`` ones, and ``per_hanging`` more for each that hangs, up to ``most``."""
+
+    usual: int
+    per_hanging: int
+    most: int
+    hangs_after_s: float
+
+
+LOCK_CREW: Final = _Crew(WORKERS_MAX, 4, 128, 0.05)
+"""If every third request hangs until it is sent again, 128 workers renew about 1,000 locks a second. The limit is for
+an outage in which all requests hang: behind a load balancer each worker then has three connections, and the usual limit
+of open files is 1,024.
+"""
+
+SPARE_CREW: Final = _Crew(WORKERS_MAX, 1, 32, 0.05)
+"""For the copies of late renewals of locks, and for ``on_lost``. Both are rare unless the whole cluster is away."""
+
+BATCH_CREW: Final = _Crew(1, 1, WORKERS_MAX, 0.25)
+"""One worker takes all keys of a group that are due. A full batch may take a tenth of a second."""
 
 LATE_SHARE: Final = 1 / 6
 LATE_S_MIN: Final = 0.25
@@ -82,10 +108,18 @@ class Lease(Protocol):
 class _Queue:
     """Leases that wait for ``work``, which takes all of them at once if ``is_batched``, and else one."""
 
-    def __init__(self, work: Callable[[list[Lease]], None], *, is_batched: bool) -> None:
-        self.work, self.is_batched = work, is_batched
+    def __init__(self, work: Callable[[list[Lease]], None], crew: _Crew) -> None:
+        self.work, self.crew, self.is_batched = work, crew, crew is BATCH_CREW
         self.leases: deque[Lease] = deque()
         self.workers = 0
+        self.busy_since: dict[object, float] = {}
+        """When each worker began its present work, on ``time.monotonic``."""
+
+    def workers_lacking(self, now: float) -> int:
+        crew, starting = self.crew, self.workers - len(self.busy_since)
+        hanging = sum(now - since >= crew.hangs_after_s for since in self.busy_since.values())
+        allowed = min(crew.usual + crew.per_hanging * hanging, crew.most)
+        return min((1 if self.is_batched else len(self.leases)) - starting, allowed - self.workers)
 
 
 class Renewals:
@@ -93,10 +127,11 @@ class Renewals:
 
     def __init__(self, open_runner: Callable[[], Runner], clock: Callable[[], float]) -> None:
         self._open_runner, self._clock = open_runner, clock
+        self._resetting: dict[int, threading.RLock] = {}
+        """By process id, the lock under which one thread of a forked child resets this object."""
         self._reset()
 
     def _reset(self) -> None:
-        self._pid = os.getpid()
         self._lock = threading.RLock()
         self._alarm = threading.Lock()
         """Released to wake the scheduler. An ``Event`` can deadlock in a signal handler."""
@@ -109,10 +144,13 @@ class Renewals:
         self._refused: set[Lease] = set()
         """The keys that a node has refused. They have queues of their own, lest they split the others' batches."""
         self._queues: dict[Hashable, _Queue] = {}
+        self._pid = os.getpid()
 
     def add(self, lease: Lease) -> None:
         if self._pid != os.getpid():  # A forked child has neither the threads nor the leases of its parent.
-            self._reset()
+            with self._resetting.setdefault(os.getpid(), threading.RLock()):
+                if self._pid != os.getpid():
+                    self._reset()
         with self._lock:
             if self._runner is None:
                 runner = self._open_runner()
@@ -162,7 +200,8 @@ class Renewals:
                     self._enqueue_late(lease, runner)
                 self._queues = {name: queue for name, queue in self._queues.items() if queue.leases or queue.workers}
                 self._start_workers()
-                self._wake_at = min(now + CLOCK_POLL_S, *self._due.values(), *self._late_at.values())
+                looks_at = [now + queue.crew.hangs_after_s for queue in self._queues.values() if queue.leases]
+                self._wake_at = min(now + CLOCK_POLL_S, *looks_at, *self._due.values(), *self._late_at.values())
             self._alarm.acquire(timeout=max(0.0, min(self._wake_at - self._clock(), CLOCK_POLL_S)))
         runner.close()
 
@@ -173,43 +212,46 @@ class Renewals:
             self._due[lease] = math.inf
             self._renewing.discard(lease)
             self._late_at.pop(lease, None)
-            self._queue("losses", self._report, is_batched=False).leases.append(lease)
+            self._queue("losses", self._report, SPARE_CREW).leases.append(lease)
         elif lease not in self._renewing:
             self._renewing.add(lease)
             name = "locks" if lease.key is None else (runner.group_of(lease.key), lease in self._refused)
-            self._queue(name, self._renew, is_batched=lease.key is not None).leases.append(lease)
+            self._queue(name, self._renew, LOCK_CREW if lease.key is None else BATCH_CREW).leases.append(lease)
             if lease not in self._late_at and lease not in self._refused:
                 self._set_late(lease, due_at)
 
     def _enqueue_late(self, lease: Lease, runner: Runner) -> None:
         self._late_at[lease] = math.inf
         name = (lease.late_run, "locks" if lease.key is None else runner.group_of(lease.key))
-        self._queue(name, self._renew_late, is_batched=lease.key is not None).leases.append(lease)
+        self._queue(name, self._renew_late, SPARE_CREW if lease.key is None else BATCH_CREW).leases.append(lease)
 
-    def _queue(self, name: Hashable, work: Callable[[list[Lease]], None], *, is_batched: bool) -> _Queue:
+    def _queue(self, name: Hashable, work: Callable[[list[Lease]], None], crew: _Crew) -> _Queue:
         if name not in self._queues:
-            self._queues[name] = _Queue(work, is_batched=is_batched)
+            self._queues[name] = _Queue(work, crew)
         return self._queues[name]
 
     def _start_workers(self) -> None:
         with suppress(RuntimeError):  # The system has no thread left. The next round tries again.
             for queue in self._queues.values():
-                for _ in range(min(len(queue.leases), (1 if queue.is_batched else WORKERS_MAX) - queue.workers)):
+                for _ in range(queue.workers_lacking(time.monotonic()) if queue.leases else 0):
                     threading.Thread(target=self._work, args=(queue,), name="dkv-renewal", daemon=True).start()
                     queue.workers += 1
 
     # The workers
 
     def _work(self, queue: _Queue) -> None:
+        worker = object()
         try:
             while queue.leases:
                 with self._lock:
+                    queue.busy_since[worker] = time.monotonic()
                     count = len(queue.leases) if queue.is_batched else min(1, len(queue.leases))
                     taken = [queue.leases.popleft() for _ in range(count)]
                 queue.work(taken)
         finally:
             with self._lock:
                 queue.workers -= 1
+                queue.busy_since.pop(worker, None)
                 self._start_workers()
 
     def _report(self, leases: list[Lease]) -> None:

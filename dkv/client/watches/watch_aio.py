@@ -102,6 +102,7 @@ class AsyncWatch:
         self._step: asyncio.Task[None] | None = None
         self._watching, self._lock, self._clock, self._connected = watching, lock, clock, connected
         self._response: aiohttp.ClientResponse | None = None
+        self._reading = asyncio.Lock()
         self._reader = StreamReader()
         self._received: deque[tuple[str, WatchEvent | None]] = deque()
         self._is_closed, self._tls = False, tls
@@ -126,12 +127,15 @@ class AsyncWatch:
                 self._watching.token, event = self._received.popleft()
                 if event is not None:
                     return event
-            if self._step is not None:
-                await self._finish_step()
-            elif self._response is None:
-                await self._connect()
-            else:
-                await self._take_step(self._read(self._response))
+            async with self._reading:
+                if self._received or self._is_closed:  # Another task has been here meanwhile.
+                    continue
+                if self._step is not None:
+                    await self._finish_step()
+                elif self._response is None:
+                    await self._connect()
+                else:
+                    await self._take_step(self._read(self._response))
         raise StopAsyncIteration
 
     async def aclose(self) -> None:
@@ -141,7 +145,8 @@ class AsyncWatch:
 
     async def __aenter__(self) -> AsyncWatch:
         try:
-            await self._connect()
+            async with self._reading:
+                await self._connect()
         except BaseException:  # No ``__aexit__`` follows.
             await self._stop()
             raise

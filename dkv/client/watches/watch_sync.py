@@ -31,7 +31,7 @@ READ_S_MIN = 0.005
 
 
 class Watch:
-    """A blocking iterator over changes, for one reader. Any thread or signal handler may ``close`` it.
+    """A blocking iterator over changes. Each goes to one reader. Any thread or signal handler may ``close`` it.
 
     After a failure it resumes by itself, at another node if need be. It raises ``Compacted`` if changes were missed,
     ``ClusterReplaced`` if another cluster has taken the place of its own, and another ``DkvError`` if no node has

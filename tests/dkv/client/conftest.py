@@ -90,10 +90,13 @@ class ScriptedNode:
                     with self._arrived:
                         self.seen.append(request)
                         self._arrived.notify_all()
-                    if not self._act(connection, self.script.pop(0) if len(self.script) > 1 else self.script[0]):
+                    if not self._act(connection, self.answer(request)):
                         return
             except OSError:
                 return
+
+    def answer(self, request: Seen) -> Answer:
+        return self.script.pop(0) if len(self.script) > 1 else self.script[0]
 
     def _act(self, connection: socket.socket, answer: Answer) -> bool:
         if answer.silent:

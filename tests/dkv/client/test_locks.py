@@ -288,7 +288,7 @@ def test_one_object_is_one_holder(node: Any) -> None:
     node.script = [Answer(body=HELD), Answer(body=GONE)]
     with Client(node.address) as client:
         lock = client.lock("jobs", ttl=10)
-        with lock, pytest.raises(BadArgument, match="make one for each holder"):
+        with lock, pytest.raises(BadArgument, match="not reentrant"):
             lock.__enter__()
         with pytest.raises(LockLost, match="within its block only"):
             _ = lock.token

@@ -5,15 +5,27 @@ import json
 import math
 import threading
 import time
+from functools import partial
 
 import pytest
 
 from dkv.client import AsyncClient, Client
-from dkv.client.locking.renewals import BATCH_COMMANDS_MAX, WORKERS_MAX, Renewals, Runner, renew_together
+from dkv.client.locking import locks
+from dkv.client.locking.renewals import (
+    BATCH_COMMANDS_MAX,
+    BATCH_CREW,
+    LOCK_CREW,
+    SPARE_CREW,
+    Renewals,
+    Runner,
+    renew_together,
+)
 from dkv.client.requests import calls
 from dkv.client.requests.protocol import Answer
+from dkv.client.requests.steps import Done
 from dkv.errors import Forbidden, Unreachable
 from tests.dkv.client import conftest
+from tests.dkv.client.model import NODES, Run, reply
 from tests.system.processes import PATIENCE_S, eventually
 
 
@@ -69,15 +81,59 @@ def cluster():
     assert cluster.closed.wait(PATIENCE_S), "a thread stays although nothing is left to renew"
 
 
-def test_what_stalls_takes_few_threads_and_delays_no_other_renewal(cluster):
-    for number in range(100):
-        cluster.keep(Lease(f"s{number}"))
+def test_what_stalls_takes_a_limited_number_of_threads_and_delays_no_other_queue(cluster):
+    for number in range(LOCK_CREW.most + 20):
         cluster.keep(Lease(f"s{number}", is_lock=True))
         cluster.keep(Lease(f"a{number}", end=0, on_lost=cluster.stall))
-    eventually(lambda: len(cluster.stalled), 1 + 2 * WORKERS_MAX)
+    cluster.keep(Lease("s"))
+    eventually(lambda: len(cluster.stalled), 1 + LOCK_CREW.most + SPARE_CREW.most)
     healthy = cluster.keep(Lease("a"))
     eventually(lambda: healthy.renewals > 5, True)
-    assert len(cluster.stalled) == 1 + 2 * WORKERS_MAX
+    assert len(cluster.stalled) == 1 + LOCK_CREW.most + SPARE_CREW.most
+
+
+def test_no_lock_waits_behind_those_that_hang(cluster):
+    for number in range(100):
+        cluster.keep(Lease(f"s{number}", is_lock=True))
+    healthy = cluster.keep(Lease("a", is_lock=True))
+    eventually(lambda: healthy.renewals > 5, True)
+
+
+def test_no_key_waits_behind_a_batch_of_its_group_that_hangs(cluster):
+    cluster.keep(Lease("s"))
+    eventually(lambda: len(cluster.stalled), 1)
+    cluster.keep(Lease("s2"))
+    eventually(lambda: len(cluster.stalled), 2)
+
+
+def behind_a_balancer(delay_s, addresses, renewals):
+    """Renew locks in virtual time, with the two thirds of 10 s that they have. ``delay_s(rng)`` is a request's."""
+    most_open = 0
+
+    def serve(send, trace, deliver):
+        nonlocal most_open
+        most_open = max(most_open, len(trace.operation.unanswered) if trace else 0)
+        run.after(delay_s(run.rng), partial(deliver, reply({"token": 7, "ttl": 10, "waited": 0})))
+
+    run = Run(serve, addresses=addresses)
+    for number in range(renewals):
+        run.after(number / 300, partial(run.call, locks.renew("l", "me", 10, 7), 20 / 3))
+    run.finish()
+    assert all(isinstance(trace.end, Done) for trace in run.traces)
+    return run, most_open
+
+
+@pytest.mark.parametrize("addresses", [NODES[:1], NODES[:2]])
+def test_a_renewal_gets_past_a_frozen_node_behind_balancers(addresses):
+    run, most_open = behind_a_balancer(lambda rng: rng.choice([0.005, 0.005, math.inf]), addresses, 1000)
+    assert sum(trace.took_s for trace in run.traces) / 1000 < 0.15, "a worker must manage eight renewals a second"
+    assert most_open <= 3
+
+
+@pytest.mark.parametrize(("delay_s", "requests_max"), [(0.005, 1), (0.15, 1.5), (3.0, 16)])
+def test_copies_spare_a_quick_cluster_and_do_not_starve_a_slow_one(delay_s, requests_max):
+    run, _ = behind_a_balancer(lambda rng: delay_s, NODES[:1], 50)
+    assert sum(send.request.method == "PUT" for send in run.sent) <= 50 * requests_max
 
 
 def test_a_loss_is_reported_while_its_renewal_hangs(cluster):
@@ -102,7 +158,8 @@ def test_late_renewals_share_batches_and_end_with_the_stall(cluster):
         lease.ttl_s, lease.late_run = 1.0, other_way.run
         cluster.keep(lease)
     eventually(lambda: min(lease.renewals for lease in leases) >= 2, True)
-    assert (len(cluster.stalled), max(other_way.sizes) > 1) == (1, True)
+    assert len(cluster.stalled) <= BATCH_CREW.most
+    assert max(other_way.sizes) > 1
     cluster.resume.set()
     eventually(lambda: len(cluster.renewals._late_at), 0)
 

@@ -1,0 +1,364 @@
+"""Threads and tasks that share the clients' objects, as they would share a ``threading.Lock`` or an iterator."""
+
+import asyncio
+import json
+import os
+import random
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import ContextVar
+from functools import partial
+from itertools import count
+from urllib.parse import parse_qsl, urlsplit
+
+import pytest
+
+from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, Locked, LockLost, Set
+from tests.dkv.client.conftest import Answer, ScriptedNode
+from tests.system.processes import PATIENCE_S, eventually
+
+KEYS = [f"k{number:03}" for number in range(120)]
+
+
+class Store(ScriptedNode):
+    """Grants every request for a lock, so that only the client keeps its callers apart. ``most`` had it at once."""
+
+    def __init__(self):
+        super().__init__()
+        self.tokens, self.holders, self.most, self.is_revoked = count(1), set(), 0, False
+
+    def answer(self, request):
+        url = urlsplit(request.path)
+        query = dict(parse_qsl(url.query))
+        if url.path == "/v1/watch":
+            events = [f"id: {key}\ndata: {json.dumps({'kind': 'set', 'key': key, 'revision': 1})}\n\n" for key in KEYS]
+            start = KEYS.index(query["from"]) + 1 if "from" in query else 0
+            return Answer(
+                body="".join(events[start : start + 40]).encode(), headers={"Content-Type": "text/event-stream"}
+            )
+        if url.path == "/v1/kv":
+            end = int(query.get("token", 0)) + 5
+            items = [{"key": key, "revision": 1} for key in KEYS[end - 5 : end]]
+            return Answer(body={"items": items, "next": str(end) if end < len(KEYS) else None, "token": "t"})
+        if url.path == "/v1/txn":
+            return Answer(body={"succeeded": True, "replies": [{"val": None, "revision": 1}]})
+        if url.path == "/":
+            return Answer(body={"val": request.command["key"], "revision": 7})
+        if request.method == "DELETE":
+            self.holders.discard(query["id"])
+            return Answer(body={"found": True})
+        if "token" in query and self.is_revoked:
+            return Answer(409, {"error": "Revoked.", "code": "LOCK_LOST"})
+        self.holders.add(query["id"])
+        self.most = max(self.most, len(self.holders))
+        token = int(query.get("token") or next(self.tokens))
+        return Answer(body={"token": token, "ttl": float(query["ttl"]), "waited": 0.0})
+
+
+@pytest.fixture
+def store():
+    yield (store := Store())
+    store.stop()
+
+
+@pytest.fixture
+def client(store):
+    interval_s = sys.getswitchinterval()
+    sys.setswitchinterval(1e-5)
+    with Client(store.address, PATIENCE_S) as client:
+        yield client
+    sys.setswitchinterval(interval_s)
+
+
+def in_thread(work):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(work).result()
+
+
+def in_threads(work, seed):
+    with ThreadPoolExecutor(6) as pool:
+        return list(pool.map(work, [random.Random(seed * 6 + number) for number in range(6)]))
+
+
+async def in_tasks(work, seed):
+    return await asyncio.gather(*(work(random.Random(seed * 6 + number)) for number in range(6)))
+
+
+def judge_turns(store, lock, turns):
+    tokens = [token for token, _ in turns]
+    assert tokens == sorted(set(tokens)), "each turn has a greater token"
+    assert not any(held.is_held for _, held in turns)
+    assert len(lock._entries) == 0
+    eventually(lambda: store.holders, set())
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_threads_take_turns(store, client, seed):
+    lock, inside, turns = client.election("a").campaign(ttl=600), [], []
+
+    def use(held, rng):
+        inside.append(held)
+        time.sleep(rng.random() / 1000)
+        assert (inside, lock.token) == ([held], held.token)
+        assert not any(earlier.is_held for _, earlier in turns)
+        turns.append((held.token, inside.pop()))
+
+    def work(rng):
+        for _ in range(8):
+            if rng.random() < 0.5:
+                with lock as held:
+                    use(held, rng)
+            else:
+                use(held := lock.acquire(), rng)
+                rng.choice([lock, held]).release()
+
+    in_threads(work, seed)
+    assert (len(turns), store.most) == (48, 1)
+    judge_turns(store, lock, turns)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_tasks_of_several_loops_take_turns_and_may_be_cancelled(store, seed):
+    client, inside, turns = AsyncClient(store.address, PATIENCE_S), [], []
+    lock = client.lock("a")
+
+    async def turn(rng):
+        async with lock as held:
+            inside.append(held)
+            try:
+                await asyncio.sleep(rng.random() / 1000)
+                assert (inside, lock.token) == ([held], held.token)
+                turns.append((held.token, held))
+            finally:
+                inside.pop()
+
+    async def work(rng):
+        with suppress(TimeoutError):
+            await asyncio.wait_for(turn(rng), rng.random() / 50)
+        await turn(rng)
+
+    in_threads(lambda rng: asyncio.run(in_tasks(work, rng.randrange(99))), seed)
+    assert len(turns) >= 36
+    store.holders.clear()  # This store may grant a cancelled request after its release. A node does not.
+    judge_turns(store, lock, turns)
+
+
+def test_with_one_user_the_object_answers_any_thread_and_with_several_only_the_holder(client):
+    lock = client.lock("a")
+    with lock as first:
+        assert in_thread(lambda: (lock.token, first.token)) == (1, 1)
+    in_thread(lambda: lock.acquire().release())
+    with lock as third:
+        assert (lock.token, in_thread(lambda: (lock.is_held, third.token))) == (3, (False, 3))
+        with pytest.raises(LockLost, match="answers only the holder"):
+            in_thread(lock.check)
+        with pytest.raises(LockLost):
+            first.check()
+
+
+def test_a_handle_can_be_entered_again_and_still_shows_workers_no_later_token(client):
+    with client.lock("a") as lock:
+        pass
+    with lock:
+        assert (lock.token, in_thread(lambda: lock.is_held)) == (2, False)
+
+
+@pytest.mark.parametrize("timeout", [0, 0.02])
+def test_the_timeout_covers_the_wait_for_a_turn(store, client, timeout):
+    lock = client.lock("a", timeout=timeout, label="me")
+
+    async def in_loop():
+        async with AsyncClient(store.address, PATIENCE_S) as aio, aio.lock("a", timeout=timeout) as held:
+            with pytest.raises(Locked, match="timeout="):
+                await asyncio.create_task(held.acquire())
+
+    with lock, pytest.raises(Locked, match="timeout=") as refused:
+        in_thread(lock.acquire)
+    assert refused.value.details["holder"]["label"] == "me"
+    asyncio.run(in_loop())
+    assert [seen.method for seen in store.seen] == ["PUT", "DELETE"] * 2
+
+
+def test_the_cluster_gets_what_is_left_of_the_timeout(store, client):
+    lock = client.lock("a", timeout=9)
+    with ThreadPoolExecutor(1) as pool, lock:
+        pool.submit(lambda: lock.acquire().release())
+        eventually(lambda: len(lock._entries), 2)
+        time.sleep(0.1)
+    assert float(dict(parse_qsl(store.seen[2].path))["wait"]) < 8.95
+
+
+def test_nobody_releases_the_grant_of_another(client):
+    lock = client.lock("a", timeout=0)
+
+    def careless():
+        try:
+            lock.acquire()
+        finally:
+            lock.release()
+
+    first = lock.acquire()
+    with pytest.raises(BadArgument, match="has not acquired"):
+        in_thread(careless)
+    in_thread(first.release)
+    with lock as second:
+        for stray in (first, second, lock):
+            with pytest.raises(BadArgument):
+                stray.release()
+        second.check()
+
+
+@pytest.mark.asyncio
+async def test_a_task_may_release_what_a_finished_task_has_acquired(store):
+    async with AsyncClient(store.address, PATIENCE_S) as client:
+        lock = client.lock("a")
+        for _ in range(2):
+            await asyncio.create_task(lock.acquire())
+            await lock.release()
+        async with lock:
+            with pytest.raises(BadArgument, match="not reentrant"):
+                await lock.acquire()
+
+
+def test_closing_the_client_ends_the_wait_for_a_turn(store, client):
+    async def in_loop():
+        aio = AsyncClient(store.address, PATIENCE_S)
+        async with aio.lock("a") as held:
+            waiter = asyncio.create_task(held.acquire())
+            await asyncio.sleep(0)
+            await aio.close()
+            with pytest.raises(ClientClosed):
+                await waiter
+
+    with ThreadPoolExecutor(1) as pool, client.lock("a") as lock:
+        waiter = pool.submit(lock.acquire)
+        eventually(lambda: len(lock._entries), 2)
+        client.close()
+        assert isinstance(waiter.exception(PATIENCE_S), ClientClosed)
+    asyncio.run(in_loop())
+
+
+def test_a_forked_child_inherits_no_turn(store, client, monkeypatch):
+    lock, pid = client.lock("a", timeout=0), os.getpid()
+    with lock as parents:
+        with monkeypatch.context() as child:
+            child.setattr(os, "getpid", lambda: pid + 1)
+            with lock as own:
+                assert (own.token, parents.is_held) == (2, False)
+            with pytest.raises(LockLost, match="forked"):
+                lock.__exit__(None, None, None)
+        assert parents.token == 1
+    assert dict(parse_qsl(store.seen[1].path))["label"].endswith(f":{pid + 1}")
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_an_ephemeral_key_lets_one_in(client, seed):
+    key, inside = client.ephemeral("a", "v", ttl=600), []
+
+    def work(rng):
+        entered = 0
+        for _ in range(30):
+            time.sleep(rng.random() / 1000)
+            with suppress(BadArgument), key:
+                inside.append(rng)
+                key.set("w")
+                assert inside == [rng]
+                entered += bool(inside.pop())
+        return entered
+
+    assert sum(in_threads(work, seed)) > 0
+    assert not client._renewals._due
+
+
+def test_threads_share_a_client_a_transaction_a_scan_and_a_watch(client):
+    scan, txn, changed = client.keys(), client.txn().then(Set("a", "v")), []
+
+    def work(rng):
+        keys = []
+        for key in scan:
+            assert txn.commit() if rng.random() < 0.2 else client.get(key) == key
+            keys.append(key)
+        for event in watch:
+            changed.append(event.key)
+            if len(changed) == len(KEYS):
+                watch.close()
+        return keys
+
+    with client.watch() as watch:
+        assert sorted(key for keys in in_threads(work, 0) for key in keys) == sorted(changed) == KEYS
+
+
+@pytest.mark.asyncio
+async def test_tasks_share_a_client_a_transaction_a_scan_a_watch_and_an_ephemeral_key(store):
+    async with AsyncClient(store.address, PATIENCE_S) as client:
+        scan, txn, watch, changed = client.keys(), client.txn().then(Set("a", "v")), client.watch(), []
+        ephemeral, entered = client.ephemeral("a", "v"), []
+
+        async def work(rng):
+            keys = []
+            with suppress(BadArgument):
+                async with ephemeral:
+                    entered.append(rng)
+            async for key in scan:
+                assert await txn.commit() if rng.random() < 0.2 else await client.get(key) == key
+                keys.append(key)
+            async for event in watch:
+                changed.append(event.key)
+                await (watch.aclose() if len(changed) == len(KEYS) else asyncio.sleep(0))
+            return keys
+
+        assert sorted(key for keys in await in_tasks(work, 0) for key in keys) == changed == KEYS
+        assert len(entered) == 1
+
+
+# on_lost
+
+WHO = ContextVar("who")
+
+
+async def stop_work(told):
+    await asyncio.sleep(0)
+    told.put_nowait(WHO.get())
+
+
+class Stopper:
+    def __init__(self, told):
+        self.told = told
+
+    async def __call__(self):
+        await stop_work(self.told)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("make", [lambda told: partial(stop_work, told), lambda told: lambda: stop_work(told), Stopper])
+async def test_on_lost_may_be_a_coroutine_function(store, make):
+    told, store.is_revoked = asyncio.Queue(), True
+    WHO.set("the leader")
+    async with AsyncClient(store.address, PATIENCE_S) as client:
+        held = await client.election("a").campaign(ttl=0.5, timeout=0, on_lost=make(told)).acquire()
+        assert await asyncio.wait_for(told.get(), PATIENCE_S) == "the leader"
+        with pytest.raises(LockLost):
+            await held.release()
+
+
+@pytest.mark.asyncio
+async def test_an_ephemeral_key_runs_it_too_and_the_loop_hears_of_its_failure(node):
+    node.script = [node.script[0], Answer(409, {"error": "No.", "code": "CAS_MISMATCH", "revision": 9})]
+    failures = asyncio.Queue()
+    asyncio.get_running_loop().set_exception_handler(lambda loop, context: failures.put_nowait(context["exception"]))
+
+    async def fail():
+        raise ZeroDivisionError
+
+    async with AsyncClient(node.address, PATIENCE_S) as client, client.ephemeral("a", "v", ttl=0.1, on_lost=fail):
+        assert isinstance(await asyncio.wait_for(failures.get(), PATIENCE_S), ZeroDivisionError)
+
+
+@pytest.mark.parametrize("on_lost", [stop_work, partial(stop_work, None), Stopper(None), "stop", lambda: (yield)])
+def test_the_blocking_client_refuses_what_it_cannot_run_before_it_takes_anything(store, client, on_lost):
+    for take in (partial(client.lock, "a"), client.election("a").campaign, partial(client.ephemeral, "a", "v")):
+        with pytest.raises(BadArgument, match="on_lost"):
+            take(on_lost=on_lost)
+    assert not store.seen
