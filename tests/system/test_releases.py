@@ -13,7 +13,8 @@ from tests.system.releases import COMMITS, archive, unpacked
 
 @pytest.mark.parametrize("version", COMMITS)
 def test_each_commit_is_of_its_version(tmp_path: Path, version: str) -> None:
-    assert f'__version__ = "{version}"' in (unpacked(version, tmp_path) / "dkv" / "__init__.py").read_text()
+    public = version.partition("+")[0]
+    assert f'__version__ = "{public}"' in (unpacked(version, tmp_path) / "dkv" / "__init__.py").read_text()
 
 
 @pytest.mark.skipif(shutil.which("git") is None, reason="git is not installed")
