@@ -388,9 +388,8 @@ def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
     A flag that was not given is absent or None. Raises ``StartupError``.
     """
     given = {name: (_flag(name), value) for name, value in flags.items() if value not in (None, (), "")}
-    variables = {name: f"DKV_{name.upper()}" for name in (*_PARSE, "config")}
     from_environ = {
-        name: (variable, environ[variable]) for name, variable in variables.items() if environ.get(variable)
+        name: (variable, environ[variable]) for name, variable in VARIABLES.items() if environ.get(variable)
     }
     file = {**from_environ, **given}.get("config")
     config_file = _path(*file) if file else None
@@ -695,3 +694,6 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "integrity": _table(IntegrityOptions),
 }
 """Setting → the parser of its text or TOML value."""
+
+VARIABLES = {name: f"DKV_{name.upper()}" for name in (*_PARSE, "config")}
+"""Setting → its environment variable."""

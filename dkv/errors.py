@@ -522,5 +522,7 @@ def die(error: BaseException) -> NoReturn:
         text = f"this node stops: {error}"
     else:
         text = f"this node is broken and stops: {error}\n{''.join(traceback.format_exception(error))}"
-    print(f"dkv: {text}", file=sys.stderr, flush=True)
-    os._exit(NodeExit.BROKEN)
+    try:
+        print(f"dkv: {text}", file=sys.stderr, flush=True)
+    finally:  # The node may have lost its terminal.
+        os._exit(NodeExit.BROKEN)

@@ -215,13 +215,8 @@ class ApiServer:
         )
         self._waits = KeyWaits(self._watches.ready_feed, self._clock)
         self._routes = Routes(self._resources(metrics), metrics)
-        self._hot = (
-            HotRoutes(
-                self._kv, self._watches, self._handling, forwarding, guard, store, metrics, self._clock, self._serve
-            )
-            if fast_lane
-            else None
-        )
+        parts = self._kv, self._watches, self._handling, forwarding, guard, store, metrics
+        self._hot = HotRoutes(*parts, self._clock, self._serve) if fast_lane else None
         self._lanes: Lanes | None = None
         self._server: web.Server | None = None
         self._listeners: list[asyncio.Server] = []

@@ -172,7 +172,7 @@ def program() -> None:
 @click.option("--fault-port", metavar="PORT", help="For tests only: a port on 127.0.0.1 that injects faults.")
 @click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* override it.")
 def serve(**flags: Any) -> None:
-    """Run a node until SIGTERM.
+    """Run a node until SIGTERM. SIGHUP reloads its certificate and root token.
 
     With an empty data directory it founds a new cluster, or joins one with --join; afterwards its own disk says where
     it belongs. Each setting may also come from the environment (DKV_DATA_DIR, ...).
@@ -197,6 +197,7 @@ def serve(**flags: Any) -> None:
     from dkv.cluster.set_aside import with_room_advice
     from dkv.config import load
     from dkv.node.process import serve_node
+    from dkv.node.variables import misspelt
 
     config, refusal = None, ""
     try:
@@ -205,6 +206,8 @@ def serve(**flags: Any) -> None:
     except* StartupError as group:
         refusal = str(_first(group))
     if refusal:
+        for warning in misspelt(os.environ) if config is None else ():  # It may be why a setting is missing.
+            click.echo(f"dkv: {warning}", err=True)
         sys.exit(_refuse(refusal if config is None else with_room_advice(refusal, config.data_dir)))
 
 

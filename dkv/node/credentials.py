@@ -1,4 +1,5 @@
-"""Loads a node's TLS certificate and root tokens at start, and reloads them whenever their files change."""
+"""Loads a node's TLS certificate and root tokens at start, and reloads them whenever their files change, or at a
+signal."""
 
 from __future__ import annotations
 
@@ -6,6 +7,7 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -43,18 +45,19 @@ class Renewal:
             time.sleep(POLL_INTERVAL_S)
             load()
 
-    def reload(self) -> None:
+    def reload(self, *, are_complete: bool = False) -> None:
         """Poll the files, and reload them if they have changed. Blocks.
 
         Files that belong together (a key and its certificate) are replaced one by one, so a load may fail in between. A
-        failure is therefore reported only if the files have not changed since the previous poll.
+        failure is therefore reported only if the files have not changed since the previous poll, or if the operator
+        has said that they ``are_complete``.
         """
         before, self._seen = self._seen, self._contents()
         if self._seen != self._loaded:
             try:
                 self._load()
             except StartupError as error:
-                if self._seen == before:
+                if are_complete or self._seen == before:
                     if not self.problem:
                         log.warning("the new files are not used, and the node goes on with the old ones: %s", error)
                     self.problem = str(error)
@@ -77,6 +80,8 @@ class Credentials:
         self._root_tokens: tuple[str, ...] = ()
         self._tls: Renewal | None = None
         self._tokens: Renewal | None = None
+        self._is_asked = asyncio.Event()
+        self._asked_by = ""
         if config.tls_cert is not None and config.tls_key is not None and config.tls_ca is not None:
             files = config.tls_cert, config.tls_key, config.tls_ca
             self._tls = Renewal(files, lambda: self._load_certificates(config, files))
@@ -92,18 +97,37 @@ class Credentials:
             guards_probes=config.probes == "token",
         )
 
-    async def follow(self) -> None:
-        """Poll the files until cancelled. Returns at once if there are no files to poll."""
-        while self._tls is not None or self._tokens is not None:
-            await asyncio.sleep(POLL_INTERVAL_S)
-            await asyncio.to_thread(self.reload)
+    def hurry(self, why: str) -> None:
+        """Have ``follow`` reload at once, and log the result. ``why`` names the signal."""
+        self._asked_by = why
+        self._is_asked.set()
 
-    def reload(self) -> None:
+    async def follow(self, reloading: Callable[[], AbstractContextManager[None]]) -> None:
+        """Poll the files until cancelled. A reload that ``hurry`` has asked for runs within ``reloading()``."""
+        renewals = [each for each in (self._tokens, self._tls) if each is not None]
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_INTERVAL_S if renewals else None):
+                    await self._is_asked.wait()
+            if not self._is_asked.is_set():
+                await asyncio.to_thread(self.reload)
+                continue
+            self._is_asked.clear()
+            with reloading():
+                await asyncio.to_thread(self.reload, are_complete=True)
+            if problems := [each.problem for each in renewals if each.problem]:
+                log.warning("%s: the reload failed, and old files stay in use: %s", self._asked_by, " ".join(problems))
+            elif renewals:
+                log.info("%s: reloaded; the present certificate and token files are in use", self._asked_by)
+            else:
+                log.info("%s: nothing to reload, because this node has no certificate or token file", self._asked_by)
+
+    def reload(self, *, are_complete: bool = False) -> None:
         """Poll the token file and the TLS files once, and reload those that have changed. Blocks."""
         if self._tokens is not None:
-            self._tokens.reload()
+            self._tokens.reload(are_complete=are_complete)
         if self._tls is not None and self.certificates is not None:
-            self._tls.reload()
+            self._tls.reload(are_complete=are_complete)
             self.certificates.problem = self._tls.problem
 
     def _load_certificates(self, config: Config, files: tuple[Path, Path, Path]) -> None:

@@ -64,6 +64,7 @@ from dkv.node.listeners import Listeners, listen
 from dkv.node.mending import Mending, former_self
 from dkv.node.replacement import ReplacementNotifier, SuccessorDetector
 from dkv.node.status import DAMAGED, Components, NodeOperations
+from dkv.node.systemd import ServiceManager
 from dkv.node.unhandled import handle_unhandled
 from dkv.node.wiring import Wiring
 from dkv.protocol import cluster_header
@@ -119,14 +120,16 @@ log = logging.getLogger(__name__)
 class Node:
     """One run of a node, from start to stop. To mend itself or change clusters, a process runs another ``Node``."""
 
-    def __init__(self, config: Config, raft: socket.socket | None = None, before: Node | None = None) -> None:
+    def __init__(
+        self, config: Config, manager: ServiceManager, raft: socket.socket | None = None, before: Node | None = None
+    ) -> None:
         """Create the parts that need no storage.
 
         ``raft``: the Raft socket, if ``dkv.node.process`` has already bound it.
         ``before``: this process's previous ``Node``, which passes on the damage that it found and its lock on the data
         directory.
         """
-        self._config, self._raft_socket = config, raft
+        self._config, self._manager, self._raft_socket = config, manager, raft
         self.damage: Damaged | None = None if before is None else before.damage
         self.lock: DirectoryLock | None = None if before is None else before.lock
         self._files: Files
@@ -179,6 +182,16 @@ class Node:
         if not self._stopped.done():
             log.info("stopping: %s", why)
             self._stopped.set_result(why)
+        if not self._starts_anew:
+            self._manager.stopping()
+
+    def reload(self, why: str) -> None:
+        """Read the certificate and the root tokens again, without waiting for the next poll."""
+        self._credentials.hurry(why)
+
+    def describe(self) -> str:
+        """Say in a few words what the node is doing, for the service manager."""
+        return self._operations.describe()
 
     def stop_for_good(self, why: str) -> None:
         """Stop a node that is no longer a member. It also leaves gossip, so that the others do not wait for it."""
@@ -227,7 +240,7 @@ class Node:
     async def _run_until_stopped(self, life: Coroutine[Any, Any, None], lock: DirectoryLock) -> None:
         try:
             async with asyncio.TaskGroup() as self._group:
-                self._spawn(self._credentials.follow())
+                self._spawn(self._credentials.follow(self._manager.reloading))
                 self._spawn(_watch_directory(lock))
                 self._spawn(life)
                 await self._stopped
@@ -255,6 +268,8 @@ class Node:
         me_identity = identity.identity if identity else identities.draw(config.id)
         me = MemberInfo(me_identity, config.id, str(listeners.rest), str(listeners.raft))
         gossip_agent = await self._gossip(me, identity, listeners, hints)
+        if identity is None:  # It has nothing to load, and may wait long for other nodes.
+            self._manager.ready()
         finder = OlderClusterFinder(gossip_agent, self._calls.call, partial(self._prove, me), self._clock)
         returns = set_aside.was_member(config.data_dir)
         may_found = identity is None and not returns
@@ -276,6 +291,7 @@ class Node:
         gc.set_threshold(GC_THRESHOLD, 20, 50)
         await components.peers.start(listeners.raft_socket)
         self._start_raft(components)
+        self._manager.ready()
         self._spawn(self._stop_when_replaced(storage, identity, detector))
         self._spawn(ReplacementNotifier(components, self._prove, self._clock).run())
         if stored and not await detector.may_serve():
@@ -563,6 +579,7 @@ class Node:
         listeners = await self._listen()
         me = MemberInfo(identities.draw(config.id), config.id, str(listeners.rest), str(listeners.raft))
         gossip_agent = await self._gossip(me, None, listeners, hints)
+        self._manager.ready()
         _tell({"event": "damaged", "id": me.name, "rest": me.rest, "pid": os.getpid(), "what": found.what})
         permit = await mending.wait_permit(gossip_agent)
         if permit is Step.GO_ON and found.group is not None:
@@ -606,6 +623,7 @@ class Node:
     async def _stop_after_delay(self, components: Components, why: str) -> None:
         """Serve as a follower until load balancers have turned away. Any other reason to stop does not wait for it."""
         log.info("stopping in %g s: %s", self._config.shutdown_delay, why)
+        self._manager.stopping()
         self._server.announce_stop()
         await asyncio.gather(self._hand_over(components), asyncio.sleep(self._config.shutdown_delay))
         self.stop(why)

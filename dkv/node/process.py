@@ -1,4 +1,4 @@
-"""Runs a node as a process: sets up its limit on open files, its logging and its event loop."""
+"""Runs a node as a process: sets up its limit on open files, its logging, its signals and its event loop."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import logging
 import os
 import resource
 import socket
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import uvloop
 
@@ -16,8 +16,10 @@ from dkv.cluster import set_aside
 from dkv.config import Config
 from dkv.errors import StartupError
 from dkv.net.door import LISTEN_BACKLOG, bind
+from dkv.node.systemd import ServiceManager
+from dkv.node.variables import misspelt
 from dkv.raft.storage.data_directory import check_access
-from dkv.runtime import logs
+from dkv.runtime import logs, reload_signals
 
 OPEN_FILES = (1 << 20, 10_240)
 """The open-file limits to try if the system refuses to raise the soft limit to the hard one. They are the maxima of
@@ -27,15 +29,19 @@ Linux (``fs.nr_open``) and macOS (``OPEN_MAX``).
 
 def serve_node(config: Config) -> None:
     """Run a node until it is told to stop. Raises ``StartupError``, perhaps in an exception group."""
+    reload_signals.ignore()
     allow_open_files()
     check_access(config.data_dir)
     log = logs.setup(config.id, level=config.log_level)
     raft = _listen_early(config)
-    for remark in config.remarks():
+    for remark in (*misspelt(os.environ), *config.remarks()):
         logging.getLogger(__name__).warning(remark)
     try:
-        with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            runner.run(_node(config, raft))
+        with (
+            closing(ServiceManager(os.environ)) as manager,
+            asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner,
+        ):
+            runner.run(_node(config, raft, manager))
     finally:
         log.stop()
 
@@ -72,7 +78,7 @@ def allow_open_files() -> None:
             return
 
 
-async def _node(config: Config, raft: socket.socket | None) -> None:
+async def _node(config: Config, raft: socket.socket | None, manager: ServiceManager) -> None:
     # Importing aiohttp creates a TLS context with all of the system's certificates, which takes an eighth of a start. A
     # node does not need them, as it trusts only the authorities of --tls-ca.
     os.environ.setdefault("SSL_CERT_FILE", os.devnull)
@@ -80,8 +86,14 @@ async def _node(config: Config, raft: socket.socket | None) -> None:
 
     gc.freeze()
     gc.enable()
-    node = Node(config, raft)
-    while await node.run():
-        node = Node(config, before=node)
-        gc.unfreeze()  # The previous node's frozen state is garbage now.
-        gc.collect()
+    loop, node = asyncio.get_running_loop(), Node(config, manager, raft)
+    following = loop.create_task(manager.follow(lambda: node.describe()))
+    try:
+        with reload_signals.handled_by(lambda name: loop.call_soon_threadsafe(lambda: node.reload(name))):
+            while await node.run():
+                node = Node(config, manager, before=node)
+                gc.unfreeze()  # The previous node's frozen state is garbage now.
+                gc.collect()
+    finally:
+        manager.stopping()
+        following.cancel()

@@ -142,6 +142,17 @@ class NodeOperations:
 
     # ---- Queries
 
+    def describe(self) -> str:
+        """Say in a few words what the node is doing. In a sharded cluster, the role is that in the home group."""
+        if self._mending is not None:
+            return self._damaged(self._mending).message
+        if self._components is None:
+            return "starting: it loads its data, or waits to be let into the cluster"
+        replica = self._components.replica
+        if replica.is_leader:
+            return "leader"
+        return f"{replica.role()}, {'no leader' if replica.leader is None else f'led by {name_in(replica.leader)}'}"
+
     def leader(self) -> LeaderHint | None:
         components = self._require_components()
         return components.directory.hint(components.replica.leader)

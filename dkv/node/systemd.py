@@ -1,0 +1,141 @@
+"""Tells systemd how the node is, by the protocol of ``sd_notify(3)``. Without ``NOTIFY_SOCKET`` it does nothing.
+
+The node is *ready* once it listens and has loaded its data. It waits for no other node, or the first node of a stopped
+cluster would never start. ``/readyz`` says whether it serves.
+
+Invariant: no call blocks, and no failure to reach systemd harms the node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import socket
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from typing import Final
+
+STATUS_INTERVAL_S: Final = 0.5
+"""How often the node's role is looked at. It is sent only when it has changed."""
+
+FEEDS_PER_TIMEOUT: Final = 4
+"""How often the watchdog is fed within its timeout. The event loop may thus stall for three quarters of it."""
+
+EXTEND_INTERVAL_S = 1.0
+EXTENSION_S: Final = 60
+"""Until the node is ready, it asks for ``EXTENSION_S`` more after each ``EXTEND_INTERVAL_S`` in which it has worked. A
+start that hangs on its disk still times out.
+"""
+
+WORK_S_MIN: Final = 0.001
+"""The processor time in one interval from which the start counts as working."""
+
+UNSENT_MAX: Final = 16
+"""How many messages are kept for another attempt while systemd's queue is full."""
+
+log = logging.getLogger(__name__)
+
+
+def watchdog_timeout_s(environ: Mapping[str, str], pid: int) -> float | None:
+    """Return the timeout of the watchdog that watches the process ``pid``, as ``sd_watchdog_enabled(3)`` does."""
+    text = environ.get("WATCHDOG_USEC", "")
+    if not (text.isascii() and text.isdigit() and len(text) <= 20) or environ.get("WATCHDOG_PID", str(pid)) != str(pid):
+        return None
+    return int(text) / 1e6 or None
+
+
+class ServiceManager:
+    """The link to the service manager that ``environ`` names, from construction to ``close``."""
+
+    def __init__(self, environ: Mapping[str, str]) -> None:
+        name = environ.get("NOTIFY_SOCKET", "")
+        self._address = f"\0{name[1:]}" if name.startswith("@") else name
+        self._watchdog_s = watchdog_timeout_s(environ, os.getpid())
+        self._unsent: deque[str] = deque(maxlen=UNSENT_MAX)
+        self._is_ready = self._is_stopping = self._has_warned = False
+        self._start_is_over = threading.Event()
+        self._socket: socket.socket | None = None
+        if name:
+            self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+            self._socket.setblocking(False)
+            # A thread, because the imports and the reading of the log block the main thread.
+            threading.Thread(target=self._extend_start, name="start", daemon=True).start()
+
+    def ready(self) -> None:
+        """Report that the start is over. Further calls have no effect."""
+        if not self._is_ready and not self._is_stopping:
+            self._is_ready = True
+            self._start_is_over.set()
+            self._tell("READY=1")
+
+    @contextmanager
+    def reloading(self) -> Iterator[None]:
+        """Report a reload that lasts for the block. During the start, its end must not be taken for readiness."""
+        is_told = self._is_ready and not self._is_stopping
+        if is_told:
+            self._tell(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
+        try:
+            yield
+        finally:
+            if is_told and not self._is_stopping:
+                self._tell("READY=1")
+
+    def stopping(self) -> None:
+        """Report that the process is about to end. Further calls have no effect."""
+        if not self._is_stopping:
+            self._is_stopping = True
+            self._start_is_over.set()
+            self._tell("STOPPING=1\nSTATUS=stopping")
+
+    async def follow(self, describe: Callable[[], str]) -> None:
+        """Feed the watchdog, and report each change of ``describe()``, until cancelled."""
+        interval_s = min(STATUS_INTERVAL_S, (self._watchdog_s or float("inf")) / FEEDS_PER_TIMEOUT)
+        told, fed_at = "", float("-inf")
+        while self._socket is not None:
+            if not self._is_stopping and (status := describe()) != told:
+                told = status
+                self._unsent.append(f"STATUS={' '.join(status.split())}")
+            self._flush()
+            now = time.monotonic()
+            is_due = self._watchdog_s is not None and now + interval_s > fed_at + self._watchdog_s / FEEDS_PER_TIMEOUT
+            if is_due and self._send("WATCHDOG=1"):
+                fed_at = now
+            await asyncio.sleep(interval_s)
+
+    def close(self) -> None:
+        self._start_is_over.set()
+        if self._socket is not None:
+            self._socket.close()
+
+    def _extend_start(self) -> None:
+        worked_s = float("-inf")
+        while True:
+            before_s, worked_s = worked_s, time.process_time() - time.thread_time()
+            if worked_s - before_s >= WORK_S_MIN:
+                self._send(f"EXTEND_TIMEOUT_USEC={EXTENSION_S * 1_000_000}")
+            if self._start_is_over.wait(EXTEND_INTERVAL_S):
+                return
+
+    def _tell(self, message: str) -> None:
+        self._unsent.append(message)
+        self._flush()
+
+    def _flush(self) -> None:
+        while self._unsent and self._send(self._unsent[0]):
+            self._unsent.popleft()
+
+    def _send(self, message: str) -> bool:
+        """Send one datagram. Return False if that is to be tried again."""
+        try:
+            if self._socket is not None:
+                self._socket.sendto(message.encode(errors="replace"), self._address)
+        except OSError as error:
+            if not self._has_warned and not isinstance(error, BlockingIOError):
+                self._has_warned = True
+                log.warning("the service manager at NOTIFY_SOCKET cannot be reached, and may stop this node: %s", error)
+            return False
+        return True

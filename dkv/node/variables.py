@@ -1,0 +1,40 @@
+"""Finds environment variables that are meant for dkv and that nothing reads. Does no I/O."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from dkv.config import VARIABLES
+
+PREFIX: Final = "DKV_"
+
+OF_OTHER_COMMANDS: Final = re.compile(
+    r"DKV_(NODES|LOCK_NAME|LOCK_TOKEN|RUN_DIR|COMPILE|CHECKOUT|WHEEL|(HARNESS|BENCH)_\w+)"
+)
+"""The variables of the client's commands, the testbed and the build, which a node may inherit from the same shell."""
+
+_OF_A_SERVICE: Final = re.compile(r"\w+_(SERVICE_(HOST|PORT(_\w+)?)|PORT_\d+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)")
+_SERVICE_URL: Final = re.compile(r"(tcp|udp|sctp)://")
+"""Kubernetes gives each pod such variables for every service, and a service may be named ``dkv`` or ``dkv-client``. It
+also sets ``NAME_PORT``, which only its value tells from a mistake such as ``DKV_REST_PORT=7400``.
+"""
+
+
+def misspelt(environ: Mapping[str, str]) -> list[str]:
+    """Return a warning for each unknown variable, with the nearest setting. Values may be secret, and are left out."""
+    known = [variable.removeprefix(PREFIX) for variable in VARIABLES.values()]
+    warnings = []
+    for name, value in sorted(environ.items()):
+        if value and name.upper().startswith(PREFIX) and not _is_known(name, value):
+            (nearest,) = difflib.get_close_matches(name.upper().removeprefix(PREFIX), known, n=1, cutoff=0)
+            warnings.append(f"the variable {name!a} is no setting, and is ignored: the nearest is {PREFIX}{nearest}")
+    return warnings
+
+
+def _is_known(name: str, value: str) -> bool:
+    if name in VARIABLES.values() or OF_OTHER_COMMANDS.fullmatch(name) or _OF_A_SERVICE.fullmatch(name):
+        return True
+    return name.endswith("_PORT") and _SERVICE_URL.match(value) is not None

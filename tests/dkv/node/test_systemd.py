@@ -1,0 +1,159 @@
+"""What a node tells systemd, held against ``sd_notify(3)``, and which variables it warns of."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import tempfile
+from contextlib import closing, suppress
+
+import pytest
+
+from dkv.node import systemd as protocol
+from dkv.node.systemd import ServiceManager, watchdog_timeout_s
+from dkv.node.variables import misspelt
+from tests.hosts.examples import DEPLOY
+
+
+class Systemd:
+    """The socket of a service manager. Its path is short, because an address has about 100 bytes."""
+
+    def __init__(self, *, is_abstract=False):
+        self._folder = tempfile.TemporaryDirectory(dir="/tmp")
+        path = f"{self._folder.name}/notify"
+        self.environ = {"NOTIFY_SOCKET": f"@{path}" if is_abstract else path}
+        self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+        self.socket.bind(f"\0{path}" if is_abstract else path)
+        self.heard = []
+
+    def hear(self, beginning):
+        """Reads up to a message with this beginning."""
+        self.socket.settimeout(60)
+        for _ in range(10_000):
+            self.heard.append(self.socket.recv(4096).decode())
+            if self.heard[-1].startswith(beginning):
+                return self.heard[-1]
+        raise AssertionError(f"no {beginning} in {set(self.heard)}")
+
+    def states(self):
+        """The first lines of all messages so far that change the service's state."""
+        self.socket.setblocking(False)
+        with suppress(BlockingIOError):
+            while True:
+                self.heard.append(self.socket.recv(4096).decode())
+        return [each.split("\n")[0] for each in self.heard if each.startswith(("READY", "RELOADING", "STOPPING"))]
+
+    def close(self):
+        self.socket.close()
+        self._folder.cleanup()
+
+
+@pytest.mark.parametrize("is_abstract", [False, True][: 1 + (sys.platform == "linux")])
+def test_the_states_come_once_and_in_order(is_abstract):
+    with closing(Systemd(is_abstract=is_abstract)) as systemd, closing(ServiceManager(systemd.environ)) as manager:
+        with manager.reloading():
+            pass
+        assert systemd.states() == [], "a reload during the start is no readiness"
+        for _ in range(2):
+            manager.ready()
+        with manager.reloading():
+            assert re.fullmatch(r"RELOADING=1\nMONOTONIC_USEC=\d+", systemd.hear("RELOADING"))
+        with manager.reloading():
+            manager.stopping()
+        manager.stopping()
+        assert systemd.states() == ["READY=1", "RELOADING=1", "READY=1", "RELOADING=1", "STOPPING=1"]
+
+
+def test_a_start_that_works_is_given_more_time_while_the_main_thread_is_busy(monkeypatch):
+    monkeypatch.setattr(protocol, "EXTEND_INTERVAL_S", 0.01)
+    with closing(Systemd()) as systemd, closing(ServiceManager(systemd.environ)):
+        for _ in range(10_000):
+            sum(range(100_000))
+            if not systemd.states() and len(systemd.heard) >= 3:
+                break
+        assert systemd.heard[:3] == ["EXTEND_TIMEOUT_USEC=60000000"] * 3
+
+
+@pytest.mark.asyncio
+async def test_the_loop_feeds_the_watchdog_and_a_full_queue_loses_no_state():
+    with closing(Systemd()) as systemd:
+        manager = ServiceManager(systemd.environ | {"WATCHDOG_USEC": "20000"})
+        while manager._send("X_FILLER=1"):
+            pass
+        manager.ready()
+        following = asyncio.create_task(manager.follow(lambda: "damaged:\ntwo lines"))
+        for expected in ("READY=1", "STATUS=damaged: two lines", "WATCHDOG=1", "WATCHDOG=1"):
+            await asyncio.to_thread(systemd.hear, expected)
+        following.cancel()
+        manager.close()
+        assert sum(each.startswith("STATUS") for each in systemd.heard) == 1
+
+
+@pytest.mark.parametrize("name", ["/nowhere/notify", "/" + "x" * 200, ""])
+def test_a_manager_that_is_not_there_does_no_harm(name, caplog):
+    with closing(ServiceManager({"NOTIFY_SOCKET": name})) as manager:
+        manager.ready()
+        manager.stopping()
+    assert ("cannot be reached" in caplog.text) == bool(name)
+
+
+@pytest.mark.parametrize(
+    ("environ", "timeout_s"),
+    [
+        ({}, None),
+        ({"WATCHDOG_USEC": "3000000"}, 3.0),
+        ({"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": "7"}, 3.0),
+        ({"WATCHDOG_USEC": "3000000", "WATCHDOG_PID": "8"}, None),
+        *(({"WATCHDOG_USEC": text}, None) for text in ("0", "-1", "3s", "²", "9" * 400)),
+    ],
+)
+def test_whose_watchdog_it_is(environ, timeout_s):
+    assert watchdog_timeout_s(environ, 7) == timeout_s
+
+
+@pytest.mark.skipif(shutil.which("systemd-analyze") is None, reason="systemd-analyze is not installed")
+def test_systemd_accepts_the_example_unit(tmp_path):
+    unit = (DEPLOY / "dkv.service").read_text()
+    assert {"Type", "ExecReload", "WatchdogSec"} <= set(re.findall(r"(?m)^(\w+)=", unit))
+    programs = r"(?m)^(Exec\w+)=\S+"  # They need not be installed here.
+    (tmp_path / "dkv.service").write_text(re.sub(programs, rf"\1={shutil.which('true')}", unit))
+    done = subprocess.run(["systemd-analyze", "verify", tmp_path / "dkv.service"], capture_output=True, text=True)
+    assert [line for line in done.stderr.splitlines() if "dkv.service" in line] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "nearest"),
+    [
+        ("DKV_DATADIR", "DKV_DATA_DIR"),
+        ("DKV_TOKEN", "DKV_TOKEN_FILE"),
+        ("dkv_log_level", "DKV_LOG_LEVEL"),
+        ("DKV_CONFG", "DKV_CONFIG"),
+        ("DKV_MAX_CONNECTIONS", "DKV_CONNECTIONS_MAX"),
+        ("DKV_REST_PORT", "DKV_"),
+        (os.fsdecode(b"DKV_\xff"), "DKV_"),
+    ],
+)
+def test_a_misspelt_variable_is_named_with_the_nearest_and_without_its_value(name, nearest):
+    (warning,) = misspelt({name: "secret", "PATH": "/bin", "DKV_ID": "n1"})
+    assert (ascii(name) in warning, f"nearest is {nearest}" in warning, "secret" in warning) == (True, True, False)
+
+
+def test_the_variables_of_other_commands_and_of_kubernetes_pass():
+    others = ["DKV_NODES", "DKV_LOCK_NAME", "DKV_LOCK_TOKEN", "DKV_RUN_DIR", "DKV_HARNESS_PRELOAD", "DKV_COMPILE"]
+    environ = dict.fromkeys(others, "1")
+    for service in ("DKV", "DKV_CLIENT"):
+        environ[f"{service}_PORT"] = environ[f"{service}_PORT_7401_UDP"] = "udp://10.0.0.1:7401"
+        endings = (
+            "SERVICE_HOST",
+            "SERVICE_PORT",
+            "SERVICE_PORT_GOSSIP_UDP",
+            "PORT_7400_TCP_ADDR",
+            "PORT_7400_TCP_PORT",
+        )
+        environ |= {f"{service}_{ending}": "7400" for ending in endings}
+    assert misspelt(environ) == []
