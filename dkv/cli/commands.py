@@ -29,7 +29,7 @@ from dkv.client.kernel.retry import Retry
 from dkv.client.requests import arguments
 from dkv.client.requests.calls import CHANGE_TIMEOUT_S
 from dkv.client.sync import Client
-from dkv.client.transport.dialling import tls_for
+from dkv.client.transport.trust import tls_for
 from dkv.errors import (
     ClientExit,
     DkvError,

@@ -1,7 +1,7 @@
 """The Python clients of dkv, ``Client`` (blocking) and ``AsyncClient`` (asyncio), and the errors they raise.
 
-``AsyncClient`` is imported on first use. It needs aiohttp, whose import takes a third of a second that the blocking
-client and the command line should not pay.
+``AsyncClient`` is imported on first use. It needs asyncio, whose import the blocking client and the command line
+should not pay for.
 """
 
 from __future__ import annotations

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -14,8 +15,6 @@ from copy import copy
 from functools import cached_property, partial
 from types import TracebackType
 from typing import Any, TypeVar
-
-import aiohttp
 
 from dkv.client import cleanup
 from dkv.client.forks import Forkable
@@ -37,7 +36,7 @@ from dkv.client.locking.locks import (
 from dkv.client.locking.on_lost import OnLost
 from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.loop_resources import LoopResources
-from dkv.client.requests import calls, tokens
+from dkv.client.requests import arguments, calls, tokens
 from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.requests.protocol import Answer, Reply, Value
@@ -48,9 +47,8 @@ from dkv.client.requests.txn import Incr, Txn, TxnResult
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.sync import Client
 from dkv.client.transport.connection_aio import Exchange, wake
-from dkv.client.transport.dialling import Trust
-from dkv.client.transport.pacing import AsyncTurns
 from dkv.client.transport.pool_aio import Pool
+from dkv.client.transport.trust import Trust
 from dkv.client.waits import KeyWait
 from dkv.client.watches.watch_aio import AsyncWatch
 from dkv.errors import DkvError
@@ -235,22 +233,23 @@ class AsyncClient(Forkable):
             return await self._run_large(commands[0].get("key"), build)
         return await self._run(self._session.batch(commands, level, idempotent, atomic))
 
-    def watch(self, prefix: str = "", *, token: str | None = None, key: str | None = None) -> AsyncWatch:
+    def watch(
+        self, prefix: str = "", *, token: str | None = None, key: str | None = None, timeout: Duration | None = None
+    ) -> AsyncWatch:
         """Iterate over the changes of keys that begin with ``prefix``, or of the one ``key``, until ``aclose``.
 
         The watch starts now, or after ``token``, which comes from an event or a scan. If its node is lost, it resumes
-        at another. ``async with`` connects before its block begins, so the watch sees what the block writes.
+        at another. ``async with`` connects before its block begins, so the watch sees what the block writes. With
+        ``timeout``, the iteration ends that many seconds after this call.
 
         >>> async with client.watch("config/") as events:  # doctest: +SKIP
         ...     async for event in events:
         ...         print(event.kind, event.key, event.val)
         """
-        session = self._session
+        session, timeout_s = self._session, math.inf if timeout is None else arguments.timeout("timeout", timeout)
         with self._lock:
-            watching = session.watching(prefix, token, key)
-        return AsyncWatch(
-            watching, self._lock, self._clock, self._watch_session, session.tls, self._learn_members, self._turns
-        )
+            watching = session.watching(prefix, token, key, timeout_s)
+        return AsyncWatch(watching, self._lock, self._clock, self._resources, self._learn_members, timeout_s)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[Awaitable[TxnResult]]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -617,12 +616,6 @@ class AsyncClient(Forkable):
                 session.probes.want_members(now)
         if session.probes.due:
             await self._send_probes(session)
-
-    async def _turns(self, node: str) -> AsyncTurns:
-        return (await self._resources()).pool.turns(node)
-
-    async def _watch_session(self) -> aiohttp.ClientSession:
-        return (await self._resources()).streams()
 
     async def _resources(self) -> LoopResources:
         loop = asyncio.get_running_loop()

@@ -9,12 +9,13 @@ import ssl
 from collections.abc import AsyncGenerator
 from weakref import WeakSet
 
-import aiohttp
+from aiohappyeyeballs import AddrInfoType
 
 from dkv.client.kernel.admission import Admission
 from dkv.client.open_waits import Waits
+from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.pool_aio import Pool
-from dkv.client.watches.watch_aio import http_session
+from dkv.client.transport.stream_aio import Stream
 
 
 class LoopResources:
@@ -22,8 +23,8 @@ class LoopResources:
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
         self._sockets: WeakSet[socket.socket] = WeakSet()
-        self._tls = tls
-        self._streams: aiohttp.ClientSession | None = None
+        self._streams: WeakSet[Stream] = WeakSet()
+        self.dialler = Dialler(tls, self._make_socket)
         self._is_ours = True
         self.pool = Pool(tls, self._make_socket)
         self.admission = Admission()
@@ -37,11 +38,10 @@ class LoopResources:
         self.pool.wake_after(seconds, woken)
         await woken
 
-    def streams(self) -> aiohttp.ClientSession:
-        """Return the HTTP session for watches."""
-        if self._streams is None:
-            self._streams = http_session(self._tls, self._make_socket)
-        return self._streams
+    def stream(self) -> Stream:
+        """Make a stream for a watch. It is closed with the other connections."""
+        self._streams.add(stream := Stream())
+        return stream
 
     async def _closing_with_the_loop(self) -> AsyncGenerator[None, None]:
         """Close the connections when the loop ends.
@@ -59,13 +59,11 @@ class LoopResources:
         for task in self.probes:
             if not task.get_loop().is_closed():
                 task.cancel()
-        try:
-            await self.pool.close()
-        finally:
-            if self._streams is not None:
-                await self._streams.close()
+        for stream in list(self._streams):
+            stream.close()
+        await self.pool.close()
 
-    def _make_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
+    def _make_socket(self, address: AddrInfoType) -> socket.socket:
         made = socket.socket(*address[:3])
         self._sockets.add(made)
         return made
@@ -82,6 +80,3 @@ class LoopResources:
                 if made.fileno() >= 0:
                     os.dup2(nothing.fileno(), made.fileno(), inheritable=False)
         self._is_ours = False
-        if self._streams is not None and self._streams.connector is not None:
-            self._streams.connector._closed = True  # Or aiohttp warns that it was not closed.
-            self._streams.detach()

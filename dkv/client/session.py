@@ -29,7 +29,7 @@ from dkv.client.requests.protocol import Answer, Value, find_rest
 from dkv.client.requests.scans import OpenScans, Page, Paging
 from dkv.client.requests.steps import Done
 from dkv.client.requests.txn import Txn
-from dkv.client.transport.dialling import Trust, tls_for
+from dkv.client.transport.trust import Trust, tls_for
 from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import Watching
 from dkv.errors import DkvError, MembershipRefused

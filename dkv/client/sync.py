@@ -43,8 +43,8 @@ from dkv.client.requests.steps import Done, Failed, Raise, Send
 from dkv.client.requests.tokens import Prefixes, TokenInfo
 from dkv.client.requests.txn import Incr, Txn, TxnResult
 from dkv.client.session import Row, Session, address_of, row_of
-from dkv.client.transport.dialling import Trust
 from dkv.client.transport.pool_sync import Exchange, Pool
+from dkv.client.transport.trust import Trust
 from dkv.client.waits import KeyWait
 from dkv.client.watches.watch_sync import Watch
 from dkv.errors import DkvError

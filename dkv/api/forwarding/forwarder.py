@@ -14,7 +14,6 @@ hundreds of writes that have waited through an election need no connection each.
 from __future__ import annotations
 
 import asyncio
-import ssl
 from http import HTTPStatus
 from typing import Final
 
@@ -33,13 +32,12 @@ from dkv.api.exchange import (
     TIMEOUT,
     Exchange,
 )
-from dkv.api.forwarding.peer_calls import Egress
+from dkv.api.forwarding.peer_calls import Egress, PeerPools
 from dkv.api.forwarding.repeats import loses_token
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, TXN_TARGET
 from dkv.api.response import JSON, Response
 from dkv.client.requests.protocol import Reply, Request, parse_refusal
 from dkv.client.requests.steps import Failed, Failure, Send
-from dkv.client.transport.pool_aio import Pool
 from dkv.errors import DkvError, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
 from dkv.runtime.clock import Clock
 from dkv.store.locks import MAY_BE_YOURS
@@ -101,9 +99,7 @@ class Forwarder:
     """Forwards requests over pools of connections, which are made on first use. The owner must call ``close``."""
 
     def __init__(self, clock: Clock, egress: Egress, long_requests: LongRequests) -> None:
-        self._clock, self._egress = clock, egress
-        self._pools: dict[bool, Pool] = {}
-        """The pools with and without TLS."""
+        self._clock, self._pools = clock, PeerPools(egress)
         self._long_requests = long_requests
         self._room = long_requests.room("wait for locks at the leader", WAITING_MAX)
 
@@ -129,7 +125,7 @@ class Forwarder:
         )
         try:
             async with asyncio.timeout(remaining_s):
-                end = await (self._wait(exchange, send, deadline) if waits else self._ask(send))
+                end = await (self._wait(exchange, send, deadline) if waits else self._pools.exchange(send))
         except TimeoutError:
             end = Failed(Failure.SILENT, "timed out")
         if isinstance(end, Failed):
@@ -142,8 +138,7 @@ class Forwarder:
 
     async def close(self) -> None:
         """Drop all connections."""
-        while self._pools:
-            await self._pools.popitem()[1].close()
+        await self._pools.close()
 
     def _request(self, exchange: Exchange, node: str, body: bytes, remaining_s: float) -> Request:
         leader_s = min(TIMEOUT_S_MAX, max(TIMEOUT_S_MIN, remaining_s - REPLY_MARGIN_S))
@@ -159,7 +154,7 @@ class Forwarder:
         """Ask for a lock, and wait. A hang-up is passed on at once, so that the leader alone decides what it means."""
         with self._long_requests.enter(self._room, exchange) as request:
             hang_up: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            asking = asyncio.create_task(self._ask(send, hang_up))
+            asking = asyncio.create_task(self._pools.exchange(send, hang_up))
             asking.add_done_callback(lambda _: request.wake())
             try:
                 while not asking.done():
@@ -174,22 +169,6 @@ class Forwarder:
             finally:
                 asking.cancel()
         return asking.result()
-
-    async def _ask(self, send: Send, hang_up: asyncio.Future[None] | None = None) -> Reply | Failed:
-        certificates = self._egress.certificates
-        await self._egress.through(send.node)
-        end = await self._pool(None if certificates is None else certificates.contexts.dialling).exchange(send, hang_up)
-        if isinstance(end, Failed) and end.lacks_tls and certificates is not None and certificates.plain_peers:
-            end = await self._pool(None).exchange(send, hang_up)
-        await self._egress.through(send.node)
-        return end
-
-    def _pool(self, tls: ssl.SSLContext | None) -> Pool:
-        pool = self._pools.get(tls is not None)
-        if pool is None:
-            pool = self._pools[tls is not None] = Pool(tls, self._egress.make_socket)
-        pool.tls = tls  # The certificate may have been renewed.
-        return pool
 
 
 def _error_of(failed: Failed, leader: LeaderHint) -> DkvError:

@@ -10,20 +10,22 @@ received, but did not answer, has the outcome ``unknown``.
 from __future__ import annotations
 
 import asyncio
-import io
 import socket
+import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-import aiohttp
 import msgspec
-from yarl import URL
+from aiohappyeyeballs import AddrInfoType
 
 from dkv.api.exchange import AUTHORIZATION, KEEPS_TOKEN, TIMEOUT
+from dkv.client.requests.protocol import Reply, Request
+from dkv.client.requests.steps import Failed, Failure, Send
+from dkv.client.transport.pool_aio import Pool
 from dkv.errors import InternalError, Timeout, UnknownOutcome, Unreachable
 from dkv.protocol.error_body import parse_error
-from dkv.runtime.certificates import Certificates, explain
+from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
 
 
@@ -50,7 +52,7 @@ class Egress:
         if self.passage is not None:
             await self.passage(rest)
 
-    def make_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
+    def make_socket(self, address: AddrInfoType) -> socket.socket:
         """Make a socket from which to connect to ``address``."""
         made = socket.socket(*address[:3])
         try:
@@ -61,32 +63,45 @@ class Egress:
             raise
         return made
 
-    def connector(self, **options: Any) -> aiohttp.TCPConnector:
-        """Make a connector without a DNS cache, since a node may come back at another address."""
-        return aiohttp.TCPConnector(local_addr=self.source, use_dns_cache=False, **options)
+    def contexts(self) -> list[ssl.SSLContext | None]:
+        """Return the TLS context with which to dial, or None for plain HTTP.
 
-    async def request(
-        self, session: aiohttp.ClientSession, method: str, rest: str, target: str, body: bytes, headers: dict[Any, str]
-    ) -> aiohttp.ClientResponse:
-        """Send a request, over TLS if this node has a certificate. ``target`` is already percent-encoded."""
-
-        def send(scheme: str, **tls: Any) -> Awaitable[aiohttp.ClientResponse]:
-            url, data = URL(f"{scheme}://{rest}{target}", encoded=True), io.BytesIO(body) if body else None
-            return session.request(method, url, data=data, headers=headers, allow_redirects=False, **tls)
-
-        await self.through(rest)
-        if self.certificates is not None:
-            try:
-                return await send("https", ssl=self.certificates.contexts.dialling)
-            except aiohttp.ClientConnectorSSLError:  # Nothing was sent. A bad certificate raises another error.
-                if not self.certificates.plain_peers:
-                    raise
-        return await send("http")
+        A second item is tried if the other node has failed the handshake, and not for its certificate.
+        """
+        if self.certificates is None:
+            return [None]
+        return [self.certificates.contexts.dialling, *([None] if self.certificates.plain_peers else [])]
 
 
-def why_unreachable(error: aiohttp.ClientConnectorError) -> str:
-    """Why the connection failed, as a clause for a message."""
-    return explain(getattr(error, "certificate_error", None) or error.os_error)
+class PeerPools:
+    """Pools of connections to other nodes, which are made on first use. The owner must call ``close``."""
+
+    def __init__(self, egress: Egress) -> None:
+        self._egress = egress
+        self._pools: dict[bool, Pool] = {}
+        """The pools with and without TLS."""
+
+    async def exchange(self, send: Send, hang_up: asyncio.Future[None] | None = None) -> Reply | Failed:
+        """Send a request once at most, as ``Pool.exchange`` does."""
+        await self._egress.through(send.node)
+        for tls in self._egress.contexts():
+            end = await self._pool(tls).exchange(send, hang_up)
+            if not (isinstance(end, Failed) and end.lacks_tls):
+                break
+        await self._egress.through(send.node)
+        return end
+
+    async def close(self) -> None:
+        """Drop all connections."""
+        while self._pools:
+            await self._pools.popitem()[1].close()
+
+    def _pool(self, tls: ssl.SSLContext | None) -> Pool:
+        pool = self._pools.get(tls is not None)
+        if pool is None:
+            pool = self._pools[tls is not None] = Pool(tls, self._egress.make_socket)
+        pool.tls = tls  # The certificate may have been renewed.
+        return pool
 
 
 CALL_S_MIN = 0.05
@@ -94,45 +109,37 @@ CALL_S_MIN = 0.05
 
 
 class PeerCalls:
-    """Calls other nodes over one pool of connections, which is made on first use. The owner must call ``close``."""
+    """Calls other nodes. The owner must call ``close``."""
 
     def __init__(self, clock: Clock, egress: Egress) -> None:
         self._clock, self._egress = clock, egress
-        self._session: aiohttp.ClientSession | None = None
+        self._pools = PeerPools(egress)
 
     async def call(self, rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
         """Send ``body`` as JSON to the node at ``rest`` (``host:port``), and return the decoded reply. Raises
         ``DkvError``.
         """
         remaining_s = max(CALL_S_MIN, deadline - self._clock.now())
-        if self._session is None:
-            self._session = aiohttp.ClientSession(
-                connector=self._egress.connector(),
-                timeout=aiohttp.ClientTimeout(total=None),
-                trust_env=False,
-            )
         data = b"" if body is None else msgspec.json.encode(body)
-        headers = {TIMEOUT: f"{remaining_s:.3f}", "Content-Type": "application/json"}
+        headers: dict[str, str] = {TIMEOUT: f"{remaining_s:.3f}", "Content-Type": "application/json"}
         if tokens := self._egress.root_tokens():
             headers |= {AUTHORIZATION: f"Bearer {tokens[0]}", KEEPS_TOKEN: "1"}
         try:
             async with asyncio.timeout(remaining_s):
-                async with await self._egress.request(self._session, method, rest, path, data, headers) as reply:
-                    content = await reply.read()
-                    await self._egress.through(rest)
-                    return _decode_reply(rest, reply.status, content)
+                end = await self._pools.exchange(Send(rest, Request(method, path, data, headers), remaining_s))
         except TimeoutError:
-            raise Timeout(f"{rest} did not answer {method} {path} in time.") from None
-        except aiohttp.ClientConnectorError as error:
-            raise Unreachable(f"{rest} cannot be reached: {why_unreachable(error)}.") from None
-        except aiohttp.ClientError as error:
-            raise UnknownOutcome(f"The connection to {rest} was cut ({type(error).__name__}).") from None
+            end = Failed(Failure.SILENT, "timed out")
+        if isinstance(end, Reply):
+            return _decode_reply(rest, end.status, end.body)
+        if end.failure is Failure.SILENT:
+            raise Timeout(f"{rest} did not answer {method} {path} in time.")
+        if end.failure is Failure.NOT_SENT:
+            raise Unreachable(f"{rest} cannot be reached: {end.reason}.")
+        raise UnknownOutcome(f"The connection to {rest} was cut ({end.reason}).")
 
     async def close(self) -> None:
         """Drop all connections."""
-        if self._session is not None:
-            await self._session.close()
-            self._session = None
+        await self._pools.close()
 
 
 def _decode_reply(rest: str, status: int, content: bytes) -> Any:

@@ -7,13 +7,17 @@ access token. A relay lasts only until the client has reached the oldest change 
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import AsyncGenerator
+from contextlib import ExitStack, closing
 from typing import Final
-
-import aiohttp
 
 from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, Exchange
 from dkv.api.forwarding.peer_calls import Egress
+from dkv.client.requests.protocol import Request
+from dkv.client.transport.dialling import not_connected
+from dkv.client.transport.dialling_aio import Dialler
+from dkv.client.transport.stream_aio import Stream
 from dkv.errors import LeaderHint, NotReady
 
 RELAYS_MAX: Final = 128
@@ -33,32 +37,53 @@ class Relay:
 
     def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
         self._egress, self._source, self._target = egress, source, target
-        self._headers = {
-            name: text for name in (AUTHORIZATION, CLUSTER, CLUSTER_STRICT) if (text := exchange.header(name))
+        self._headers: dict[str, str] = {  # A stream writes Latin-1, so these are the caller's bytes.
+            name: text.encode("utf-8", "surrogateescape").decode("latin-1")
+            for name in (AUTHORIZATION, CLUSTER, CLUSTER_STRICT)
+            if (text := exchange.header(name))
         }
         self._headers[FORWARDED_BY] = me
 
     async def blocks(self) -> AsyncGenerator[bytes]:
         """Yield the other node's stream in pieces of whole events. Raises ``NotReady`` when the stream ends."""
-        timeout = aiohttp.ClientTimeout(total=None, sock_read=SILENCE_S)
         try:
-            async with aiohttp.ClientSession(connector=self._egress.connector(), timeout=timeout) as session:
+            with ExitStack() as streams:
                 async with asyncio.timeout(SILENCE_S):
-                    rest = self._source.rest
-                    answer = await self._egress.request(session, "GET", rest, self._target, b"", self._headers)
-                async with answer:
-                    why, partial = f"it answered with status {answer.status}", b""
-                    while answer.status == 200 and (data := await answer.content.readany()):
-                        whole, end, partial = (partial + data).rpartition(_BLOCK_END)
-                        why = "it ended the stream"
-                        if blocks := (whole + end).partition(_LAST_EVENT)[0]:
-                            yield blocks
-        except (aiohttp.ClientError, TimeoutError) as error:
-            why = type(error).__name__
+                    stream, status = await self._open(streams)
+                why, partial = f"it answered with status {status}", b""
+                while status == 200 and (data := await _read(stream)):
+                    whole, end, partial = (partial + data).rpartition(_BLOCK_END)
+                    why = "it ended the stream"
+                    if blocks := (whole + end).partition(_LAST_EVENT)[0]:
+                        yield blocks
+        except (OSError, ValueError) as error:
+            why = not_connected(error).reason
         raise NotReady(
             f"Only {self._source.id} keeps the changes after your last id, and it does not send them now ({why}). "
             "Nothing is lost yet; come back with the last id."
         )
+
+    async def _open(self, streams: ExitStack) -> tuple[Stream, int]:
+        """Return the stream from the other node, and its status. ``streams`` closes it."""
+        rest, request = self._source.rest, Request("GET", self._target, headers=self._headers)
+
+        async def open_with(tls: ssl.SSLContext | None) -> tuple[Stream, int]:
+            stream = streams.enter_context(closing(Stream()))
+            return stream, (await stream.open(Dialler(tls, self._egress.make_socket), rest, request)).status
+
+        await self._egress.through(rest)
+        first, *fallback = self._egress.contexts()
+        try:
+            return await open_with(first)
+        except ssl.SSLError as error:
+            if not fallback or not not_connected(error).lacks_tls:
+                raise
+        return await open_with(fallback[0])
+
+
+async def _read(stream: Stream) -> bytes:
+    async with asyncio.timeout(SILENCE_S):
+        return await stream.read()
 
 
 def last_id(blocks: bytes) -> str:

@@ -1,43 +1,18 @@
-"""Opens blocking connections to nodes, and decides whether they use TLS and which certificate authorities to trust."""
+"""Opens blocking connections to nodes."""
 
 from __future__ import annotations
 
 import errno
-import os
 import socket
 import ssl
-from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from typing import Any
 
 from dkv.client.requests.steps import Failed, Failure
-from dkv.client.transport import lookups
+from dkv.client.transport import lookups, trust
 from dkv.client.transport.http1 import Target
 from dkv.client.transport.pacing import NoTurn
-from dkv.errors import BadArgument
-from dkv.runtime.certificates import explain, trusting
-from dkv.runtime.user_files import expand_home, pem_encoding_hint
-
-Trust = str | os.PathLike[str] | ssl.SSLContext | None
-"""What a client trusts: a PEM file of certificate authorities, or a prepared TLS context."""
-
-
-def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
-    """Return the TLS context to use for all nodes, including those learnt from redirects, or None for plain HTTP.
-
-    TLS is used if ``ca`` is given, or if any address begins with ``https://``. Without ``ca`` the system's certificate
-    authorities are trusted. Raises ``BadArgument``.
-    """
-    if isinstance(ca, ssl.SSLContext):
-        return ca
-    if ca is None and not any("https://" in address.lower() for address in addresses):
-        return None
-    file = expand_home(ca) if isinstance(ca, str) and ca else ca
-    try:
-        return trusting(file)
-    except (OSError, TypeError, ValueError) as error:
-        why = (pem_encoding_hint(file) if file and isinstance(error, ssl.SSLError) else "") or explain(error)
-        raise BadArgument(f"{ca} is not a PEM file of authorities ({why}). Nothing was sent.") from None
+from dkv.runtime.certificates import explain
 
 
 def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None, lookup_s: float | None = None) -> socket.socket:
@@ -47,17 +22,28 @@ def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None, lookup_s: floa
     ``UnicodeError`` for an invalid host name.
     """
     target = Target(node)
-    *others, last = lookups.resolve(target.host, target.port, lookup_s)
+    addresses = lookups.resolve(target.host, target.port, lookup_s)
+    if tls is None:
+        return _connect_to_any(addresses, timeout_s)
+
+    def connect(context: ssl.SSLContext) -> socket.socket:
+        with _connect_to_any(addresses, timeout_s) as sock:  # The wrapper takes the descriptor over.
+            return context.wrap_socket(sock, server_hostname=trust.server_name(target.host))
+
+    try:
+        return connect(tried := trust.newest(tls))
+    except ssl.SSLCertVerificationError:
+        if not trust.has_newer(tls, tried):
+            raise
+    return connect(trust.newest(tls))
+
+
+def _connect_to_any(addresses: lookups.Addresses, timeout_s: float) -> socket.socket:
+    *others, last = addresses
     for family, _, _, _, address in others:
         with suppress(OSError):
-            sock = _connect(family, address, timeout_s)
-            break
-    else:
-        sock = _connect(last[0], last[4], timeout_s)
-    if tls is None:
-        return sock
-    with sock:  # The wrapper takes the descriptor over.
-        return tls.wrap_socket(sock, server_hostname=target.host)
+            return _connect(family, address, timeout_s)
+    return _connect(last[0], last[4], timeout_s)
 
 
 def _connect(family: int, address: Any, timeout_s: float) -> socket.socket:
@@ -84,7 +70,3 @@ def not_connected(error: Exception) -> Failed:
 def is_refused(error: Exception | None) -> bool:
     """Whether the error says that nothing listens at the address."""
     return getattr(error, "errno", None) == errno.ECONNREFUSED
-
-
-def url_of(node: str, path: str, tls: ssl.SSLContext | None) -> str:
-    return f"{'http' if tls is None else 'https'}://{node}{path}"

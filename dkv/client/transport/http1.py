@@ -152,3 +152,70 @@ class ReplyReader:
         self.keeps_alive = self._stream.keeps_alive
         self._stream.close()
         return replies[0]
+
+
+class StreamedReply:
+    """Parses one reply whose body is taken piece by piece. The parser calls the methods that begin with ``on_``.
+
+    ``head`` is the reply without its body, once its headers have arrived.
+    """
+
+    def __init__(self) -> None:
+        self.head: Reply | None = None
+        self.is_complete = False
+        self.unread_bytes = self._bytes_since_body = 0
+        self._headers: dict[str, str] = {}
+        self._body: list[bytes] = []
+        self._parser: httptools.HttpResponseParser | None = httptools.HttpResponseParser(self)
+
+    def feed(self, data: bytes) -> None:
+        """Add received bytes, or ``b""`` at the end of the connection. Raises ``ConnectionError``."""
+        assert self._parser is not None, "a reply that was closed is fed"
+        if not data:
+            if self.head is None or {"content-length", "transfer-encoding"} & self._headers.keys():
+                raise ConnectionResetError("the server hung up before the end of its reply")
+            self.is_complete = True
+            return
+        self._bytes_since_body += len(data)
+        try:
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+            if not self.is_complete:
+                raise ConnectionError(f"the reply is not HTTP: {error}") from error
+        if self._bytes_since_body > HEAD_BYTES_MAX or self.unread_bytes > REPLY_BYTES_MAX:
+            raise ConnectionError(f"the reply has more than {REPLY_BYTES_MAX} bytes, or a head without an end")
+
+    def take(self) -> bytes:
+        """Return the part of the body that has arrived since the last call."""
+        body, self._body, self.unread_bytes = self._body, [], 0
+        return b"".join(body)
+
+    def whole(self) -> Reply:
+        assert self.head is not None, "a reply is complete without its head"
+        return Reply(self.head.status, self.head.headers, self.take())
+
+    def close(self) -> None:
+        """Break the reference cycle with the parser. What has arrived can still be taken."""
+        self._parser = None
+
+    def on_message_begin(self) -> None:
+        if self.is_complete:
+            raise ConnectionError("a reply too many")
+        self._headers = {}
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if self.head is None:  # Otherwise it is a trailer.
+            self._headers[name.decode("latin-1").lower()] = value.decode("latin-1").rstrip()
+
+    def on_headers_complete(self) -> None:
+        assert self._parser is not None, "the parser's callback was called without a parser"
+        if (status := self._parser.get_status_code()) >= 200:
+            self.head = Reply(status, self._headers, b"")
+
+    def on_body(self, data: bytes) -> None:
+        self._body.append(data)
+        self.unread_bytes += len(data)
+        self._bytes_since_body = 0
+
+    def on_message_complete(self) -> None:
+        self.is_complete = self.head is not None

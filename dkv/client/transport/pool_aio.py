@@ -15,13 +15,13 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from aiohappyeyeballs import SocketFactoryType, start_connection
+from aiohappyeyeballs import SocketFactoryType
 
 from dkv.client.requests.protocol import Reply
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
-from dkv.client.transport import lookups
 from dkv.client.transport.connection_aio import CLOSED_AFTER_PING, Connection, Exchange, wake
 from dkv.client.transport.dialling import not_connected
+from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.http1 import Target, encoded
 from dkv.client.transport.pacing import AsyncTurns, NoTurn, check_spare_files
 from dkv.errors import Misdirected
@@ -43,9 +43,6 @@ WAKE_PASSES: Final = 64
 
 IDLE_S_MAX = 15.0
 """A connection that was idle for longer is not reused: a node or proxy may be closing it at that very moment."""
-
-NEXT_ADDRESS_S = 0.25
-"""The delay before a name's next address is tried as well (RFC 8305)."""
 
 UNSHARED_CALLS_MAX = 4
 """Up to this many calls to one node get a connection each, since so few gain nothing by sharing one."""
@@ -466,13 +463,5 @@ class Pool:
 
     async def _dial(self, connection: Connection, deadline: float | None, connect_s: float) -> Connection:
         """Look the node up and connect by ``deadline``. ``connect_s`` counts from the end of the lookup."""
-        host, left_s = connection.target.host, None if deadline is None else deadline - self._loop.time()
-        addresses = await lookups.resolve_async(host, connection.target.port, left_s)
-        until = self._loop.time() + connect_s
-        async with asyncio.timeout_at(until if deadline is None else min(until, deadline)):
-            sock = await start_connection(
-                addresses, happy_eyeballs_delay=NEXT_ADDRESS_S, socket_factory=self._make_socket
-            )
-            name = None if self.tls is None else host.rstrip(".")
-            await self._loop.create_connection(lambda: connection, sock=sock, ssl=self.tls, server_hostname=name)
+        await Dialler(self.tls, self._make_socket).dial(connection, connection.target, deadline, connect_s)
         return connection

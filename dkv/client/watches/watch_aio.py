@@ -3,24 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import socket
-import ssl
+import math
 import threading
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
 from types import TracebackType
 from typing import Any
 
-import aiohttp
-from aiohttp.abc import AbstractResolver, ResolveResult
-from aiohttp.client_proto import ResponseHandler
-
-from dkv.client.requests.protocol import REPLY_BYTES_MAX, Reply
-from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Raise, Wait
-from dkv.client.transport import lookups
-from dkv.client.transport.dialling import is_refused, url_of
-from dkv.client.transport.pacing import AsyncTurns, NoTurn, check_spare_files
+from dkv.client.loop_resources import LoopResources
+from dkv.client.requests.protocol import Request
+from dkv.client.requests.steps import Raise, Wait
+from dkv.client.transport.dialling import is_refused
+from dkv.client.transport.pacing import NoTurn, check_spare_files
+from dkv.client.transport.stream_aio import Stream
+from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import (
     ATTEMPT_S,
     BrokenStream,
@@ -28,53 +25,11 @@ from dkv.client.watches.watching import (
     StreamReader,
     WatchEvent,
     Watching,
+    is_stream,
     not_streaming,
 )
 from dkv.errors import DkvError, WrongCluster
-
-
-class _AbortingHandler(ResponseHandler):
-    """A connection that aborts instead of closing gracefully.
-
-    asyncio's shutdown of TLS waits up to 30 s for the node, and aiohttp forgets the connection meanwhile. Its socket
-    would then outlive the client and the loop. aiohttp's own ``abort`` does not tell the response's reader, so a watch
-    would not notice that its client was closed.
-    """
-
-    def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
-
-    def close(self) -> None:
-        self.abort()
-
-
-class _Resolver(AbstractResolver):
-    """Lets aiohttp use ``lookups``. Its own resolver needs a thread of the loop's executor."""
-
-    async def resolve(self, host: str, port: int = 0, family: int = socket.AF_INET) -> list[ResolveResult]:
-        return [
-            ResolveResult(hostname=host, host=address[0], port=port, family=kind, proto=protocol, flags=0)
-            for kind, _, protocol, _, address in await lookups.resolve_async(host, port, None)
-        ]
-
-    async def close(self) -> None:
-        """Do nothing, as there is nothing to release."""
-
-
-def http_session(tls: ssl.SSLContext | None, make_socket: aiohttp.SocketFactoryType) -> aiohttp.ClientSession:
-    """Create the HTTP session for the running loop's watches, without a limit on its connections.
-
-    aiohttp has no public interface for the two private attributes that are set below.
-    """
-    connector = aiohttp.TCPConnector(
-        limit=0, socket_factory=make_socket, ssl=tls or True, resolver=_Resolver(), use_dns_cache=False
-    )
-    handler: type[ResponseHandler] = _AbortingHandler
-    connector._factory = partial(handler, loop=asyncio.get_running_loop())
-    session = aiohttp.ClientSession(connector=connector, cookie_jar=aiohttp.DummyCookieJar())
-    session._retry_connection = False  # ``Watching`` decides about retries.
-    return session
+from dkv.runtime.certificates import explain
 
 
 class AsyncWatch:
@@ -89,23 +44,25 @@ class AsyncWatch:
         watching: Watching,
         lock: threading.RLock,
         clock: Callable[[], float],
-        connected: Callable[[], Awaitable[aiohttp.ClientSession]],
-        tls: ssl.SSLContext | None,
+        resources: Callable[[], Awaitable[LoopResources]],
         on_data: Callable[[], Awaitable[None]],
-        turns: Callable[[str], Awaitable[AsyncTurns]],
+        timeout_s: float = math.inf,
     ) -> None:
-        """``connected`` returns the running loop's HTTP session, and ``turns`` that loop's turns to dial a node.
+        """``resources`` returns what the client has in the running loop. ``on_data`` is awaited when data has arrived.
 
-        ``on_data`` is awaited whenever data has arrived.
+        The watch closes itself after ``timeout_s``.
         """
-        self._on_data, self._turns = on_data, turns
+        self._watching, self._lock, self._clock = watching, lock, clock
+        self._resources, self._on_data = resources, on_data
         self._step: asyncio.Task[None] | None = None
-        self._watching, self._lock, self._clock, self._connected = watching, lock, clock, connected
-        self._response: aiohttp.ClientResponse | None = None
+        self._response: Stream | None = None
+        self._ends_at = time.monotonic() + timeout_s
+        self._is_served = False
+        """Whether a node has accepted the watch. Until then it has ``GRACE_S`` more, and ends with an error."""
         self._reading = asyncio.Lock()
         self._reader = StreamReader()
         self._received: deque[tuple[str, WatchEvent | None]] = deque()
-        self._is_closed, self._tls = False, tls
+        self._is_closed = False
 
     @property
     def token(self) -> str:
@@ -122,7 +79,7 @@ class AsyncWatch:
         return self
 
     async def __anext__(self) -> WatchEvent:
-        while not self._is_closed:
+        while not self._is_closed and self._left_s() > 0:
             while self._received:
                 self._watching.token, event = self._received.popleft()
                 if event is not None:
@@ -136,6 +93,7 @@ class AsyncWatch:
                     await self._connect()
                 else:
                     await self._take_step(self._read(self._response))
+        await self._end()
         raise StopAsyncIteration
 
     async def aclose(self) -> None:
@@ -157,6 +115,16 @@ class AsyncWatch:
     ) -> None:
         await self.aclose()
 
+    def _left_s(self) -> float:
+        return self._ends_at + (0.0 if self._is_served else GRACE_S) - time.monotonic()
+
+    async def _end(self) -> None:
+        """Close the watch because its time is over, unless it is closed. Raises if no node has ever served it."""
+        if not self._is_closed:
+            await self.aclose()
+            if not self._is_served:
+                raise self._watching.unserved()
+
     async def _stop(self) -> None:
         step, self._step = self._step, None
         self._drop()
@@ -172,7 +140,10 @@ class AsyncWatch:
         step = self._step
         if step is not None:
             if not step.done():
-                await asyncio.wait([step])
+                await asyncio.wait([step], timeout=None if self._ends_at == math.inf else max(self._left_s(), 0.0))
+            if not step.done():
+                await self._end()
+                return
             self._step = None
             if not step.cancelled():
                 step.result()
@@ -194,11 +165,13 @@ class AsyncWatch:
             # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
             while self._response is not None and not self.token and not self._received:
                 await self._take_step(self._read(self._response))
+        self._is_served |= self._response is not None
         if self._received and self._received[0][1] is None:
             self._watching.token = self._received.popleft()[0]
 
     async def _ask_in_turn(self, connect: Connect) -> None:
-        turns = await self._turns(connect.node)
+        resources = await self._resources()
+        turns = resources.pool.turns(connect.node)
         began_at = await turns.take(max(connect.timeout_s, ATTEMPT_S))
         is_moving = self._watching.queued(self._clock())
         if began_at is None:
@@ -209,32 +182,30 @@ class AsyncWatch:
             turns.give_back(began_at, has_dialled=False)
             return
         try:
-            await self._ask(connect)
+            await self._ask(connect, await self._resources())
         finally:
             turns.give_back(began_at)
 
-    async def _ask(self, connect: Connect) -> None:
+    async def _ask(self, connect: Connect, resources: LoopResources) -> None:
+        stream = resources.stream()
         try:
             check_spare_files(self._watching.watches_of_client())
             async with asyncio.timeout(connect.timeout_s):
-                http = await self._connected()
-                response = await http.get(
-                    url_of(connect.node, connect.path, self._tls),
-                    headers=connect.headers,
-                    timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S),
-                    allow_redirects=False,
-                )
-                headers = {name.lower(): value for name, value in response.headers.items()}
-                if response.status == 200 and response.content_type == "text/event-stream":
-                    self._response, self._reader = response, StreamReader()
+                request = Request("GET", connect.path, headers=connect.headers)
+                reply = await stream.open(resources.dialler, connect.node, request)
+                if is_stream(reply):
                     with self._lock:
-                        self._watching.opened(self._clock(), headers)
+                        self._watching.opened(self._clock(), reply.headers)
+                    self._response, self._reader = stream, StreamReader()
                     return
-                async with response:
-                    reply = Reply(response.status, headers, await response.content.read(REPLY_BYTES_MAX))
-        except (aiohttp.ClientError, OSError, ValueError, WrongCluster) as error:
+                if reply.status >= 300:
+                    reply = await stream.whole()
+        except (OSError, ValueError, WrongCluster) as error:
             self._break(error)
             return
+        finally:
+            if self._response is not stream:
+                stream.close()
         if reply.status < 300:
             raise not_streaming(reply, connect.node)
         with self._lock:
@@ -242,21 +213,22 @@ class AsyncWatch:
         if refusal is not None:
             raise refusal
 
-    async def _read(self, response: aiohttp.ClientResponse) -> None:
+    async def _read(self, response: Stream) -> None:
         try:
             async with asyncio.timeout(self._watching.silence_s):
-                data = await response.content.readany()
+                data = await response.read()
             if data:
                 self._received += self._reader.feed(data)
+                self._is_served = True
                 await self._on_data()
             else:
                 self._break(None)
-        except (aiohttp.ClientError, OSError, ValueError, BrokenStream) as error:
+        except (OSError, ValueError, BrokenStream) as error:
             self._break(error)
 
     def _break(self, error: Exception | None) -> None:
         self._drop()
-        reason = self._reader.end if error is None else str(error) or type(error).__name__
+        reason = self._reader.end if error is None else explain(error)
         with self._lock:
             self._watching.broke(reason, self._clock(), is_refused=is_refused(error))
 

@@ -11,16 +11,23 @@ import time
 from collections import deque
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from http.client import HTTPException, HTTPResponse
 from types import TracebackType
 
-from dkv.client.requests.protocol import REPLY_BYTES_MAX, Reply, Request
+from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.transport.dialling import dial, is_refused
-from dkv.client.transport.http1 import Target, encoded
+from dkv.client.transport.http1 import StreamedReply, Target, encoded
 from dkv.client.transport.pacing import Turns, check_spare_files
 from dkv.client.waits import GRACE_S
-from dkv.client.watches.watching import BrokenStream, Connect, StreamReader, WatchEvent, Watching, not_streaming
+from dkv.client.watches.watching import (
+    BrokenStream,
+    Connect,
+    StreamReader,
+    WatchEvent,
+    Watching,
+    is_stream,
+    not_streaming,
+)
 from dkv.errors import DkvError, WrongCluster
 from dkv.runtime.certificates import explain
 
@@ -61,7 +68,7 @@ class Watch:
         self._reading = threading.Lock()
         self._sock: socket.socket | None = None
         self._pid = os.getpid()
-        self._response: HTTPResponse | None = None
+        self._response: StreamedReply | None = None
         self._reader = StreamReader()
         self._received: deque[tuple[str, WatchEvent | None]] = deque()
         began_at = time.monotonic()
@@ -176,20 +183,19 @@ class Watch:
             sock.settimeout(self._within(connect.timeout_s))
             target = Target(connect.node, self._tls is not None)
             sock.sendall(encoded(target, Request("GET", connect.path, headers=connect.headers)))
-            with ExitStack() as unless_streaming:  # The socket stays open as long as its response does.
-                response = unless_streaming.enter_context(HTTPResponse(sock))
-                response.begin()
-                kind = response.headers.get_content_type()
-                headers = {name.lower(): value for name, value in response.getheaders()}
-                if response.status == 200 and kind == "text/event-stream":
-                    unless_streaming.pop_all()
-                    self._response, self._reader = response, StreamReader()
-                    with self._lock:
-                        self._watching.opened(self._clock(), headers)
-                    self._heard_at = time.monotonic()
-                    return
-                reply = Reply(response.status, headers, response.read(REPLY_BYTES_MAX))
-        except (OSError, HTTPException, ValueError, WrongCluster) as error:
+            response = StreamedReply()
+            while (reply := response.head) is None:
+                response.feed(sock.recv(READ_BYTES))
+            if is_stream(reply):
+                self._response, self._reader = response, StreamReader()
+                with self._lock:
+                    self._watching.opened(self._clock(), reply.headers)
+                self._heard_at = time.monotonic()
+                return
+            while reply.status >= 300 and not response.is_complete:
+                response.feed(sock.recv(READ_BYTES))
+            reply = response.whole()
+        except (OSError, ValueError, WrongCluster) as error:
             self._break(error)
             return
         self._drop()
@@ -210,23 +216,23 @@ class Watch:
             timeout_s = self._within(connect.timeout_s)
             return dial(connect.node, min(timeout_s, CONNECT_TIMEOUT_S), self._tls, timeout_s)
 
-    def _read(self, response: HTTPResponse) -> None:
+    def _read(self, response: StreamedReply) -> None:
         """Read from the stream once.
 
         The timeout counts from the last data received, so that a dead node is detected even if the program keeps
         interrupting its wait.
         """
         try:
-            if (sock := self._sock) is not None:
+            while (sock := self._sock) is not None and not response.unread_bytes and not response.is_complete:
                 sock.settimeout(self._within(self._heard_at + self._watching.silence_s - time.monotonic()))
-            data = response.read1(READ_BYTES)
-            if data:
+                response.feed(sock.recv(READ_BYTES))
+            if data := response.take():
                 self._heard_at = time.monotonic()
                 self._received += self._reader.feed(data)
                 self._on_data()
             else:
                 self._break(None)
-        except (OSError, HTTPException, ValueError, BrokenStream) as error:
+        except (OSError, ValueError, BrokenStream) as error:
             self._break(error)
 
     def _break(self, error: Exception | None) -> None:

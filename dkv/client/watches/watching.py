@@ -402,6 +402,12 @@ def _address_in(location: str) -> str | None:
         return None
 
 
+def is_stream(reply: Reply) -> bool:
+    """Whether the status and the headers of ``reply`` are those of a stream of events."""
+    kind = reply.headers.get("content-type", "").partition(";")[0]
+    return reply.status == 200 and kind.strip().lower() == "text/event-stream"
+
+
 def not_streaming(reply: Reply, node: str) -> DkvError:
     """Return the error for a 2xx reply that is not an event stream, as a server other than dkv would send."""
     text = f"The reply (status {reply.status}) is not a stream of events: is this the address of a dkv node?"

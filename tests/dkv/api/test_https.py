@@ -2,15 +2,21 @@
 
 import asyncio
 import os
+import socket
 import ssl
+from contextlib import aclosing
+from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
 from dkv.api.admission.limits import Limits
 from dkv.api.forwarding.peer_calls import Egress, PeerCalls
+from dkv.api.forwarding.relays import Relay, last_id
 from dkv.api.guard import Policy
 from dkv.client import AsyncClient, Client, Retry, TlsRequired, Unreachable
-from dkv.errors import LeaderHint, NotLeader
+from dkv.client.transport.trust import newest, tls_for
+from dkv.errors import LeaderHint, NotLeader, NotReady
 from dkv.runtime import tls
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import MonotonicClock
@@ -47,7 +53,7 @@ async def test_values_of_all_sizes_and_their_events(start_edge, inside, pki, ver
 
 async def test_plain_http_is_told_what_to_do_and_probes_go_on(start_edge, pki):
     async with start_edge(certificates=pki.of("n1"), policy=STRICT) as edge, AsyncClient(edge.rest, 60) as client:
-        with pytest.raises(TlsRequired):
+        with pytest.raises(TlsRequired, match="ca="):
             await client.set("a", "v")
         assert (await edge.ask("GET", "/livez")).status == 200
         reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
@@ -144,3 +150,46 @@ async def test_both_clients_and_other_nodes_believe_an_intermediate_alone(start_
             assert await asyncio.to_thread(client.get, "a") == "v"
         assert await calls.call(edge.rest, "GET", "/livez", None, clock.now() + 30) == {"status": "ok"}
         await calls.close()
+
+
+async def test_a_running_client_takes_up_a_changed_file_of_authorities(start_edge, inside, pki, tmp_path, monkeypatch):
+    other, file = Pki(tmp_path / "other"), tmp_path / "trusted.pem"
+    file.write_bytes(other.ca.read_bytes())
+    async with start_edge(Watched(inside), certificates=pki.of("n1"), policy=STRICT) as edge:
+        monkeypatch.chdir(tmp_path)
+        as_of_a_command = tls_for([], file.name)
+        aio, watcher = (AsyncClient(edge.rest, 60, retry=ONCE, ca=file.name) for _ in range(2))
+        monkeypatch.chdir(other.directory)
+        with Client(edge.rest, 60, retry=ONCE, ca=as_of_a_command) as client:
+            for content in (other.ca.read_bytes(), pki.ca.read_bytes()[:200]):
+                file.write_bytes(content)
+                for call in (aio.get, partial(asyncio.to_thread, client.get)):
+                    with pytest.raises(Unreachable, match=r"no authority.*ca="):
+                        await call("a")
+            file.write_bytes(pki.ca.read_bytes())
+            async with aio, watcher, watcher.watch() as events:
+                await aio.set("a", "v")
+                assert await asyncio.to_thread(client.get, "a") == (await anext(events)).val == "v"
+    assert newest(as_of_a_command).get_ca_certs() == pki.trusting().get_ca_certs(), "the old authority is gone"
+
+
+async def test_a_name_may_end_in_a_dot(start_edge, pki, monkeypatch):
+    resolve = socket.getaddrinfo
+    monkeypatch.setattr(socket, "getaddrinfo", lambda host, *more, **named: resolve("127.0.0.1", *more, **named))
+    async with start_edge(certificates=pki.of("n1")) as edge, AsyncClient(f"n1.:{edge.port}", 60, ca=pki.ca) as aio:
+        await aio.set("a", "v")
+        with Client(f"n1.:{edge.port}", 60, ca=pki.ca) as client:
+            assert await asyncio.to_thread(client.get, "a") == "v"
+
+
+@pytest.mark.parametrize(("has_tls", "plain_peers"), [(True, False), (False, True), (False, False)])
+async def test_a_relay_dials_as_the_other_calls_of_a_node_do(start_edge, inside, pki, has_tls, plain_peers):
+    egress = Egress(certificates=pki.of("n2", plain_peers=plain_peers))
+    async with start_edge(Watched(inside), certificates=pki.of("n1") if has_tls else None) as edge:
+        relay = Relay(egress, LeaderHint("n1", edge.rest), "/v1/watch", SimpleNamespace(header={}.get), "n2")
+        async with aclosing(relay.blocks()) as blocks:
+            if has_tls or plain_peers:
+                assert last_id(await anext(blocks))
+            else:
+                with pytest.raises(NotReady, match="speaks no TLS"):
+                    await anext(blocks)

@@ -120,11 +120,13 @@ def test_a_close_that_is_cancelled_ends_all_scans_and_connections(node: Any, aga
         for scan in scans:
             await anext(scan)
         lease = await client._resources()
-        streams = lease.streams()
+        stream = lease.stream()
         task = asyncio.create_task(client.close())
         await asyncio.to_thread(node.wait_for_requests, 3)
         await cancel(task, again=again)
-        assert (lease.pool.is_closed, streams.closed) == (True, True)
+        assert lease.pool.is_closed
+        with pytest.raises(ConnectionError, match="the client was closed"):
+            await stream.read()
 
     asyncio.run(work())
     finish_cleanups()

@@ -10,7 +10,7 @@ import pytest
 
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Failure, Send
-from dkv.client.transport import pool_aio
+from dkv.client.transport import dialling_aio, pool_aio
 
 pytestmark = pytest.mark.asyncio
 
@@ -92,7 +92,7 @@ async def test_a_request_takes_a_freed_connection_while_its_own_is_being_made(mo
     monkeypatch.setattr(pool_aio, "CONNECTIONS_MAX", 2)
     async with echoing() as echo:
         await echo.ask("/")
-        dial, accepted = pool_aio.start_connection, asyncio.Event()
+        dial, accepted = dialling_aio.start_connection, asyncio.Event()
 
         async def dial_slowly(*arguments, **options):
             await accepted.wait()
@@ -100,7 +100,7 @@ async def test_a_request_takes_a_freed_connection_while_its_own_is_being_made(mo
                 raise TimeoutError
             return await dial(*arguments, **options)
 
-        monkeypatch.setattr(pool_aio, "start_connection", dial_slowly)
+        monkeypatch.setattr(dialling_aio, "start_connection", dial_slowly)
         first, second = echo.ask("/a"), echo.ask("/late")
         assert (await first).body == b"/a"
         accepted.set()

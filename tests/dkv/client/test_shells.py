@@ -351,9 +351,10 @@ def test_greenlets_leave_a_silent_node(node: Any, other_node: Any) -> None:
 
 
 @pytest.mark.slow
-def test_importing_the_client_leaves_aiohttp_alone() -> None:
-    code = "import sys, dkv.client; print('aiohttp' in sys.modules, dkv.client.AsyncClient.__name__)"
-    assert run_python(code) == "False AsyncClient\n"
+def test_importing_a_client_leaves_heavy_modules_alone() -> None:
+    loaded = "print([name for name in ('asyncio', 'aiohttp', 'http.client') if name in sys.modules])"
+    code = f"import sys, dkv.client; {loaded}; dkv.client.AsyncClient; {loaded}"
+    assert run_python(code) == "[]\n['asyncio']\n"
     with pytest.raises(AttributeError):
         _ = dkv.client.NoSuchName
 

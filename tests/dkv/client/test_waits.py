@@ -19,7 +19,7 @@ from dkv.client.open_waits import Waits
 from dkv.client.requests import calls
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Done, Failed, Failure, Raise, Send, Wait
-from dkv.client.transport import pacing, pool_aio, pool_sync
+from dkv.client.transport import dialling_aio, pacing, pool_sync
 from dkv.client.waits import KeyWait
 from dkv.client.watches.watching import Watching
 from dkv.errors import DkvError, Locked, WaitTimeout
@@ -236,7 +236,7 @@ def test_a_queued_watch_chooses_again_once_its_node_has_failed_another():
 async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node, flavour, monkeypatch):
     monkeypatch.setattr(pacing, "TURNS", 3)
     monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", PATIENCE_S)
-    dials, accepts, dial, start_connection = [], threading.Event(), pool_sync.dial, pool_aio.start_connection
+    dials, accepts, dial, start_connection = [], threading.Event(), pool_sync.dial, dialling_aio.start_connection
 
     def stall():
         dials.append(time.monotonic())
@@ -254,7 +254,7 @@ async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node,
         call = in_thread if flavour is Client else lambda method, *arguments: method(*arguments)
         await call(client.get, "k")
         monkeypatch.setattr(pool_sync, "dial", lambda *arguments: stall() or dial(*arguments))
-        monkeypatch.setattr(pool_aio, "start_connection", start_slowly)
+        monkeypatch.setattr(dialling_aio, "start_connection", start_slowly)
         rows = asyncio.gather(*(call(client.wait, "k") for _ in range(12)))
         await in_thread(eventually, lambda: len(dials), 3)
         assert await call(client.get, "k") == "v"

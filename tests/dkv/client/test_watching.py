@@ -278,7 +278,7 @@ def test_no_socket_outlives_the_client_though_the_node_never_ends_its_tls(tmp_pa
         "dkv.client.loop_resources.LoopResources._make_socket",
         lambda *_: sockets.append(socket.socket()) or sockets[-1],
     )
-    monkeypatch.setattr("dkv.client.watches.watch_aio.CONNECT_TIMEOUT_S", 60)
+    monkeypatch.setattr("dkv.client.transport.stream_aio.CONNECT_TIMEOUT_S", 60)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(*pki.issue("n1")[:2])
 

@@ -8,7 +8,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from dkv_harness.cluster.exchange import Credentials
 
-from dkv.client.transport.dialling import tls_for
+from dkv.client.transport.trust import tls_for
 from dkv.errors import StartupError
 from dkv.runtime.certificates import Certificates
 from tests.pki import Foreign, bundle

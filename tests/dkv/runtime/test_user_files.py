@@ -9,7 +9,7 @@ import pytest
 
 from dkv import config
 from dkv.cli.commands import _read_token
-from dkv.client.transport.dialling import tls_for
+from dkv.client.transport.trust import tls_for
 from dkv.config import load
 from dkv.errors import BadArgument, StartupError
 from dkv.protocol.auth import tokens_in

@@ -15,7 +15,7 @@ from typing import Any
 
 from dkv.client.kernel.nodes import parse_address, parse_addresses
 from dkv.client.requests.arguments import credentials
-from dkv.client.transport.dialling import tls_for
+from dkv.client.transport.trust import tls_for
 from dkv.protocol.auth import first_token_in
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError

@@ -1,0 +1,95 @@
+"""Decides whether a client uses TLS and which authorities it trusts, and follows a file of authorities that changes.
+
+A context cannot forget an authority, so a changed file is loaded into a new one. Clients keep the context that
+``tls_for`` gave them, and dial with ``newest`` of it. So a context may be handed from one client to another.
+"""
+
+from __future__ import annotations
+
+import os
+import ssl
+import stat
+from collections.abc import Iterable
+from contextlib import suppress
+from dataclasses import dataclass
+from weakref import WeakKeyDictionary
+
+from dkv.errors import BadArgument
+from dkv.runtime.certificates import explain, trusting
+from dkv.runtime.user_files import expand_home, pem_encoding_hint
+
+Trust = str | os.PathLike[str] | ssl.SSLContext | None
+"""What a client trusts: a PEM file of certificate authorities, or a prepared TLS context."""
+
+_Version = tuple[int, ...] | None
+
+
+@dataclass(slots=True)
+class _Source:
+    """Where a context has come from. ``path`` is None for the system's authorities."""
+
+    path: str | None
+    version: _Version
+    successor: ssl.SSLContext | None = None
+
+
+_sources: WeakKeyDictionary[ssl.SSLContext, _Source] = WeakKeyDictionary()
+
+
+def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
+    """Return the TLS context to use for all nodes, including those learnt from redirects, or None for plain HTTP.
+
+    TLS is used if ``ca`` is given, or if any address begins with ``https://``. Without ``ca`` the system's certificate
+    authorities are trusted. Raises ``BadArgument``.
+    """
+    if isinstance(ca, ssl.SSLContext):
+        return ca
+    if ca is None and not any("https://" in address.lower() for address in addresses):
+        return None
+    file = expand_home(ca) if isinstance(ca, str) and ca else ca
+    try:
+        path = os.path.abspath(file) if file else None  # The program may change its directory.
+        source = _Source(path, _version_of(path))  # First, so that a change during the load counts as one.
+        context = trusting(file)
+    except (OSError, TypeError, ValueError) as error:
+        why = (pem_encoding_hint(file) if file and isinstance(error, ssl.SSLError) else "") or explain(error)
+        raise BadArgument(f"{ca} is not a PEM file of authorities ({why}). Nothing was sent.") from None
+    _sources[context] = source
+    return context
+
+
+def file_of(tls: ssl.SSLContext) -> str | None:
+    """Return the file from which ``tls_for`` has made the context, or None for the system's. Raises ``KeyError``."""
+    return _sources[tls].path
+
+
+def newest(tls: ssl.SSLContext) -> ssl.SSLContext:
+    """Return the context with which to dial."""
+    source = _sources.get(tls)
+    return tls if source is None else source.successor or tls
+
+
+def has_newer(tls: ssl.SSLContext, failed: ssl.SSLContext) -> bool:
+    """After ``failed`` could not verify a node, load the file if it has changed. Returns whether to dial again.
+
+    A file that is missing or half written leaves the old authorities in use.
+    """
+    source = _sources.get(tls)
+    if source is not None and (version := _version_of(source.path)) not in (None, source.version):
+        with suppress(OSError, ValueError):
+            source.successor, source.version = trusting(source.path), version
+    return newest(tls) is not failed
+
+
+def server_name(host: str) -> str:
+    """Return the name that a host's certificate must have. A final dot is for the resolver alone (RFC 6066 §3)."""
+    return host.removesuffix(".")
+
+
+def _version_of(path: str | None) -> _Version:
+    """Return what changes with a file's content, or None if it cannot be read again, like a pipe."""
+    if path is not None:
+        with suppress(OSError):
+            if stat.S_ISREG((found := os.stat(path)).st_mode):
+                return found.st_ino, found.st_size, found.st_mtime_ns, found.st_ctime_ns
+    return None
