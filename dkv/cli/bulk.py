@@ -26,6 +26,7 @@ from dkv.cli.commands import (
     write_bytes,
 )
 from dkv.cli.importer import Importer
+from dkv.client.requests.arguments import ReadLevel
 from dkv.client.requests.scans import PAGE_KEYS_MAX, Item
 from dkv.errors import ClientExit, DkvError, Outcome, UnknownOutcome
 
@@ -63,7 +64,9 @@ class Progress:
 @click.option("--after", default="", metavar="KEY", help="Only keys after this one.")
 @click.option("--snapshot", is_flag=True, help="Read one consistent state, even beyond a thousand keys.")
 @level_option
-def _scan(options: Options, prefix: str, keys: bool, limit: int | None, after: str, snapshot: bool, level: str) -> None:
+def _scan(
+    options: Options, prefix: str, keys: bool, limit: int | None, after: str, snapshot: bool, level: ReadLevel
+) -> None:
     """List the keys that begin with PREFIX, and their values, in order.
 
     A line has the key, a tab and the value; control characters in them are shown as \\x1b. With -o json each line is a
@@ -109,7 +112,7 @@ def _document(item: Item) -> dict[str, Any]:
 @click.argument("prefix", default="")
 @click.option("--delimiter", default="/", metavar="TEXT", help="What separates the levels of a key. [/]")
 @level_option
-def _ls(options: Options, prefix: str, delimiter: str, level: str) -> None:
+def _ls(options: Options, prefix: str, delimiter: str, level: ReadLevel) -> None:
     """List one level below PREFIX: its keys, and its folders, which end in the delimiter.
 
     \b
@@ -130,7 +133,7 @@ def _ls(options: Options, prefix: str, delimiter: str, level: str) -> None:
 @client_command("count")
 @click.argument("prefix", default="")
 @level_option
-def _count(options: Options, prefix: str, level: str) -> None:
+def _count(options: Options, prefix: str, level: ReadLevel) -> None:
     """Print how many keys begin with PREFIX, without reading them.
 
     \b

@@ -28,6 +28,7 @@ from dkv.client.kernel.nodes import parse_addresses
 from dkv.client.kernel.retry import Retry
 from dkv.client.requests import arguments
 from dkv.client.requests.calls import CHANGE_TIMEOUT_S
+from dkv.client.settings import DEFAULT_NODES, read_token
 from dkv.client.sync import Client
 from dkv.client.transport.trust import tls_for
 from dkv.errors import (
@@ -40,10 +41,8 @@ from dkv.errors import (
     Unreachable,
     exit_codes,
 )
-from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
 from dkv.runtime.command_line import Time, output_option
-from dkv.runtime.user_files import expand_home
 
 FIRST_COLUMNS = (
     "key",
@@ -272,8 +271,6 @@ P = ParamSpec("P")
 
 TIMEOUT_S = 5.0
 
-DEFAULT_NODES = "127.0.0.1:30001"
-
 STDIN_BYTES_MAX = 4 * 1024 * 1024
 """The limit for a value read from standard input: four times a node's default limit. So the node itself gets to refuse
 a value that is somewhat too large, while a huge file such as a disk image is not read into memory.
@@ -293,7 +290,7 @@ class Options:
     token: str | None = field(default=None, repr=False)
     tls: ssl.SSLContext | None = None
 
-    def client(self, level: str = "linearizable", retry: Retry | None = None) -> Client:
+    def client(self, level: arguments.ReadLevel = "linearizable", retry: Retry | None = None) -> Client:
         return Client(
             self.nodes, timeout=self.timeout or TIMEOUT_S, level=level, retry=retry, token=self.token, ca=self.tls
         )
@@ -346,12 +343,9 @@ def _read_token(path: str | None) -> str | None:
     if path is None:
         return None
     try:
-        with expand_home(path).open("rb") as file:
-            token = first_token_in(file.read(STDIN_BYTES_MAX))
-        arguments.credentials(token)
+        return read_token(path)
     except (OSError, ValueError) as error:
         raise click.BadParameter(f"{path}: {explain(error)}", param_hint="'--token-file'") from error
-    return token
 
 
 _COMMON = (

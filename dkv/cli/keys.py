@@ -45,7 +45,7 @@ _cas = click.option(
 @click.argument("key")
 @level_option
 @click.option("--meta", is_flag=True, help="With -o json: also when the key was created, and how long it has to live.")
-def _get(options: Options, key: str, level: str, meta: bool) -> None:
+def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool) -> None:
     """Print the value of KEY. Exit code 1 if it has none, and 4 if the cluster cannot tell.
 
     A file or a pipe gets the value and nothing else; in a terminal a line end follows, and control characters are shown

@@ -6,13 +6,14 @@ should not pay for.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from dkv.client.history import Event, EventType, History
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral, Ephemeral
 from dkv.client.locking.lock_objects import AsyncLock, Election, Lock
 from dkv.client.locking.locks import Holder, LockState, Revocation
+from dkv.client.requests.arguments import ReadLevel
 from dkv.client.requests.protocol import Answer, Overloaded
 from dkv.client.requests.scans import AsyncScan, Item, Scan
 from dkv.client.requests.tokens import TokenInfo
@@ -122,6 +123,7 @@ __all__ = [
     "Outcome",
     "Overloaded",
     "PreconditionFailed",
+    "ReadLevel",
     "Retry",
     "Revocation",
     "RouteNotFound",
@@ -150,9 +152,11 @@ __all__ = [
 ]
 
 
-def __getattr__(name: str) -> Any:
-    if name != "AsyncClient":
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    from dkv.client.aio import AsyncClient
+if not TYPE_CHECKING:  # A type checker would take any misspelt name for one of these.
 
-    return AsyncClient
+    def __getattr__(name: str) -> object:
+        if name != "AsyncClient":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from dkv.client.aio import AsyncClient
+
+        return AsyncClient

@@ -14,10 +14,9 @@ from contextlib import suppress
 from copy import copy
 from functools import cached_property, partial
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from dkv.client import cleanup
-from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Queue, Ticket
 from dkv.client.kernel.probes import Probe
@@ -37,7 +36,7 @@ from dkv.client.locking.on_lost import OnLost
 from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.loop_resources import LoopResources
 from dkv.client.requests import arguments, calls, tokens
-from dkv.client.requests.arguments import Duration
+from dkv.client.requests.arguments import Duration, ReadLevel, Until
 from dkv.client.requests.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.requests.protocol import Answer, Reply, Value
 from dkv.client.requests.scans import CLOSING_S, PAGE_KEYS_MAX, AsyncScan, Item, Page, Paging, key_of
@@ -45,6 +44,7 @@ from dkv.client.requests.steps import Done, Raise, Send
 from dkv.client.requests.tokens import Prefixes, TokenInfo
 from dkv.client.requests.txn import Incr, Txn, TxnResult
 from dkv.client.session import Row, Session, address_of, row_of
+from dkv.client.settings import Configured
 from dkv.client.sync import Client
 from dkv.client.transport.connection_aio import Exchange, wake
 from dkv.client.transport.pool_aio import Pool
@@ -57,7 +57,7 @@ from dkv.protocol.auth import new_token
 T = TypeVar("T")
 
 
-class AsyncClient(Forkable):
+class AsyncClient(Configured):
     """The asynchronous client of a cluster. It takes the arguments of ``Client``.
 
     Any number of tasks may share one client. So may several event loops, one after another or in threads: each loop has
@@ -68,7 +68,7 @@ class AsyncClient(Forkable):
         self,
         nodes: str | Iterable[str],
         timeout: Duration = 5.0,
-        level: str = "linearizable",
+        level: ReadLevel = "linearizable",
         retry: Retry | None = None,
         history: History | None = None,
         *,
@@ -99,12 +99,18 @@ class AsyncClient(Forkable):
             )
         )
 
-    async def get(self, key: str, level: str | None = None) -> Value | None:
-        """Return the key's value, or None if the key is absent. The value is ``bytes`` if bytes were set."""
-        row = await self.get_row(key, level)
-        return None if row is None else row.value
+    @overload
+    async def get(self, key: str, level: ReadLevel | None = None) -> Value | None: ...
 
-    async def get_row(self, key: str, level: str | None = None, *, meta: bool = False) -> Row | None:
+    @overload
+    async def get(self, key: str, level: ReadLevel | None = None, *, default: T) -> Value | T: ...
+
+    async def get(self, key: str, level: ReadLevel | None = None, *, default: object = None) -> object:
+        """Return the key's value, or ``default`` if the key is absent. The value is ``bytes`` if bytes were set."""
+        answer = await self._run(self._session.get(key, level))
+        return answer.val if answer.found and answer.val is not None else default
+
+    async def get_row(self, key: str, level: ReadLevel | None = None, *, meta: bool = False) -> Row | None:
         """Return the key's value and revision, or None if absent. ``meta`` adds ``created`` and ``ttl``."""
         answer = await self._run(self._session.get(key, level, meta=meta))
         return row_of(answer)
@@ -114,7 +120,7 @@ class AsyncClient(Forkable):
         prefix: str = "",
         *,
         after: str = "",
-        level: str | None = None,
+        level: ReadLevel | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
@@ -134,7 +140,7 @@ class AsyncClient(Forkable):
         prefix: str = "",
         *,
         after: str = "",
-        level: str | None = None,
+        level: ReadLevel | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
@@ -144,12 +150,12 @@ class AsyncClient(Forkable):
             Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
         )
 
-    async def count(self, prefix: str = "", level: str | None = None) -> int:
+    async def count(self, prefix: str = "", level: ReadLevel | None = None) -> int:
         """Return the number of keys that begin with ``prefix``, without reading them."""
         return await self._run(self._session.count(prefix, level))
 
     async def wait(
-        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: Duration | None = None
+        self, key: str, until: Until | None = None, *, revision: int | None = None, timeout: Duration | None = None
     ) -> Row | None:
         """Wait until the key "exists" (the default) or is "gone", or until it is no longer at ``revision``.
 
@@ -218,7 +224,7 @@ class AsyncClient(Forkable):
     async def batch(
         self,
         commands: Sequence[Command],
-        level: str | None = None,
+        level: ReadLevel | None = None,
         *,
         idempotent: bool | None = None,
         atomic: bool = True,
@@ -296,7 +302,7 @@ class AsyncClient(Forkable):
             key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost, self._renewals
         )
 
-    async def lock_state(self, name: str, level: str | None = None) -> LockState:
+    async def lock_state(self, name: str, level: ReadLevel | None = None) -> LockState:
         """Return the lock's holder and the number of its waiters."""
         return await self._run(self._session.lock_state(name, level))
 

@@ -16,7 +16,7 @@ from dkv.client.session import Session
 
 
 class Forkable(ABC):
-    """The base of both clients. It holds the ``Session``, and the lock that serialises its use by several threads.
+    """Holds a client's ``Session``, and the lock that serialises its use by several threads.
 
     The lock is reentrant, because a signal handler may make a call in the thread that holds it. So the state that calls
     share must be valid between any two statements that change it. Except for ``Session.index``, all of that state is

@@ -29,10 +29,10 @@ from dkv.client.requests.protocol import Answer, Value, find_rest
 from dkv.client.requests.scans import OpenScans, Page, Paging
 from dkv.client.requests.steps import Done
 from dkv.client.requests.txn import Txn
-from dkv.client.transport.trust import Trust, tls_for
+from dkv.client.transport.trust import Trust, file_of, tls_for
 from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import Watching
-from dkv.errors import DkvError, MembershipRefused
+from dkv.errors import BadArgument, DkvError, MembershipRefused
 from dkv.slots import HOME, slot_of
 
 if TYPE_CHECKING:
@@ -58,6 +58,11 @@ class Row:
     revision: int
     created: int | None = None
     ttl: float | None = None
+
+
+def process_in(pid: int, process: int) -> int:
+    """Return the number under which a copy of a client, in the child ``pid``, records its calls."""
+    return pid * PROCESSES_MAX + process % PROCESSES_MAX
 
 
 def row_of(answer: Answer) -> Row | None:
@@ -115,7 +120,27 @@ class Session:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
         self._rng, self.scans = rng, OpenScans()
         self.nodes.latencies = Latencies()  # Forget the parent's open requests, which never end here.
-        self.process = pid * PROCESSES_MAX + self.process % PROCESSES_MAX
+        self.process = process_in(pid, self.process)
+
+    def settings(self) -> dict[str, Any]:
+        """Return the arguments that make a client like this one. Raises ``BadArgument``."""
+        try:
+            ca = None if self.tls is None else file_of(self.tls) or ""  # Empty: the system's authorities.
+        except KeyError:
+            raise BadArgument("A client with an SSLContext cannot be pickled. Give ca= the path of a file.") from None
+        return {
+            "nodes": self.nodes.given,
+            "timeout": self.timeout_s,
+            "level": self._level,
+            "retry": self._retry,
+            "history": self._history,
+            "session": self._read_your_writes,
+            "idempotent": self._idempotent,
+            "process": self.process,
+            "clock": self._clock,
+            "token": self.token,
+            "ca": ca,
+        }
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:
         """Build a get. With ``read_your_writes``, it asks for a state at least as new as any seen before."""

@@ -13,10 +13,9 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import cached_property
 from types import TracebackType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, overload
 
 from dkv.client import cleanup
-from dkv.client.forks import Forkable
 from dkv.client.history import History
 from dkv.client.kernel.admission import Admission, Queue, Ticket
 from dkv.client.kernel.probes import Probe
@@ -35,7 +34,7 @@ from dkv.client.locking.locks import (
 from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.open_waits import Waits
 from dkv.client.requests import arguments, calls, tokens
-from dkv.client.requests.arguments import Duration
+from dkv.client.requests.arguments import Duration, ReadLevel, Until
 from dkv.client.requests.calls import CHANGE_TIMEOUT_S, Call, Command
 from dkv.client.requests.protocol import Answer, Reply, Value
 from dkv.client.requests.scans import CLOSING_S, PAGE_KEYS_MAX, Item, Page, Paging, Scan, key_of
@@ -43,6 +42,7 @@ from dkv.client.requests.steps import Done, Failed, Raise, Send
 from dkv.client.requests.tokens import Prefixes, TokenInfo
 from dkv.client.requests.txn import Incr, Txn, TxnResult
 from dkv.client.session import Row, Session, address_of, row_of
+from dkv.client.settings import Configured
 from dkv.client.transport.pool_sync import Exchange, Pool
 from dkv.client.transport.trust import Trust
 from dkv.client.waits import KeyWait
@@ -59,7 +59,7 @@ would need a second descriptor.
 """
 
 
-class Client(Forkable):
+class Client(Configured):
     """The blocking client of a cluster. Threads and greenlets may share one.
 
     - ``nodes``: the addresses of any of its nodes, as ``"host:port,host:port"`` or a list.
@@ -75,7 +75,7 @@ class Client(Forkable):
 
     Errors are those of ``dkv.errors``. A mutation that may have been applied raises ``UnknownOutcome``; any other error
     means that it was not applied. A forked child may go on using its parent's client: it gets its own connections and
-    another ``process``.
+    another ``process``. A client can be pickled, as its settings.
 
     >>> with Client("127.0.0.1:30001") as client:  # doctest: +SKIP
     ...     client.set("greeting", "hello")
@@ -86,7 +86,7 @@ class Client(Forkable):
         self,
         nodes: str | Iterable[str],
         timeout: Duration = 5.0,
-        level: str = "linearizable",
+        level: ReadLevel = "linearizable",
         retry: Retry | None = None,
         history: History | None = None,
         *,
@@ -118,12 +118,18 @@ class Client(Forkable):
         )
         self._pool.tls = self._session.tls
 
-    def get(self, key: str, level: str | None = None) -> Value | None:
-        """Return the key's value, or None if the key is absent. The value is ``bytes`` if bytes were set."""
-        row = self.get_row(key, level)
-        return None if row is None else row.value
+    @overload
+    def get(self, key: str, level: ReadLevel | None = None) -> Value | None: ...
 
-    def get_row(self, key: str, level: str | None = None, *, meta: bool = False) -> Row | None:
+    @overload
+    def get(self, key: str, level: ReadLevel | None = None, *, default: T) -> Value | T: ...
+
+    def get(self, key: str, level: ReadLevel | None = None, *, default: object = None) -> object:
+        """Return the key's value, or ``default`` if the key is absent. The value is ``bytes`` if bytes were set."""
+        answer = self._run(self._session.get(key, level))
+        return answer.val if answer.found and answer.val is not None else default
+
+    def get_row(self, key: str, level: ReadLevel | None = None, *, meta: bool = False) -> Row | None:
         """Return the key's value and revision, or None if absent. ``meta`` adds ``created`` and ``ttl``."""
         answer = self._run(self._session.get(key, level, meta=meta))
         return row_of(answer)
@@ -133,7 +139,7 @@ class Client(Forkable):
         prefix: str = "",
         *,
         after: str = "",
-        level: str | None = None,
+        level: ReadLevel | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
@@ -153,7 +159,7 @@ class Client(Forkable):
         prefix: str = "",
         *,
         after: str = "",
-        level: str | None = None,
+        level: ReadLevel | None = None,
         snapshot: bool = False,
         page_size: int = PAGE_KEYS_MAX,
         delimiter: str = "",
@@ -163,12 +169,12 @@ class Client(Forkable):
             Paging(prefix, after, level, page_size, snapshot, key_of, keys_only=True, delimiter=delimiter)
         )
 
-    def count(self, prefix: str = "", level: str | None = None) -> int:
+    def count(self, prefix: str = "", level: ReadLevel | None = None) -> int:
         """Return the number of keys that begin with ``prefix``, without reading them."""
         return self._run(self._session.count(prefix, level))
 
     def wait(
-        self, key: str, until: str | None = None, *, revision: int | None = None, timeout: Duration | None = None
+        self, key: str, until: Until | None = None, *, revision: int | None = None, timeout: Duration | None = None
     ) -> Row | None:
         """Wait until the key "exists" (the default) or is "gone", or until it is no longer at ``revision``.
 
@@ -232,7 +238,7 @@ class Client(Forkable):
     def batch(
         self,
         commands: Sequence[Command],
-        level: str | None = None,
+        level: ReadLevel | None = None,
         *,
         idempotent: bool | None = None,
         atomic: bool = True,
@@ -301,7 +307,7 @@ class Client(Forkable):
         """
         return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost, self._renewals)
 
-    def lock_state(self, name: str, level: str | None = None) -> LockState:
+    def lock_state(self, name: str, level: ReadLevel | None = None) -> LockState:
         """Return the lock's holder and the number of its waiters."""
         return self._run(self._session.lock_state(name, level))
 

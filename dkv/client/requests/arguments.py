@@ -11,14 +11,21 @@ from base64 import b64encode
 from collections.abc import Callable, Mapping
 from datetime import timedelta
 from operator import index
-from typing import Any, SupportsFloat, SupportsIndex
+from typing import Any, Literal, SupportsFloat, SupportsIndex
 
 from dkv.errors import BadArgument
 from dkv.notation import quoted
 from dkv.protocol.auth import KEEPS_TOKEN, ROOT_CHARS_MIN
+from dkv.protocol.levels import Level
 
 Duration = float | timedelta
 """A timeout or a time to live. A number means seconds."""
+
+ReadLevel = Literal["linearizable", "weak", "none", "strong"] | Level
+"""The consistency level of a read, spelt out so that a type checker finds a slip."""
+
+Until = Literal["exists", "gone", "changed"]
+"""What a wait for a key waits for."""
 
 TIMEOUT_S_MAX = 10**9
 """The longest timeout, about thirty years, which some programs pass to mean "never give up". Somewhat larger values

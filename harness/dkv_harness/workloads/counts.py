@@ -17,7 +17,7 @@ from itertools import count
 from typing import Any
 from urllib.parse import quote
 
-from dkv.client import AsyncClient, Delete, DkvError, Get, Set
+from dkv.client import AsyncClient, Delete, DkvError, Get, ReadLevel, Set
 from dkv_harness.checker.counts import Answers
 from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.errors import Undecided
@@ -43,7 +43,7 @@ WAIT_S = 0.2
 """A wait's timeout, and a short time to live. It is the time of a few transactions."""
 PAUSE_S = 0.04
 """The mean pause after a request. The clients together then make about 200 requests a second."""
-LEVELS = ("linearizable", "linearizable", "strong")
+LEVELS: tuple[ReadLevel, ...] = ("linearizable", "linearizable", "strong")
 
 
 def folder_at(step: int) -> str:

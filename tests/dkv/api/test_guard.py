@@ -9,7 +9,7 @@ from dkv.api.admission.limits import Limits
 from dkv.api.guard import Policy
 from dkv.api.handling import OnFollower
 from dkv.api.openapi.operations import OPERATIONS
-from dkv.client import AsyncClient, WrongCluster
+from dkv.client import AsyncClient, Unauthorized, WrongCluster
 from dkv.client.kernel.retry import Retry
 from dkv.errors import BadRequest, LeaderHint, NoLeader, NotLeader
 from dkv.kv import features
@@ -51,6 +51,12 @@ async def test_every_route_asks_for_a_token(start_edge, header, guards_probes):
         assert set(OPERATIONS) - refused == (PAGES if guards_probes else PAGES | PROBES)
         assert edge.store.writes == edge.operations.calls == []
         assert (await edge.ask("GET", "/v1/kv/a")).headers["WWW-Authenticate"].startswith("Bearer")
+
+
+async def test_a_python_client_without_a_token_is_told_its_argument(start_edge):
+    async with start_edge(policy=policy()) as edge, AsyncClient(edge.rest, 60) as client:
+        with pytest.raises(Unauthorized, match="Python client token="):
+            await client.get("a")
 
 
 async def test_the_cluster_itself_is_for_admins(start_edge):

@@ -31,7 +31,7 @@ class PythonClient:
 
         kind: Any = Client
         if is_async:
-            from dkv.client import AsyncClient  # aiohttp takes a third of a second to import
+            from dkv.client import AsyncClient  # Imported late, as it needs asyncio.
 
             kind = AsyncClient
         self._client = kind(addresses, timeout_s, history=on_event, token=access.token, ca=access.tls)

@@ -1,0 +1,94 @@
+"""Makes a client from settings that come from elsewhere: from the environment, or from a pickle."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, Unpack
+
+from dkv.client.forks import Forkable
+from dkv.client.kernel.nodes import parse_addresses
+from dkv.client.requests import arguments
+from dkv.client.session import process_in
+from dkv.errors import BadArgument
+from dkv.protocol.auth import first_token_in
+from dkv.runtime.certificates import explain
+from dkv.runtime.user_files import expand_home
+
+if TYPE_CHECKING:
+    import random
+    from collections.abc import Iterable
+
+    from dkv.client.history import History
+    from dkv.client.kernel.retry import Retry
+    from dkv.client.requests.arguments import Duration, ReadLevel
+    from dkv.client.transport.trust import Trust
+
+DEFAULT_NODES: Final = "127.0.0.1:30001"
+
+TOKEN_FILE_BYTES_MAX: Final = 4 * 1024 * 1024
+"""How much of a token file is read, lest a wrong path such as a device fill the memory."""
+
+
+class Settings(TypedDict, total=False):
+    """The arguments of both clients."""
+
+    nodes: str | Iterable[str]
+    timeout: Duration
+    level: ReadLevel
+    retry: Retry | None
+    history: History | None
+    session: bool
+    idempotent: bool
+    process: int
+    clock: Callable[[], float]
+    rng: random.Random | None
+    token: str | None
+    ca: Trust
+
+
+def read_token(path: str) -> str:
+    """Return the access token in a file. Raises ``OSError`` or ``ValueError``."""
+    with expand_home(path).open("rb") as file:
+        token = first_token_in(file.read(TOKEN_FILE_BYTES_MAX))
+    arguments.credentials(token)
+    return token
+
+
+class Configured(Forkable):
+    """The base of both clients, whose constructors take ``Settings``."""
+
+    @classmethod
+    def from_env(cls, **settings: Unpack[Settings]) -> Self:
+        """Make a client from the variables that ``dkv`` reads: ``DKV_NODES``, ``DKV_TOKEN_FILE`` and ``DKV_TLS_CA``.
+
+        A variable that is empty counts as unset, and ``DKV_NODES`` defaults to 127.0.0.1:30001. ``settings`` are the
+        client's arguments, and go before the variables. No run directory is read. Raises ``BadArgument``.
+        """
+        if "nodes" not in settings:
+            settings["nodes"] = nodes = os.environ.get("DKV_NODES") or DEFAULT_NODES
+            try:
+                parse_addresses(nodes)
+            except ValueError as error:
+                raise BadArgument(f"The environment variable DKV_NODES is wrong: {error}.") from None
+        if "token" not in settings and (path := os.environ.get("DKV_TOKEN_FILE")):
+            try:
+                settings["token"] = read_token(path)
+            except (OSError, ValueError) as error:
+                raise BadArgument(f"DKV_TOKEN_FILE names {path}, which gives no token: {explain(error)}") from None
+        settings.setdefault("ca", os.environ.get("DKV_TLS_CA") or None)
+        make: Callable[..., Self] = cls
+        return make(**settings)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Pickle the client as its settings, with its access token.
+
+        ``rng`` is left out, or two clients would draw the same idempotency ids.
+        """
+        return _remake, (type(self), self._session.settings(), os.getpid())
+
+
+def _remake(make: Callable[..., Configured], settings: dict[str, Any], pid: int) -> Configured:
+    if pid != os.getpid():
+        settings["process"] = process_in(os.getpid(), settings["process"])
+    return make(**settings)
