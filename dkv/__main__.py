@@ -1,13 +1,15 @@
 """``python -m dkv`` and the command ``dkv``."""
 
-import sys
+import gc
 
-from dkv.runtime import reload_signals
 
-if sys.argv[1:2] == ["serve"]:  # Before the imports, which take most of a node's start.
-    reload_signals.ignore()
+def main() -> None:
+    """Run ``dkv``, without collecting garbage during its imports. That would take a fifth of a short command's time."""
+    gc.disable()  # ``program`` enables it again.
+    from dkv.cli import main as command
 
-from dkv.cli.main import main
+    command.main()
+
 
 if __name__ == "__main__":
     main()

@@ -101,6 +101,9 @@ def program() -> None:
       dkv set greeting hello --ttl 5m
       dkv get greeting
     """
+    if not gc.isenabled():  # The command is imported by now. No collection, not even at exit, need look at that again.
+        gc.freeze()
+        gc.enable()
 
 
 @program.command(cls=_Serve, epilog=exit_codes("dkv serve"))

@@ -374,3 +374,9 @@ def test_host_beyond_ascii(node: Any) -> None:
 def test_host_that_cannot_be_a_host() -> None:
     with Client([f"{'a' * 70}.example:1"], retry=Retry(1)) as client, pytest.raises(DkvError, match="nothing was sent"):
         client.set("k", "v", idempotent=False)
+
+
+@pytest.mark.slow
+def test_a_command_collects_garbage_once_it_is_imported(node: Any) -> None:
+    code = "import atexit, gc, dkv.__main__; atexit.register(lambda: print(gc.isenabled())); dkv.__main__.main()"
+    assert run_python(code, "get", "k", "--nodes", node.address) == "vTrue\n"
