@@ -74,6 +74,13 @@ def hide_arguments(words: Iterable[str]) -> None:
         before = word
 
 
+def hide_option(names: Iterable[str], value: str, *, is_secret: bool = False) -> None:
+    """Hide the secrets in an option's value, wherever it came from: all of it if one of its ``names`` says so."""
+    if is_secret or any(re.search(rf"{_NAME}$", name.replace("_", "-")) for name in names):
+        hide(value)
+    hide_arguments([value])
+
+
 def masked_command(*words: str) -> str:
     """Return a command line for a shell, without its secrets."""
     hide_arguments(words)

@@ -14,7 +14,7 @@ from dkv_harness.measures.event_costs import Request
 def verdict_of(plan: Plan, window: Window, code_on_error: int = 1, **happened: Any) -> Verdict:
     ledger = Ledger(0)
     ledger.window = window
-    return judge(ledger, Happened(**happened), plan, code_on_error)
+    return judge(ledger, Happened(requests_by_locust=1, **happened), plan, code_on_error)
 
 
 def ledger_of(requests: Iterable[Request]) -> Ledger:

@@ -240,6 +240,7 @@ def test_a_locustfile_may_count_and_reset_without_events(make: Make, resets: boo
         run.environment.stats.log_error("GET", "/cart", "lost")
     if resets:
         run.environment.stats.reset_all()
+    run.record("/cart", 1.5)
     run.end()
     run.decide()
     assert run.verdict.causes == causes
@@ -260,6 +261,7 @@ def test_an_exception_fails_only_its_own_test(make: Make, monkeypatch: pytest.Mo
     monkeypatch.setattr("locust.log.unhandled_greenlet_exception", True)
     for _ in range(2):
         run.environment.events.test_start.fire()
+        run.record("/cart", 1.5)
         run.end()
         run.report()
         causes.append(run.verdict.causes)
@@ -332,3 +334,39 @@ def test_the_members_and_their_health_are_known_before_each_test(make: Make, mon
     members, alive = [a, b, d], {b, c}  # The first has died, the second is back, and a dead one has replaced the third.
     run.prepare()
     assert (used(), run.cluster.url) == ({b}, f"http://{b}")
+
+
+@pytest.mark.parametrize("late", ["exception", "failure"])
+def test_what_goes_wrong_after_a_pages_verdict_still_sets_the_exit_code(
+    make: Make, monkeypatch: pytest.MonkeyPatch, late: str
+) -> None:
+    run = make()
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    run.begin()
+    run.record("/cart", 1.5)
+    run.end()
+    run.report()
+    assert run.verdict.held
+    if late == "exception":
+        monkeypatch.setattr("locust.log.unhandled_greenlet_exception", True)
+    else:
+        run.environment.stats.log_error("GET", "/cart", "lost")
+    run.decide()
+    assert run.environment.process_exit_code == (2 if late == "exception" else 1)
+
+
+@pytest.mark.parametrize(("held_s", "resets"), [(0, [True, False]), (3_600, [True, True])])
+def test_a_level_that_is_held_ends_the_rise(
+    make: Make, monkeypatch: pytest.MonkeyPatch, held_s: float, resets: list[bool]
+) -> None:
+    monkeypatch.setattr("dkv_harness.load.roles.coordinating.HOLD_S", held_s)
+    run, found = make(), []
+    run._leaves_out_rise = True
+    run.begin()
+    for run.environment.runner.target_user_count in (5, 10):
+        run.record("/cart", 1.5)
+        run.spawned(run.environment.runner.target_user_count)
+        found.append(not run.latencies.successes())
+        for _ in range(3):
+            gevent.sleep(0)
+    assert found == resets

@@ -18,7 +18,7 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
-from dkv_harness.cluster import acts
+from dkv_harness.cluster import acts, partitions
 
 from tests.free_ports import free_pair
 from tests.system.test_locust_habits import AFTER, LOCUST, run
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.slow
 
 
 class Shop(ThreadingHTTPServer):
-    """A path is an order: ``/hang`` and ``/fail`` do so while ``is_broken()``."""
+    """A path is an order: ``/hang`` and ``/fail`` do so while ``is_broken()``. ``/stall`` and ``/drip`` are streams."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Order)
@@ -42,9 +42,21 @@ class Order(BaseHTTPRequestHandler):
         self.server.asked[path := self.path.partition("?")[0]] += 1
         if path == "/hang" and self.server.is_broken():
             self.server.closing.wait(4 * PATIENCE_S)
+        if path in ("/stall", "/drip"):
+            self._stream(drips=path == "/drip")
+            return
         with suppress(OSError):
             self.send_response_only(500 if path == "/fail" and self.server.is_broken() else 204)
             self.end_headers()
+
+    def _stream(self, *, drips: bool) -> None:
+        """Begin a long answer. Then send nothing more, or less than any read asks for."""
+        with suppress(OSError):
+            self.send_response_only(200)
+            self.send_header("Content-Length", "1000000")
+            self.end_headers()
+            while not self.server.closing.wait(0.2):
+                self.wfile.write(b"x" * drips)
 
     def do_POST(self) -> None:
         self.do_GET()
@@ -101,6 +113,23 @@ def local(self):
     with events.request.measure("call", "local"):
         gevent.sleep(0.01)
 
+def read_in_block(self, path):
+    with self.client.get(path, name=type(self).__name__, stream=True, catch_response=True) as answer:
+        answer.content
+
+def read_afterwards(self, path):
+    self.client.get(path, name=type(self).__name__, stream=True).content
+
+def read_nothing(self, path):
+    answer = self.client.get(path, name=type(self).__name__, stream=True)
+    gevent.sleep(3600)
+
+for prefix, kind in (("", HttpUser), ("Fast", FastHttpUser)):
+    user(prefix + "InBlock", kind, lambda self: read_in_block(self, "/stall"))
+    user(prefix + "Afterwards", kind, lambda self: read_afterwards(self, "/stall"))
+    user(prefix + "Unread", kind, lambda self: read_nothing(self, "/stall"))
+    user(prefix + "Fed", kind, lambda self: read_afterwards(self, "/drip"))
+
 user("Local", User, local)
 user("Measured", HttpUser, measured)
 Measured.on_stop = goodbye
@@ -109,23 +138,31 @@ user("Browser", HttpUser, lambda self: self.client.get("/ok", name="look"))
 user("Buyer", HttpUser, lambda self: self.client.post("/hang", params={"a": 1}))
 user("FastBuyer", FastHttpUser, lambda self: self.client.post("/hang", name="buy"))
 user("Failing", HttpUser, lambda self: self.client.get("/fail?k=" + self.environment.parsed_options.word))
+user("Hook", HttpUser, lambda self: self.client.get("/ok", name="{api_token}/{db}".format(**vars(env.parsed_options))))
 user("Unreported", HttpUser, unreported)
 user("Sleeper", User, lambda self: gevent.sleep(3600))
 user("Resting", User, lambda self: None)
 user("Finisher", User, call_and_stop)
 Resting.wait_time = constant(3600)
 events.init.add_listener(lambda **_: events.request.add_listener(give_up))
-events.init_command_line_parser.add_listener(lambda parser: parser.add_argument("--word", default="", is_secret=True))
+
+@events.init_command_line_parser.add_listener
+def add(parser):
+    parser.add_argument("--word", default="", is_secret=True)
+    parser.add_argument("--api-token", env_var="LOCUST_API_TOKEN", default="")
+    parser.add_argument("--db-password", dest="db", default="")
 
 import dkv_harness.load.dkv_users
 """
 WORKERS = pytest.mark.parametrize("workers", ["", "--processes 2"], ids=["one process", "workers"])
 
 
-def locust(folder: Path, users: str, flags: str, until: str = "False") -> tuple[int, str]:
+def locust(folder: Path, users: str, flags: str, until: str = "False", **environ: str) -> tuple[int, str]:
     (folder / "locustfile.py").write_text(USERS + AFTER % until)
     count = len(users.split())
-    return run(folder, *LOCUST, *shlex.split(f"{users} --headless --only-summary -u {count} -r {count} {flags}"))
+    return run(
+        folder, *LOCUST, *shlex.split(f"{users} --headless --only-summary -u {count} -r {count} {flags}"), **environ
+    )
 
 
 def with_event(one_node: Testbed, window_s: float) -> str:
@@ -137,20 +174,23 @@ def test_each_request_is_counted_without_a_cluster_and_no_secret_is_kept(
     shop: Shop, tmp_path: Path, workers: str
 ) -> None:
     flags = f"-H http://ann:sesame@{shop.address} --word hunter2 --dkv-out out --dkv-require look.p50<60s {workers}"
-    users = "Browser Buyer FastBuyer Failing Unreported Sleeper Parent Measured"
-    code, out = locust(
-        tmp_path, users, flags, "env.dkv.latencies.successes() > 50 + 30 * env.dkv.latencies.slowest_s()"
-    )
+    streams = " ".join(kind + how for kind in ("", "Fast") for how in ("InBlock", "Afterwards", "Unread", "Fed"))
+    users = f"Browser Buyer FastBuyer Failing Unreported Sleeper Parent Measured Hook {streams}"
+    (tmp_path / "locust.conf").write_text("db-password = from-the-file")
+    until = "env.dkv.latencies.successes('look') > 50 + 30 * env.dkv.latencies.slowest_s()"
+    code, out = locust(tmp_path, users, flags, until, LOCUST_API_TOKEN="from-a-variable")
     ours = out.partition("closed loop")[2].partition("verdict: FAILED")[0]
-    hung = [("/hang?a=1", "1"), ("buy", "1"), ("child", "1"), ("step", "1")]
+    names = "/hang?a=1 Afterwards FastAfterwards FastInBlock InBlock buy child step"
+    hung = [(name, "1") for name in names.split()]
     assert (code, re.findall(r"^(\S+) +(\d+) +UNANSWERED", ours, re.M)) == (1, hung), out
     assert re.findall(r"^(whole|goodbye|logout) +1 ", ours, re.M) == ["goodbye", "logout"], out
     assert "requirement held: look.p50<60s" in ours
     by_locust = int(re.search(r"Aggregated +\d+ +(\d+)", out)[1])
     assert int(re.search(r"^/fail\?k=\*\*\* +(\d+)", ours, re.M)[1]) >= by_locust > 0
-    assert set(shop.asked) == {"/ok", "/hang", "/fail"}
+    assert set(shop.asked) == {"/ok", "/hang", "/fail", "/stall", "/drip"}
     kept = "".join(path.read_text() for path in (tmp_path / "out").rglob("*.*"))
-    assert ("ann:***@" in kept, re.findall("sesame|hunter2", kept + ours)) == (True, [])
+    assert ("ann:***@" in kept, "\n***/*** " in ours) == (True, True), ours
+    assert re.findall("sesame|hunter2|from-the-file|from-a-variable", kept + ours) == []
 
 
 @WORKERS
@@ -161,7 +201,34 @@ def test_an_event_excuses_neither_a_hang_nor_failures_that_last(
     shop.is_broken = lambda: len(acts.read(one_node.run_dir, 0)) > before
     flags = f"-H http://{shop.address} {with_event(one_node, 2)} --dkv-require write-stall<1s {workers}"
     code, out = locust(tmp_path, "Browser Buyer Failing", flags)
-    assert (code, "MISSED: write-stall<1s (was " in out, "on the whole cluster" in out) == (1, True, True), out
+    assert (code, "MISSED: write-stall<1s (was " in out, "the failures did not end" in out) == (1, True, True), out
+
+
+@WORKERS
+def test_the_load_goes_on_under_a_lasting_fault_until_the_failures_end(
+    shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
+) -> None:
+    def is_broken() -> bool:
+        if "the load goes on" in (tmp_path / "told").read_text():
+            faults.append(partitions.current_faults(one_node.run_dir).flush_delays_s)
+        return not faults and len(acts.read(one_node.run_dir, 0)) > before
+
+    before, faults, shop.is_broken = len(acts.read(one_node.run_dir, 0)), [], is_broken
+    (tmp_path / "locustfile.py").write_text(USERS)
+    events = with_event(one_node, 1).replace("heal", "'slow-disk n1 1ms'")
+    flags = f"Failing --headless -H http://{shop.address} {events} --dkv-require 'max<60s' {workers}"
+    with started(tmp_path, *LOCUST, *shlex.split(flags)) as process:
+        code = process.wait(2 * PATIENCE_S)
+    out = (tmp_path / "told").read_text()
+    assert (code, "so the load went on for " in out, faults[:1]) == (0, True, [{"n1": 0.001}]), out
+
+
+def test_a_ramp_resets_only_while_it_rises(shop: Shop, tmp_path: Path) -> None:
+    (tmp_path / "locustfile.py").write_text(USERS)
+    flags = f"Failing --headless --only-summary -H http://{shop.address} --reset-stats --dkv-ramp 1ms:3,3s:3,2s:0"
+    code, out = run(tmp_path, *LOCUST, *flags.split(), "--processes", "1")
+    rise, _, later = out.partition("(3 total users)")
+    assert (code, "Resetting stats" in rise, "Resetting stats" in later) == (1, True, False), out
 
 
 @pytest.mark.parametrize(("user", "told"), [("Sleeper", r"was [\d.]+s"), ("Resting", "nothing to measure")])

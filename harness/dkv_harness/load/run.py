@@ -14,9 +14,10 @@ from locust.argument_parser import DEFAULT_CONFIG_FILES
 from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 
 from dkv_harness.load.clients.targets import NoCluster
-from dkv_harness.load.measurements import calls
+from dkv_harness.load.measurements import calls, raised, streams
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.pacing import choices
+from dkv_harness.load.pages import page
 from dkv_harness.load.roles.coordinating import LocalRun, MasterRun
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun, WorkerRun
@@ -94,6 +95,8 @@ def _init_leading(environment: Any, options: Any) -> None:
     if options.dkv_events and not wants_tables and options.headless:
         options.only_summary = True  # Locust's own tables would bury the events.
         locust.stats.console_logger.disabled = True
+    if warning := page.exposure(environment.web_ui):
+        logging.getLogger(__name__).warning("dkv: %s", warning)
     attach(environment, waits=environment.web_ui is not None and not getattr(options, "autostart", False))
 
 
@@ -102,5 +105,6 @@ def install() -> None:
     """Register dkv's flags and listeners with Locust, once. Every locustfile calls this, so that each works alone."""
     events.init_command_line_parser.add_listener(flags.add_flags)
     events.init.add_listener(_init)
-    calls.install()
+    calls.install(streams.follow)
+    raised.install()
     hear_briefings()

@@ -12,6 +12,7 @@ from dkv_harness.load.events import quiet as quiet_window
 from dkv_harness.load.measurements.hiccups import Hiccups
 from dkv_harness.load.measurements.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan
+from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
 from dkv_harness.measures.event_costs import (
@@ -78,7 +79,7 @@ def test_what_lasts(after: tuple[float, str], stall_ms: float, recovery_ms: floa
 
 def verdict(required: str, table: Measured) -> Verdict:
     plan = Plan(terms=parse_requirement(required), events=(Event("kill leader"),))
-    return judge(ledger_of(table[0]), Happened(table[1], first_s=4), plan)
+    return judge(ledger_of(table[0]), Happened(table[1], Disturbances(first_s=4)), plan)
 
 
 @pytest.mark.parametrize(
@@ -140,8 +141,8 @@ def test_each_request_is_in_one_row_even_if_its_event_did_not_happen() -> None:
     ("step", "held", "missed", "told"),
     [
         (0, "events.failures<3%", "events.failures=0", "1 of 40 failed before the first event"),
-        (95, "1.stall<50ms,recovery<1s,events.rate>9", "stall<50ms", "was 102ms in the rest"),
-        (99, "stall<50ms", "events.failures=0", "was 1 in the rest"),
+        (92, "1.stall<50ms,recovery<1s,events.rate>9", "stall<50ms", "was 102ms in the rest"),
+        (99, "stall<50ms,failures<2", "events.failures=0", "was 1 in the rest"),
     ],
 )
 def test_requests_outside_the_windows_are_in_the_gates(step: int, held: str, missed: str, told: str) -> None:

@@ -70,7 +70,7 @@ def test_a_node_must_be_there_or_have_been_added() -> None:
         {"dkv_rate": "1000000", "dkv_events": "churn"},
         {"dkv_system": "etcd", "dkv_client": "Client"},
         {"dkv_require": "2.stall<1s"},
-        {"dkv_require": "stall<1s", "dkv_events": ""},
+        {"dkv_require": "1.stall<1s", "dkv_events": ""},
         {"dkv_require": "events.p50<1s"},
         {"dkv_require": "get.stall<1s"},
         {"dkv_require": "slow<5"},

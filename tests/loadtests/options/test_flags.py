@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import argparse
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from dkv_harness.load.options.flags import Plan, add_flags, completed, plan_of
-from dkv_harness.load.pages.page import forbidden
+from dkv_harness.load.pages.page import exposure, forbidden
 from dkv_harness.workloads.ycsb import WORKLOADS
+
+LOOPBACK = ("127.0.0.1", "::1", "localhost")
 
 
 def plan(flags: str) -> Plan:
@@ -49,6 +52,7 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
         "--dkv-nodes=0",
         "--dkv-step-time=0",
         "--dkv-require=quick",
+        "--dkv-require=stall<1s --dkv-find-limit",
         "--dkv-ramp=1s:1 --dkv-rate=5",
         "--dkv-workload=a --tags=get",
     ],
@@ -89,3 +93,14 @@ def test_a_visitor_names_no_file_of_its_own(field: str, taken: list, refused: li
     (tmp_path / "link").symlink_to(tmp_path.parent)
     given = {"dkv_events": "@drill", "dkv_out": "/kept", "dkv_system": "dkv"}
     assert [value for value in taken + refused if forbidden({field: value}, given, tmp_path)] == refused
+
+
+def test_a_term_on_each_event_needs_no_list() -> None:
+    assert [term.text for term in plan("--dkv-require stall<1s").terms] == ["stall<1s"]
+
+
+@pytest.mark.parametrize("host", ["", "*", "::", "192.0.2.7", *LOOPBACK])
+def test_a_page_that_others_can_reach_without_a_login_says_so(host: str) -> None:
+    is_open = host not in LOOPBACK
+    assert exposure(SimpleNamespace(host=host, web_login=False)).endswith("use --web-host 127.0.0.1") is is_open
+    assert exposure(SimpleNamespace(host=host, web_login=True)) == exposure(None) == ""

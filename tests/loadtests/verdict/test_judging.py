@@ -14,14 +14,17 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.events.by_hand import Seen, disturbed
 from dkv_harness.load.measurements.ledger import NAMES_MAX, OTHERS, Ledger, Users, Wait
 from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.measurements.timeline import LEADERLESS, Condition, Span
+from dkv_harness.load.measurements.window import STREAMS
 from dkv_harness.load.options.flags import Plan
+from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.measures.event_costs import EventWindow
 
 END_S, USUAL = 12, (0.01, "")
 ROUTES = (("GET", "look"), ("POST", "buy"), ("POST", "rate"))
-RESTART = Happened([EventWindow("quiet", 1, 1, 4.75), EventWindow("restart n1", 4.75, 5, 11)], 4.75, 6)
+RESTART = Happened([EventWindow("quiet", 1, 1, 4.75), EventWindow("restart n1", 4.75, 5, 11)], Disturbances(4.75, [6]))
 EVENTS = {"none": Happened(), "listed": RESTART, "by hand": RESTART, "without rows": replace(RESTART, windows=())}
 Application = Callable[[str, float], tuple[float, str]]
 """A request's name and beginning → how long it takes, and the code of its failure."""
@@ -102,8 +105,81 @@ def test_no_event_excuses_what_came_before_it(how: str, events: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["hangs", "fails"])
-def test_failures_may_last_as_long_as_a_fault_does(how: str) -> None:
-    assert judge(loaded(misbehaving(how), Plan()), replace(RESTART, whole_s=math.inf), Plan()).reasons == []
+@pytest.mark.parametrize("over_s", [[], [5], [5, 11.9], [END_S]])
+def test_failures_that_last_are_red_whenever_the_events_were_over(how: str, over_s: list[float]) -> None:
+    happened = replace(RESTART, events=Disturbances(4.75, over_s))
+    assert judge(loaded(misbehaving(how), Plan()), happened, Plan()).causes == {Cause.NO_RECOVERY}
+
+
+@pytest.mark.parametrize(("over_s", "held"), [([2, 9], True), ([2], False)])
+def test_the_time_between_two_events_is_no_gap_between_failures(over_s: list[float], held: bool) -> None:
+    def application(_: str, at_s: float) -> tuple[float, str]:
+        return (0.01, "HTTP_500") if 2 < at_s < 3.5 or 9 < at_s < 10.5 else USUAL
+
+    assert judge(loaded(application, Plan()), Happened(events=Disturbances(1.75, over_s)), Plan()).held is held
+
+
+def in_overtime(ledger: Ledger, *, fails_until_s: float) -> Ledger:
+    """The routes go on from END_S to 20 s, with slow answers."""
+    ledger.freeze()
+    for tenth, (method, name) in product(range(END_S * 10, 200), ROUTES):
+        ledger.note(tenth / 10, 5, method, name, "HTTP_500" if name == "buy" and tenth / 10 < fails_until_s else "")
+    ledger.window.ended_s = 20
+    return ledger
+
+
+@pytest.mark.parametrize(("fails_until_s", "causes"), [(17, set()), (math.inf, {Cause.NO_RECOVERY})])
+def test_the_time_after_a_list_shows_an_end_and_counts_in_no_term(fails_until_s: float, causes: set[Cause]) -> None:
+    plan = plan_of("max<1s,rate>1,read-stall<1s", "listed")
+    usual = judge(loaded(misbehaving("fails"), plan), RESTART, plan)
+    found = judge(in_overtime(loaded(misbehaving("fails"), plan), fails_until_s=fails_until_s), RESTART, plan)
+    assert (found.causes, found.findings, found.costs) == (causes, usual.findings, usual.costs)
+    assert (found.overtime_s, "went on for 8.0 s" in found.table(0)[-1]) == (8, True)
+
+
+@pytest.mark.parametrize(("still_open", "held"), [([], True), ([Wait(11, 9, "POST", "buy")], False)])
+def test_a_late_answer_after_a_list_excuses_no_other_request(still_open: list[Wait], held: bool) -> None:
+    plan = plan_of("", "listed")
+    ledger = in_overtime(loaded(misbehaving("hangs"), plan), fails_until_s=0)
+    ledger.users["buy"] = Users(still_open)
+    assert judge(ledger, RESTART, plan).held is held
+
+
+@pytest.mark.parametrize(
+    ("pause", "held"),
+    [
+        (Wait(1, 3, "GET", "look"), True),
+        (Wait(1, 2, "GET", "look"), False),
+        (Wait(1, 3, "POST", "buy"), False),
+        (Wait(5, 3, "GET", "look"), False),
+    ],
+    ids=["usual", "shorter", "of another name", "during an event"],
+)
+def test_a_stream_may_be_silent_for_twice_its_longest_pause(pause: Wait, held: bool) -> None:
+    ledger, worker = loaded(lambda *_: USUAL, Plan()), Ledger(0)
+    worker.note_pause(pause)
+    worker.abandoned.append(Wait(7, 5, "GET", "look"))
+    ledger.add(json.loads(json.dumps(worker.take())))
+    assert judge(ledger, RESTART, Plan()).held is held
+
+
+@pytest.mark.parametrize(
+    ("streams", "by_locust", "cut_off", "held"), [(0, 0, 0, False), (1, 0, 0, True), (0, 1, 0, True), (0, 1, 1, False)]
+)
+@pytest.mark.parametrize("code_on_error", [0, 1])
+def test_a_test_needs_a_request(streams: int, by_locust: int, cut_off: int, held: bool, code_on_error: int) -> None:
+    ledger = Ledger(0)
+    ledger.window.counts[STREAMS], ledger.abandoned = streams, [Wait(0, 9, "rpc", "ping", True)] * cut_off
+    found = judge(ledger, Happened(requests_by_locust=by_locust), Plan(), code_on_error)
+    assert (found.causes, found.exit_code) == ((set(), 0) if held else ({Cause.NO_LOAD}, 1))
+
+
+@pytest.mark.parametrize(
+    ("events", "told"), [("by hand", "stall<1s (was 3"), ("none", "stall<1s (nothing to measure, since no event came)")]
+)
+def test_a_term_on_stalls_judges_events_by_hand(events: str, told: str) -> None:
+    (missed,) = verdict(misbehaving("hangs", until_s=8.5), "stall<1s", events).missed
+    assert told in missed
 
 
 @pytest.mark.parametrize(("every_s", "wait_s"), [(0.3, 0.1), (1.6, 0.1), (0.1, 4)])
@@ -125,7 +201,9 @@ def test_a_term_allows_only_the_failures_that_it_names(required: str, held: bool
     [
         ([(2, "pay", ""), (9, "pay", "HTTP_500")], False),
         ([(2, "pay", ""), (9, "pay", "HTTP_500"), (9.1, "pay", "")], True),
-        ([(2, "pay", ""), (6.5, "pay", "HTTP_500")], True),
+        ([(2, "pay", ""), (6.5, "pay", "HTTP_500")], False),
+        ([(2, "pay", ""), (6.5, "pay", "HTTP_500"), (6.6, "buy", "HTTP_500")], True),
+        ([(2, "pay", ""), (6.6, "buy", "HTTP_500"), (9, "pay", "HTTP_500")], False),
         ([(2, "pay", ""), (9, "pay", "HTTP_500"), (9, "buy", "HTTP_500")], True),
         ([(9, "/cart/4711", "HTTP_500")], True),
     ],
@@ -190,25 +268,11 @@ def test_the_exit_code_follows_from_the_causes(causes: list[Cause], code: int) -
     assert judge(Ledger(0), Happened(troubles=[Reason(cause, "") for cause in causes]), Plan()).exit_code == code
 
 
-@pytest.mark.parametrize(
-    ("done", "whole_s"),
-    [
-        ("kill n1", math.inf),
-        ("kill n1; start n2", math.inf),
-        ("kill n1; start n1", 4.5),
-        ("kill n1; remove n1", 2.5),
-        ("remove n1; stop n1", 2.5),
-        ("remove n1; stop n2", math.inf),
-        ("pause n1; kill n1; start n1", 5.5),
-        ("isolate n1; transfer n2", math.inf),
-        ("isolate n1; heal", 2.5),
-        ("isolate n1; add; add; heal", math.inf),
-    ],
-)
-def test_the_cluster_is_whole_if_each_fault_ended_before_the_load_did(done: str, whole_s: float) -> None:
-    commands = enumerate(map(str.split, done.split(";")), 1)
-    acts = [Act(verb, tuple(nodes), at_s, at_s + 0.5, verb, at_s, 1) for at_s, (verb, *nodes) in commands]
-    assert disturbed(Seen(acts=acts), (), 0, 3.9) == (0.75, whole_s)
+def test_events_begin_with_the_first_command_and_elections_prolong_them() -> None:
+    acts = [Act(verb, ("n1",), at_s, at_s + 0.5, verb, at_s, 1) for at_s, verb in ((3, "kill"), (9, "start"))]
+    election = [Span(Condition(LEADERLESS), 1, 4)]
+    assert disturbed(Seen(election, acts), (), 0, 8) == (2.75, [3.5, 4])
+    assert disturbed(Seen(election), (), 0, 8).first_s == math.inf, "an election alone excuses nothing"
 
 
 @pytest.mark.parametrize("routes", ["all", "buy"])

@@ -17,6 +17,7 @@ from dkv_harness.cluster.operator import DISK_VERBS
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.experiment.event_list import ENDED_BY, Event
 from dkv_harness.load.measurements.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
+from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.measures.event_costs import EventWindow
 from dkv_harness.survey.survey import State
 
@@ -24,8 +25,6 @@ POLLED_LEAD_S = 0.5
 """A polled event's window opens this long before it was seen, because the cluster is polled four times per second."""
 UNSEEN_S = 2.0
 """The delay with which a poll may notice a change: it waits 1 s for a silent node's faults, and 1 s for its status."""
-START_S = 2.0
-"""About how long a node takes from its start until it serves. It is assumed if the cluster is not polled."""
 _ENDED_BY = {
     **{verb: (end,) for verb, end in ENDED_BY.items()},
     **dict.fromkeys(DISK_VERBS.values(), ("heal",)),
@@ -78,28 +77,19 @@ def windows(
     return [replace(window, to_s=window.to_s and min(window.to_s, now_s)) for window in every]
 
 
-def disturbed(seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float) -> tuple[float, float]:
-    """Return when the first event began that was listed or made by hand, and since when the cluster is whole again.
+def disturbed(seen: Seen, listed: Sequence[EventWindow], began_s: float, now_s: float) -> Disturbances:
+    """Return when the first event began that was listed or made by hand, and when each change of the cluster was over.
 
-    Either may be never. A crash, a silence or an election that nobody asked for is no such event, and excuses nothing.
+    A crash, a silence or an election that nobody asked for is no such event, and excuses nothing.
     """
-    done = [act for act in seen.acts if act.began_s < now_s]
-    periods = [(act.began_s - LEAD_S, ended_s(act, done)) for act in done]
-    periods += [(window.at_s - LEAD_S, window.done_s or math.inf) for window in listed if window.at_s]
+    events = [(act.began_s - LEAD_S, act.done_s) for act in seen.acts if act.began_s < now_s]
+    events += [(window.at_s - LEAD_S, window.done_s or now_s) for window in listed if window.at_s]
     for span in seen.spans:
         if span.condition.state in (State.PAUSED, JOINS, LEAVES) and span.from_s > began_s + POLLED_LEAD_S:
-            periods.append((span.from_s - POLLED_LEAD_S, span.to_s))
-    begins_s, ends_s = zip(*periods or [(math.inf, math.inf)], strict=True)
-    return min(begins_s), max(*ends_s, _serving_s(done, seen.spans))
-
-
-def _serving_s(acts: Sequence[Act], spans: Sequence[Span]) -> float:
-    """Return when the last start of a node or election was over. An election that never ends is not waited for."""
-    if not spans:
-        return max((act.done_s + START_S for act in acts if act.verb == "start"), default=0)
-    polled_s = max(span.to_s for span in spans)
-    elected_s = [span.to_s for span in spans if span.condition.label == LEADERLESS and span.to_s < polled_s]
-    return max([0, *elected_s, *(span.to_s for span in spans if span.condition.state == STARTING)])
+            events.append((span.from_s - POLLED_LEAD_S, span.to_s))
+    aftermath = [span for span in seen.spans if span.condition.label == LEADERLESS or span.condition.state == STARTING]
+    over_s = sorted([*(to_s for _, to_s in events), *(span.to_s for span in aftermath)])
+    return Disturbances(min((from_s for from_s, _ in events), default=math.inf), over_s)
 
 
 def _window(command: str, at_s: float, lead_s: float, to_s: float) -> EventWindow:

@@ -24,6 +24,7 @@ from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rates import READY_S, SHARE_S, Rates
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MIN
+from dkv_harness.load.verdict import failures
 from dkv_harness.measures.event_costs import Request
 
 LOWERINGS_MAX = 3
@@ -32,6 +33,9 @@ ORDER_S = 1.5
 """How long before a timed event the quiet window is judged at the latest, so that the event still comes on time."""
 CATCH_UP_S = 1.0
 """The time for a load that is behind its rate to catch up, as it does if the cause was a hiccup."""
+OVERTIME_S_MAX = 15.0
+"""How long the load goes on after a list, for failures to end. Clients that reconnect slowly need about half of it."""
+OVERTIME_POLL_S = 0.25
 
 
 class Steered(Protocol):
@@ -156,3 +160,20 @@ class Course:
         run = self._run
         lead_s = quiet.lead_s(() if run.plan.rate_per_s else self._quiet_requests())
         self._events.carry_out(Order(run.plan.events, began_s, run.options.dkv_event_time, lead_s), run.say)
+        if not self._events.error and self._do_failures_last():
+            self._wait_failures_end()
+
+    def _do_failures_last(self) -> bool:
+        """Whether the test would fail now for failures that may still end."""
+        run = self._run
+        run.collect()
+        are_judged = getattr(run.options, "exit_code_on_error", 1)
+        return bool(are_judged) and any(failures.lasting(run.ledger, self._events.disturbances(time.time()), run.plan))
+
+    def _wait_failures_end(self) -> None:
+        """End the measurement, but keep up the load and the faults."""
+        self._run.ledger.freeze()
+        self._run.say(f"dkv: requests still fail; the load goes on until that ends, for {OVERTIME_S_MAX:g} s at most")
+        until_s = time.monotonic() + OVERTIME_S_MAX
+        while time.monotonic() < until_s and self._do_failures_last():
+            sleep(OVERTIME_POLL_S)

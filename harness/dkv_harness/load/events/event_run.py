@@ -21,6 +21,7 @@ from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.events import by_hand, recorded_clients
 from dkv_harness.load.events.recorded_clients import RecordedClients
 from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened
 from dkv_harness.measures import event_costs
 from dkv_harness.measures.event_costs import Cost, EventWindow, RequestLog, costs
@@ -104,11 +105,14 @@ class EventRun:
         done = acts.read(run_dir, self._began_s) if (run_dir := self._cluster.run_dir) else []
         return by_hand.Seen(self._timeline.spans, done, self._cluster.crashes(self._began_s), self._listed_by)
 
-    def happened(self, ended_s: float) -> Happened:
-        """Return the events of a test whose load ended at ``ended_s``. They have windows if it kept its requests."""
-        windows = self._windows(self._ended_s) if self.windows or len(self._log) else []
-        first_s, whole_s = by_hand.disturbed(self.seen(), self.windows[1:], self._began_s, ended_s)
-        return Happened(windows, first_s, whole_s, self.judged.check if self.judged else None)
+    def disturbances(self, ended_s: float) -> Disturbances:
+        """Return the times of the events, in a test whose load has lasted until ``ended_s``."""
+        return by_hand.disturbed(self.seen(), self.windows[1:], self._began_s, ended_s)
+
+    def happened(self, measured_s: float, ended_s: float) -> Happened:
+        """Return the events of a finished test. They have windows, up to ``measured_s``, if it kept its requests."""
+        windows = self._windows(min(self._ended_s, measured_s)) if self.windows or len(self._log) else []
+        return Happened(windows, self.disturbances(ended_s), self.judged.check if self.judged else None)
 
     def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
         """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""

@@ -21,6 +21,8 @@ from locust.contrib.fasthttp import FastHttpSession
 from dkv_harness.load.measurements.ledger import Ledger, Wait
 
 Name = str | Callable[[], str]
+OnStream = Callable[[Any, str, Name, Any], None]
+"""Takes an answer whose body has yet to be read, with the request's method, its name and its user."""
 
 
 class Calls:
@@ -58,6 +60,10 @@ class Calls:
         if call and isinstance(error, GreenletExit):
             self.ledger.abandoned.append(wait_of(call))
 
+    def killed(self, error: GreenletExit, of_user: object) -> None:
+        """End the call of a greenlet that is killed. During a test, a locustfile may kill its own greenlets."""
+        self.close(error if self.ledger.is_stopping or getcurrent() is of_user else None)
+
 
 CALLS = Calls()
 """One for the process, as Locust's classes are."""
@@ -74,30 +80,31 @@ def speaks_http(user_class: type) -> bool:
     return issubclass(user_class, locust.HttpUser | locust.FastHttpUser)
 
 
-def install() -> None:
+def install(on_stream: OnStream) -> None:
     """Wrap Locust's methods. Call it once."""
     for owner, method, wrapper in (
-        (HttpSession, "request", _request),
-        (FastHttpSession, "request", _request),
+        (HttpSession, "request", partial(_request, on_stream)),
+        (FastHttpSession, "request", partial(_request, on_stream)),
         (locust.User, "run", _run),
         (locust.TaskSet, "wait", _wait),
     ):
         setattr(owner, method, wraps(inner := getattr(owner, method))(wrapper(inner)))
 
 
-def _request(inner: Callable[..., Any]) -> Callable[..., Any]:
+def _request(on_stream: OnStream, inner: Callable[..., Any]) -> Callable[..., Any]:
     def request(session: Any, method: str, url: str, name: str | None = None, *more: Any, **options: Any) -> Any:
         called = name or getattr(session, "request_name", None) or partial(_name, session, url, options.get("params"))
         CALLS.open.setdefault(getcurrent(), (time.perf_counter(), method, called))
         try:
-            return inner(session, method, url, name, *more, **options)
+            response = inner(session, method, url, name, *more, **options)
         except GreenletExit as error:
-            # While the test runs, a locustfile may kill greenlets of its own.
-            if CALLS.ledger.is_stopping or getcurrent() is getattr(session.user, "greenlet", None):
-                CALLS.close(error)
+            CALLS.killed(error, getattr(session.user, "greenlet", None))
             raise
         finally:
             CALLS.close()
+        if options.get("stream") or any(more[2:3]):  # ``FastHttpSession`` also takes it by position.
+            on_stream(response, method, called, session.user)
+        return response
 
     return request
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Sequence
+from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
 from dkv_harness.load.clients.replies import is_write
@@ -63,6 +64,7 @@ class Ledger:
         """The requests whose users Locust has stopped, with their ages then."""
         self.reset_s = 0.0
         self.is_stopping = False
+        self._frozen: Ledger | None = None
         self.require(())
 
     def require(self, terms: Iterable[Term]) -> None:
@@ -98,6 +100,27 @@ class Ledger:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
         if self.keeps_requests:
             self.log.note(now_s - (took_s or 0), took_s or 0, writes, code, held_s)
+
+    def note_pause(self, pause: Wait) -> None:
+        """Count a wait for a stream's data that has just ended."""
+        key = self.row(pause.method, pause.name).name, int(pause.began_s)
+        self.window.pauses_s[key] = max(pause.age_s, self.window.pauses_s.get(key, 0))
+
+    def freeze(self) -> None:
+        """End what is ``measured``, although the load goes on."""
+        frozen = self._frozen = copy(self)
+        frozen.window, frozen.log, frozen.users = deepcopy((self.window, self.log, self.users))
+        frozen.abandoned, frozen._frozen = [*self.abandoned], None
+
+    @property
+    def measured(self) -> Ledger:
+        """The requests that terms and tables are about: those up to ``freeze``, or else all."""
+        return self._frozen or self
+
+    @property
+    def frozen_s(self) -> float:
+        """When the ledger was frozen, which may be never."""
+        return self._frozen.window.ended_s if self._frozen else math.inf
 
     @property
     def open(self) -> list[Wait]:

@@ -1,6 +1,7 @@
 """Parses ``--dkv-require``, such as ``p99<20ms,failures<0.1%,rate>2000``, and checks a test against it. Pure.
 
-Each comparison is a term. It is about the whole test, or about the events of ``--dkv-events``.
+Each comparison is a term. It is about the whole test, or about its events: those of ``--dkv-events``, and any
+that come by hand.
 """
 
 from __future__ import annotations
@@ -161,10 +162,8 @@ def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
     each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
     if each and (rest := costs[0].outside.get(REST)) and (value := _of_event(term, rest)) is not None:
         each.append(Finding(term, value, f" in the {REST}"))
-    sign = -1 if term.measure == RATE else 1
-    return max(
-        each, key=lambda found: math.inf if found.value is None else sign * found.value, default=Finding(term, None)
-    )
+    sign, no_event = -1 if term.measure == RATE else 1, Finding(term, None, ", since no event came")
+    return max(each, key=lambda found: math.inf if found.value is None else sign * found.value, default=no_event)
 
 
 def _of_event(term: Term, cost: Cost) -> float | None:

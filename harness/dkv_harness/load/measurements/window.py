@@ -16,6 +16,10 @@ from dkv_harness.measures import statistics, wording
 
 BY_LOCUST = "failures by Locust"
 """The counter of the failures that Locust's own statistics were given."""
+STREAMS = "streams"
+"""The counter of the reads of streamed answers. Locust never hears of a stream that lasts for the whole test."""
+PAUSE_S_MIN = 1.0
+"""A shorter pause between a stream's data is not kept, since any stream may be silent for twice as long."""
 GENERATOR_SHARE_MAX = 0.8
 """The share of a core that a generator may use. Above it, requests wait in the generator and distort the figures."""
 LATE_MS_MAX = 1.0
@@ -43,12 +47,14 @@ class Window:
         """The failures that no term names, by their end in tenths of a second, and by whether they are writes."""
         self.last_s: dict[tuple[str, bool, bool], float] = {}
         """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
+        self.pauses_s: dict[tuple[str, int], float] = {}
+        """The longest wait after which a stream got data, by the stream's name and the second in which it began."""
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
         """The CPU time of each process that generates load."""
         self.late_micros: Counter[int] = Counter()
         """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
         self.counts: Counter[str] = Counter()
-        """BY_LOCUST, and an open loop's requests ``queued`` for lack of a user or ``unsent``, and users ``added``."""
+        """BY_LOCUST and STREAMS; an open loop's ``queued`` and ``unsent`` requests, and its users ``added``."""
         self.empty: Counter[str] = Counter()
         """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
         self.due = 0.0
@@ -91,14 +97,16 @@ class Window:
         """Return the measurements as plain values, for the master's ``add``."""
         own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
         times = {"failed_at": [*self.failed_at.items()], "last_s": [*self.last_s.items()]}
-        return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
+        return self.latencies.encode() | own | times | {"empty": dict(self.empty), "pauses_s": [*self.pauses_s.items()]}
 
     def add(self, encoded: dict[str, Any]) -> None:
         """Add the measurements that a worker's ``encode`` returned."""
         self.latencies.add(encoded)
         self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
-        for key, at_s in encoded["last_s"]:
-            self.last_s[tuple(key)] = max(at_s, self.last_s.get(tuple(key), 0))
+        greatest: dict[Any, float]
+        for greatest, pairs in ((self.last_s, encoded["last_s"]), (self.pauses_s, encoded.get("pauses_s", ()))):
+            for key, seconds in pairs:
+                greatest[tuple(key)] = max(seconds, greatest.get(tuple(key), 0))
         for process, cpu_s in encoded["cpu_s"].items():
             self.cpu_s[process] += cpu_s
         self.late_micros.update(dict(encoded["late"]))

@@ -191,8 +191,10 @@ def _events(listed: str, options: Any, rate_per_s: float, terms: tuple[Term, ...
         events = parse_events(listed) if listed.strip() else ()
     except ValueError as error:
         raise ValueError(f"--dkv-events: {error}") from error
-    if beyond := [term.text for term in terms if term.event is not None and max(term.event, 1) > len(events)]:
+    if beyond := [term.text for term in terms if (term.event or 0) > len(events)]:
         raise ValueError(f"--dkv-require: {beyond[0]!r} is about an event that --dkv-events does not have")
+    if options.dkv_find_limit and (of_events := [term.text for term in terms if term.event is not None]):
+        raise ValueError(f"--dkv-require: {of_events[0]!r} is about events, which --dkv-find-limit does not measure")
     if not events:
         return ()
     if options.dkv_find_limit or options.dkv_ramp or ":" in str(options.dkv_rate):

@@ -20,7 +20,7 @@ class Ramp(LoadTestShape):
 
     def __init__(self, stages: Sequence[Stage], limit_s: float | None) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
-        self._stages, self._limit_s = stages, limit_s
+        self.stages, self._limit_s = stages, limit_s
 
     def tick(self) -> tuple[int, float] | None:
         """Return the number of users and a spawn rate, or None to end the test.
@@ -28,10 +28,10 @@ class Ramp(LoadTestShape):
         Locust calls this once per second, and the spawn rate is high enough to reach any level within that second.
         """
         time_s = self.get_run_time()  # type: ignore[no-untyped-call]
-        users = users_at(self._stages, time_s)
+        users = users_at(self.stages, time_s)
         if users is None or (self._limit_s and time_s >= self._limit_s):
             return None
-        return users, max(stage.level for stage in self._stages)
+        return users, max(stage.level for stage in self.stages)
 
 
 def is_ours(user: Any) -> bool:

@@ -23,6 +23,7 @@ from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
 from dkv.runtime import linux
+from dkv_harness.load.measurements.raised import RAISED, USER
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.choices import is_ours
 from dkv_harness.load.pacing.mix import Mix
@@ -260,7 +261,7 @@ class Pacer:
 
     def _add(self, name: str) -> None:
         if self._has_room():
-            self._await_first_turn(self._added.spawn(lambda: self._start_user(name)), name)
+            self._await_first_turn(self._added.spawn(RAISED.noting(USER, lambda: self._start_user(name))), name)
 
     def _start_user(self, name: str) -> None:
         if self._is_stopped:

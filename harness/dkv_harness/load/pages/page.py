@@ -10,6 +10,7 @@ from typing import Any
 
 import gevent
 
+from dkv.protocol.addresses import is_loopback
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.pages import chart
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
@@ -96,6 +97,14 @@ def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> 
     if (out := changed.get("dkv_out")) and here.resolve() not in Path(os.path.realpath(here / out)).parents:
         return "--dkv-out: the page writes only below the working directory; name another on the command line"
     return ""
+
+
+def exposure(web_ui: Any) -> str:
+    """Return a warning if there is a page that other machines can reach without a login, or else ""."""
+    if web_ui is None or web_ui.web_login or is_loopback(web_ui.host or ""):
+        return ""
+    where = web_ui.host if web_ui.host not in (None, "", "*") else "all addresses"
+    return f"the page listens on {where} with no login, so a visitor can load any host: use --web-host 127.0.0.1"
 
 
 def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], str]) -> None:

@@ -7,8 +7,9 @@ import math
 import sys
 import time
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,15 +27,17 @@ from dkv_harness.load.cluster import polling
 from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.measurements.raised import LISTENER, RAISED, USER
 from dkv_harness.load.measurements.requirement import check_names, missed_so_far, verdict_lines
 from dkv_harness.load.measurements.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
+from dkv_harness.load.pacing.rise import HOLD_S, Rise
 from dkv_harness.load.pages import page, results
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun
-from dkv_harness.load.roles.workers import BRIEFING, LEDGER, Briefing, Workers
+from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.masking import masked
@@ -62,6 +65,7 @@ class CoordinatingRun(Run):
         self._ending = RLock()
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
         self._needs_verdict = self._is_starting = False
+        self._failures_judged = 0
         self._started_s = time.monotonic()
 
     def listen(self, hooks: Any) -> None:
@@ -69,6 +73,7 @@ class CoordinatingRun(Run):
         # Locust calls these in reverse. The verdict comes last, so that a locustfile's own exit code is a part of it.
         hooks.quitting._handlers.insert(0, self.decide)
         hooks.quit.add_listener(self.report)
+        hooks.spawning_complete.add_listener(self.spawned)
         if getattr(self.options, "html_file", None):
             hooks.quit.add_listener(self.draw)
         if self.environment.web_ui:
@@ -89,8 +94,6 @@ class CoordinatingRun(Run):
     def starting(self, **_: Any) -> None:
         self.refusal, self._started_s = "", time.monotonic()
         with self._ending:
-            if self.verdict is not None:  # Locust would hold an exception against all later tests of the page.
-                locust.log.unhandled_greenlet_exception = False
             self._is_starting = True
             super().starting()
 
@@ -164,6 +167,7 @@ class CoordinatingRun(Run):
         self._warnings: list[str] = []
         self._troubles: list[Reason] = []
         self._edits = Edits(self.options)
+        self._rise = Rise(shape.stages if isinstance(shape := self.environment.shape_class, choices.Ramp) else ())
         self._events = EventRun(self.cluster, self.timeline, self.ledger.log, self.options.dkv_event_time)
         self._course = Course(self, self._events, self._edits)
 
@@ -172,7 +176,8 @@ class CoordinatingRun(Run):
         self.verdict, self._needs_verdict, self._nodes_at_start = None, True, len(self.cluster.addresses)
         self._began_preloaded = self._preloaded is not None
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
-        self.ledger.keeps_seconds = may_be_kept or bool(getattr(options, "html_file", None) or self.environment.web_ui)
+        is_shown = bool(getattr(options, "html_file", None) or self.environment.web_ui)
+        self.ledger.keeps_seconds = may_be_kept or is_shown or any(term.event is not None for term in plan.terms)
         self.ledger.keeps_requests = self.ledger.keeps_seconds and not plan.finds_limit
         self._warn(unused.in_flags(options, plan, has_our_users=self._has_our_users))
         if may_be_kept:
@@ -192,7 +197,7 @@ class CoordinatingRun(Run):
             self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
             self.tasks.spawn(polling.usage, self.cluster, self.timeline)
         if plan.rate_per_s or plan.events:
-            self.tasks.spawn(self._course.follow).link(lambda _: self._end_test())
+            self.tasks.spawn(RAISED.noting(LISTENER, self._course.follow)).link(lambda _: self._end_test())
 
     # While a test runs.
 
@@ -220,9 +225,22 @@ class CoordinatingRun(Run):
         return int(self.environment.runner.user_count + self._added_before + self.window.counts["added"])
 
     def spawned(self, user_count: int, **_: Any) -> None:
+        """Note that all users of a level run. With ``--reset-stats``, reset the statistics if the load still rises."""
         self._users_max = max(self._users_max, user_count)
-        super().spawned(user_count)
+        wanted = self.environment.runner.target_user_count
+        if self._leaves_out_rise and self._rise.continues_to(wanted):
+            logging.getLogger(__name__).info("Resetting stats")
+            self._reset_everywhere()
+            self.tasks.spawn(self._note_hold, wanted)
         self._course.all_spawned.set()
+
+    def _reset_everywhere(self) -> None:
+        self.environment.stats.reset_all()
+
+    def _note_hold(self, users: int) -> None:
+        sleep(HOLD_S)
+        if self.environment.runner.target_user_count == users:
+            self._rise.held(users)
 
     def cut(self) -> Window:
         """End the current measurement window, begin the next, and return the one that ended."""
@@ -294,6 +312,8 @@ class CoordinatingRun(Run):
 
     def decide(self, **_: Any) -> None:
         """Set Locust's exit code from the verdict, unless a locustfile has already set a failing one."""
+        if self.verdict is not None and (late := [*self._after_verdict()]):
+            self.verdict = replace(self.verdict, reasons=[*self.verdict.reasons, *late])
         self._judge()
         if self.environment.process_exit_code:
             return
@@ -305,6 +325,14 @@ class CoordinatingRun(Run):
         elif self.refusal:
             self.environment.process_exit_code = 1
 
+    def _after_verdict(self) -> Iterator[Reason]:
+        """Yield what has gone wrong since a test of the page was judged, such as in a ``quitting`` listener."""
+        assert self.verdict is not None, "no test was judged"
+        yield from (reason for reason in self._exceptions() if reason.cause not in self.verdict.causes)
+        is_excused = self.plan.terms or not self.verdict.code_on_error or self.environment.process_exit_code == 0
+        if (failed := self.window.counts[BY_LOCUST] - self._failures_judged) > 0 and not is_excused:
+            yield Reason(Cause.FAILURES, f"{failed:,} failed after the test's end")
+
     def _crashes(self) -> list[Reason]:
         return [Reason(Cause.CRASH, f"{crash.node} crashed: it {crash.how}") for crash in self._events.seen().crashes]
 
@@ -314,22 +342,33 @@ class CoordinatingRun(Run):
             yield Reason(Cause.NO_LOAD, self._course.trouble)
         if self._events.error:
             yield Reason(Cause.EVENT, masked(self._events.error))
-        if raised := list(self.environment.runner.exceptions.values()):
-            yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(raised[0]['msg'])}")
-        if locust.log.unhandled_greenlet_exception:
-            yield Reason(
-                Cause.LISTENER_RAISED, "a listener or a greenlet raised an exception; the log has its traceback"
-            )
+        yield from self._exceptions()
+
+    def _exceptions(self) -> Iterator[Reason]:
+        """Yield what was raised in any process. Locust would hold a listener's against all later tests of the page."""
+        raised, of_tasks = RAISED.take(), list(self.environment.runner.exceptions.values())
+        if of_tasks:
+            yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(of_tasks[0]['msg'])}")
+        elif USER in raised:
+            yield Reason(Cause.TASK_RAISED, f"a user raised an exception: {raised[USER]}")
+        if LISTENER in raised:
+            what = f": {raised[LISTENER]}" if raised[LISTENER] else "; the log of its process has the traceback"
+            yield Reason(Cause.LISTENER_RAISED, f"a listener or a greenlet raised an exception{what}")
 
     def _happened(self) -> Happened:
-        events, code = self._events.happened(self._stopped_s), self.environment.process_exit_code
-        return replace(events, steps=self._course.steps, troubles=[*self._all_troubles()], own_exit_code=code)
+        return replace(
+            self._events.happened(self.ledger.frozen_s, self._stopped_s),
+            steps=self._course.steps,
+            requests_by_locust=self.environment.stats.total.num_requests,
+            troubles=[*self._all_troubles()],
+            own_exit_code=self.environment.process_exit_code,
+        )
 
     def _judge(self) -> None:
         """Give the verdict and write the files, once for each test."""
         if not self._needs_verdict:
             return
-        self._needs_verdict = False
+        self._needs_verdict, self._failures_judged = False, self.window.counts[BY_LOCUST]
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
         nodes = self._nodes_at_start
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
@@ -414,6 +453,17 @@ class MasterRun(CoordinatingRun):
         super().listen(hooks)
         hooks.worker_report.add_listener(self.receive)
         hooks.worker_connect.add_listener(self._brief)
+        runner = self.environment.runner
+        runner.quit = partial(self._quit, runner.quit)
+
+    def _quit(self, quit_runner: Callable[[], None]) -> None:
+        """Let the workers end and report, before Locust stops listening to them."""
+        self._workers.dismiss(self.environment.stop_timeout or 0)
+        quit_runner()
+
+    def _reset_everywhere(self) -> None:
+        super()._reset_everywhere()
+        self.environment.runner.send_message(RESET)
 
     def _start(self) -> None:
         super()._start()
@@ -424,7 +474,7 @@ class MasterRun(CoordinatingRun):
         """Tell one worker or all about the test, before Locust has them start it."""
         if self.is_running:
             cluster, keeps_requests = self.cluster.description, self.ledger.keeps_requests
-            briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, self._warm_users)
+            briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests)
             self.environment.runner.send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
@@ -432,6 +482,7 @@ class MasterRun(CoordinatingRun):
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
         """Add a worker's report. It has no ledger if the worker has no ``Run`` yet, or lacks dkv's import."""
+        RAISED.add(data.get(EXCEPTIONS, {}))
         if LEDGER in data:
             self.ledger.add(data[LEDGER])
             # Users without a rate keep sending until the master has cleaned up, and has told their worker to quit.

@@ -9,11 +9,9 @@ import logging
 import sys
 import time
 from abc import ABC, abstractmethod
-from functools import cache
 from typing import Any
 
 from gevent.pool import Group
-from locust.argument_parser import get_parser
 
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness import masking
@@ -29,7 +27,7 @@ from dkv_harness.load.measurements.latency import Latencies
 from dkv_harness.load.measurements.ledger import Ledger, Wait
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.measurements.window import BY_LOCUST, Window
-from dkv_harness.load.options import flags
+from dkv_harness.load.options import flags, secret_values
 from dkv_harness.systems import registry
 from dkv_harness.workloads.zipf import Zipf
 
@@ -49,10 +47,8 @@ class Run(ABC):
         """The greenlets that end with the test."""
         self.ledger = Ledger(time.time())
         self.is_running = False
-        self._warm_users: int | None = None
-        """The number of users at which ``--reset-stats`` has last reset the statistics."""
-        # Take over --reset-stats (see ``spawned``): Locust would reset again whenever a worker comes or goes.
-        self._leaves_out_warm_up, environment.reset_stats = getattr(environment, "reset_stats", False), False
+        # Take over --reset-stats (see ``Rise``). The process that leads the test decides for all.
+        self._leaves_out_rise, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self.hide_secrets()
         self._clear()
 
@@ -75,11 +71,15 @@ class Run(ABC):
         hooks.test_start._handlers.insert(0, self.starting)
         hooks.request._handlers.insert(0, self.record)
         hooks.test_start.add_listener(self.begin)
-        hooks.spawning_complete.add_listener(self.spawned)
         hooks.test_stopping.add_listener(self.stopping)
+        hooks.test_stopping.add_listener(self._put_end_last)
         hooks.test_stop.add_listener(self.end)
         hooks.quit.add_listener(lambda **_: self.cluster.stop())
         self._follow(self.environment.stats)
+
+    def _put_end_last(self, **_: Any) -> None:
+        """Let what a locustfile's listeners do at a test's end be a part of that test, whenever they were added."""
+        self.environment.events.test_stop._handlers.sort(key=lambda handler: handler == self.end)
 
     def _follow(self, stats: Any) -> None:
         """Hear of each failure and reset of Locust's statistics. A locustfile can cause both without any event."""
@@ -123,16 +123,14 @@ class Run(ABC):
 
     def starting(self, **_: Any) -> None:
         """Open a test's ledger, before the locustfile's own listeners prepare that test."""
-        self.ledger, self._warm_users = Ledger(time.time()), None
+        self.ledger = Ledger(time.time())
         self.hide_secrets()
 
     def hide_secrets(self) -> None:
         """Tell ``masking`` the secrets among the arguments, which the web UI may have changed."""
         hosts = [self.environment.host, *(user.host for user in self.environment.user_classes)]
         masking.hide_arguments([*sys.argv[1:], *map(str, hosts)])
-        for value in (getattr(self.options, name, None) for name in _secret_options()):
-            for each in value if isinstance(value, list) else [value or ""]:
-                masking.hide(str(each))
+        secret_values.hide(self.options)
 
     def begin(self, **_: Any) -> None:
         """Start a test. The web UI may have changed the host and the flags since the last one."""
@@ -185,13 +183,6 @@ class Run(ABC):
         CALLS.reported(request_type, name)
         self.ledger.note(now_s, took_s, str(request_type), str(name), code, held_s)
 
-    def spawned(self, user_count: int, **_: Any) -> None:
-        """With ``--reset-stats``, reset the statistics once all users run, unless they were only redistributed."""
-        if self._leaves_out_warm_up and user_count != self._warm_users:
-            self._warm_users = user_count
-            logging.getLogger(__name__).info("Resetting stats")
-            self.environment.runner.stats.reset_all()
-
     def reset(self, **_: Any) -> None:
         """Reset dkv's statistics along with Locust's. Before the load, that drops the requests that prepared data."""
         if not self.is_running and not self.ledger.is_stopping:
@@ -215,9 +206,3 @@ class Run(ABC):
     def end(self, **_: Any) -> None:
         """Clean up after a test."""
         self.stopping()
-
-
-@cache
-def _secret_options() -> list[str]:
-    """Return the names of the arguments that a locustfile has added with ``is_secret``."""
-    return [action.dest for action in get_parser()._actions if getattr(action, "is_secret", False)]

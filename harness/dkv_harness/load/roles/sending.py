@@ -9,6 +9,7 @@ import uuid
 from collections.abc import Mapping
 from typing import Any
 
+import locust
 from gevent import sleep, spawn
 
 from dkv_harness.load.clients.python_client import PythonClient
@@ -16,10 +17,11 @@ from dkv_harness.load.clients.records import Records
 from dkv_harness.load.measurements.calls import CALLS, speaks_http, wait_of
 from dkv_harness.load.measurements.hiccups import BEAT_S, Hiccups
 from dkv_harness.load.measurements.ledger import Users
+from dkv_harness.load.measurements.raised import RAISED
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.roles.run_state import Run
-from dkv_harness.load.roles.workers import LEDGER, Master
+from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, Master
 from dkv_harness.workloads import ycsb
 
 PARENT_S = 1.0
@@ -118,10 +120,16 @@ class WorkerRun(SendingRun):
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
         hooks.report_to_master.add_listener(self.send)
+        # Locust calls these in reverse. Its own says farewell to the master, so the last report comes just before that.
+        hooks.quitting._handlers.insert(0, self._report_last)
+        hooks.quitting._handlers.sort(key=lambda handler: getattr(handler, "__module__", "") != "locust.runners")
+
+    def _report_last(self, **_: Any) -> None:
+        self._master.report()
+        locust.log.unhandled_greenlet_exception = RAISED.has_taken_flag  # For this worker's own exit code.
 
     def prepare(self) -> None:
         briefing = self._master.briefing
-        self._warm_users = briefing.warm_users
         self.ledger.keeps_seconds, self.ledger.keeps_requests = True, briefing.keeps_requests
         self._adopt(flags.plan_of(self.options, can_pace=briefing.can_pace, listed=briefing.listed))
         self._choose_system()
@@ -135,6 +143,7 @@ class WorkerRun(SendingRun):
         """Move the measurements since the last report into ``data``, which is sent to the master."""
         self.collect()
         data[LEDGER] = self.ledger.take() | {"is_running": self.is_running}
+        data[EXCEPTIONS] = RAISED.take()
 
     def end(self, **_: Any) -> None:
         super().end()

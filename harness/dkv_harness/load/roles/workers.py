@@ -18,9 +18,9 @@ import gevent
 import psutil
 from locust.runners import STATE_RUNNING, WorkerRunner
 
-BRIEFING, RATE, ASK, REPORT = "dkv_briefing", "dkv_rate", "dkv_ask", "dkv_report"
-LEDGER = "dkv_ledger"
-"""The field of a report that has the worker's measurements."""
+BRIEFING, RATE, ASK, REPORT, RESET = "dkv_briefing", "dkv_rate", "dkv_ask", "dkv_report", "dkv_reset"
+LEDGER, EXCEPTIONS = "dkv_ledger", "dkv_exceptions"
+"""The fields of a report that have the worker's measurements, and what was raised there."""
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
 QUIT_S = 5.0
@@ -41,7 +41,6 @@ class Briefing(NamedTuple):
     listed: str | None = None
     can_pace: bool = True
     keeps_requests: bool = False
-    warm_users: int | None = None
 
 
 _briefings = WeakKeyDictionary[Any, Briefing]()
@@ -76,6 +75,7 @@ class Workers:
         self._counted_until_s: dict[str, float] = {}
         """For each worker: the time up to which its users are accounted for, as running or in ``lost_users_s``."""
         self._reported_s: dict[str, float] = {}
+        self._quit_by_s: float | None = None
         self.lost_users_s = 0.0
         """The load lost to silent workers, in seconds of full load: each one's silent time × its share of users."""
         runner.register_message(REPORT, self._on_report)
@@ -143,6 +143,18 @@ class Workers:
         while monotonic() < until_s and any(self._answered.get(worker, -1) < question for worker in asked):
             gevent.sleep(POLL_S)
 
+    def dismiss(self, stop_timeout_s: float) -> None:
+        """Stop the test, tell the workers to quit, and wait until they have.
+
+        Locust itself listens for only half a second more, and would miss what fails or raises in a slower ending.
+        """
+        self._runner.stop(send_stop_to_client=False)
+        if self._quit_by_s is None:
+            self._quit_by_s = monotonic() + ANSWER_S + stop_timeout_s
+            self._runner.send_message("quit")
+        while self._alive() and monotonic() < self._quit_by_s:
+            gevent.sleep(POLL_S)
+
     def _on_report(self, msg: Any, **_: Any) -> None:
         self._receive(msg.data)
         self._reported_s[msg.node_id] = self._counted_until_s[msg.node_id] = monotonic()
@@ -191,6 +203,7 @@ class Master:
         self._order: Mapping[str, Any] = {}
         runner.register_message(ASK, lambda msg, **_: self.report(msg.data))
         runner.register_message(RATE, self._take_rate)
+        runner.register_message(RESET, lambda **_: runner.stats.reset_all())
 
     @property
     def briefing(self) -> Briefing:

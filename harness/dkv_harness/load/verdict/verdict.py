@@ -19,6 +19,7 @@ from dkv_harness.load.pacing.limit import Step
 from dkv_harness.measures import event_costs
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
+OVERTIME = "failures lasted beyond the list, so the load went on for {:.1f} s; only Locust's own tables have that time"
 PASSED, FAILED = "PASSED", "FAILED"
 CLOSED_LOOP = (
     "users wait for their answers, so they send less during a stall: that hides a part of it, in slow % and p99"
@@ -70,6 +71,8 @@ class Verdict:
     history: Check | None = None
     lost_users_s: float = 0
     code_on_error: int = 1
+    overtime_s: float = 0
+    """How long the load went on after its list, for failures to end."""
 
     @property
     def causes(self) -> set[Cause]:
@@ -114,7 +117,8 @@ class Verdict:
         """Return the lines of the table of events, if there is one. Its times count from ``zero_s``."""
         if not any(cost.requests for cost in self.costs):
             return []
-        return ["", *event_costs.lines(self.costs, zero_s), *([] if self.plan.rate_per_s else [CLOSED_LOOP])]
+        lines = ["", *event_costs.lines(self.costs, zero_s), *([] if self.plan.rate_per_s else [CLOSED_LOOP])]
+        return lines + ([OVERTIME.format(self.overtime_s)] if self.overtime_s else [])
 
     @property
     def met(self) -> list[str]:

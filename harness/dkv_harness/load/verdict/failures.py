@@ -1,0 +1,128 @@
+"""Decides which requests have failed without an excuse. Pure.
+
+A failure has two excuses only. A term allows it, or it follows an event that was listed or made by hand and the
+failures then end. Whether the event's fault was ended does not matter: a cluster with a dead node should serve.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from functools import cache
+from itertools import pairwise
+from typing import NamedTuple
+
+from dkv_harness.load.clients.replies import UNANSWERED
+from dkv_harness.load.measurements.ledger import Ledger, Row
+from dkv_harness.load.measurements.requirement import EACH_EVENT, FAILURES
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.options.flags import Plan
+from dkv_harness.measures.event_costs import Request
+
+UNANSWERED_S, PACED_UNANSWERED_S, UNKNOWN_NAME_S = 2.0, 1.0, 10.0
+"""An open request has failed if it is older than UNANSWERED_S, and than twice the slowest answer of its name or
+the longest pause of its streams. A name without any answer may be a slow one, so it gets half of the test, up to
+UNKNOWN_NAME_S. dkv's own requests at a rate take milliseconds, and get PACED_UNANSWERED_S.
+"""
+RECONNECT_S = 1.0
+"""How long after a change of the cluster is over failures still belong to that change."""
+ENDED_S_MIN, ENDED_GAPS = 0.5, 2
+"""Failures have ended once none came for ENDED_S_MIN, and for ENDED_GAPS times the longest gap between them."""
+
+
+class Disturbances(NamedTuple):
+    """The times of a test's events."""
+
+    first_s: float = math.inf
+    """When the first event began that was listed or made by hand."""
+    over_s: Sequence[float] = ()
+    """In order: when each of their commands was done, and when each election and each start of a node was over."""
+
+    def is_calm(self, at_s: float) -> bool:
+        return not self.first_s <= at_s <= (self.over_s[-1] if self.over_s else 0)
+
+
+class Count(NamedTuple):
+    """Failures that were reported to Locust, and requests that have failed by getting no answer."""
+
+    reported: int = 0
+    unanswered: int = 0
+
+
+def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[tuple[Row, str, Request]]:
+    """Yield each open request with its row and method. One that is not merely under way has the code UNANSWERED.
+
+    The limits come from what was measured, so that a late answer after the list's end does not excuse those that hang.
+    """
+    window, log = ledger.measured.window, ledger.measured.log
+
+    @cache
+    def calm_s() -> float:
+        """An answer that waited for an event does not show how long one usually takes."""
+        return max((each.took_s for each in log.requests() if events.is_calm(each.began_s)), default=math.inf)
+
+    @cache
+    def limit_s(name: str) -> float:
+        pauses_s = [seconds for (of, at_s), seconds in window.pauses_s.items() if of == name and events.is_calm(at_s)]
+        slowest_s = window.latencies.slowest_s(name)
+        usual_s = max([min(slowest_s or window.latencies.slowest_s(), calm_s()), *pauses_s])
+        return max(2 * usual_s, 0 if slowest_s else min(UNKNOWN_NAME_S, window.seconds / 2))
+
+    for began_s, age_s, method, name, may_be_asleep in ledger.open:
+        row = ledger.row(method, name)
+        if plan.rate_per_s and row.name.startswith("kv:") and began_s < ledger.frozen_s:
+            is_late = age_s > PACED_UNANSWERED_S
+        else:
+            is_late = age_s > UNANSWERED_S and age_s > limit_s(row.name)
+        code = UNANSWERED if is_late and not may_be_asleep else ""
+        yield row, method, Request(began_s, age_s, row.is_write, code, is_open=True)
+
+
+def before_events(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
+    """Count the failures that no event can excuse and no term names."""
+    reported = sum(count for (at_s, _), count in ledger.window.failed_at.items() if at_s < events.first_s)
+    return Count(reported, sum(at_s < events.first_s for at_s in _unanswered_at(ledger, events, plan)))
+
+
+def lasting(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
+    """Count the failures that have followed an event and have not ended, unless a term judges them."""
+    terms = [term for term in plan.terms if term.measure == FAILURES and not term.name]
+    if any(term.event in (None, EACH_EVENT, len(plan.events)) for term in terms):
+        return Count()
+    reported = 0
+    for writes in (False, True):
+        failed_at = ledger.window.failed_at.items()
+        counts = {at_s: count for (at_s, kind), count in failed_at if kind == writes and at_s >= events.first_s}
+        if counts and not _have_ended(failed_s := _of_last_change(sorted(counts), events), ledger.window, writes):
+            reported += sum(counts[at_s] for at_s in failed_s)
+    return Count(reported, sum(at_s >= events.first_s for at_s in _unanswered_at(ledger, events, plan)))
+
+
+def _unanswered_at(ledger: Ledger, events: Disturbances, plan: Plan) -> list[float]:
+    """Return when each unanswered request that no term names became a failure at the earliest."""
+    found = open_requests(ledger, events, plan)
+    return [each.began_s + UNANSWERED_S for row, _, each in found if each.code and not row.has_term]
+
+
+def _of_last_change(failed_s: Sequence[float], events: Disturbances) -> Sequence[float]:
+    """Return the last failures that no change of the cluster separates. The time between two events is no gap."""
+    from_s = max((at_s + RECONNECT_S for at_s in events.over_s if at_s + RECONNECT_S < failed_s[-1]), default=-math.inf)
+    return failed_s[bisect_right(failed_s, from_s) :]
+
+
+def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool:
+    """Whether the failures of writes, or else of reads, at these times have ended.
+
+    One later success does not show that: only one route may be broken, or one process of the application. So one of the
+    names that failed must have recovered. A name without any success is left out, since it may be a URL that came once.
+    """
+    answered_s, last_failed_s = (
+        {name: at_s for (name, *kind), at_s in window.last_s.items() if kind == [writes, has_failed]}
+        for has_failed in (False, True)
+    )
+    names = [name for name, at_s in last_failed_s.items() if name in answered_s and round(at_s, 1) >= failed_s[0]]
+    if names and not any(answered_s[name] > last_failed_s[name] for name in names):
+        return False
+    gaps_s = [ENDED_GAPS * (later - earlier) for earlier, later in pairwise(failed_s)]
+    return max(answered_s.values(), default=0) - failed_s[-1] > max([ENDED_S_MIN, *gaps_s])

@@ -1,0 +1,106 @@
+"""One misbehaving locustfile under Locust alone and with dkv's import, which must never be the greener of the two."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.system.test_locust_habits import AFTER, LOCUST
+from tests.system.test_locust_verdicts import started
+from tests.system.testbed import PATIENCE_S
+
+pytestmark = pytest.mark.slow
+
+LOCUSTFILE = """
+import os, pathlib
+import gevent
+from locust import TaskSet, User, constant, events, task
+from locust.exception import RescheduleTask, StopUser
+
+HOW = os.environ["HOW"]
+
+def raise_if(how):
+    if how == HOW and (env.parsed_options.worker or not env.parsed_options.processes):
+        raise ValueError(how)
+
+def report(exception=None):
+    events.request.fire(request_type="rpc", name="ping", response_time=1, response_length=0, exception=exception)
+
+class Steps(TaskSet):
+    @task
+    def step(self):
+        if HOW != "no request":
+            report("refused" if HOW == "failure" else None)
+        raise_if("task")
+        if HOW == "timeout":
+            with gevent.Timeout(0.01):
+                gevent.sleep(3600)
+        if HOW == "stop":
+            self.user.stops = getattr(self.user, "stops", 0) + 1
+            raise RescheduleTask if self.user.stops == 1 else StopUser
+
+    def on_stop(self):
+        raise_if("on_stop of a task set")
+
+class Visitor(User):
+    tasks, wait_time = [Steps], constant(0.01)
+
+    def on_start(self):
+        gevent.spawn_later(0.2, pathlib.Path("done").touch)
+        if HOW == "on_start":
+            report()
+        raise_if("on_start")
+
+    def on_stop(self):
+        if HOW == "slow on_stop":
+            gevent.sleep(1)
+        raise_if("slow on_stop")
+
+events.request.add_listener(lambda **_: raise_if("request listener"))
+events.quitting.add_listener(lambda **_: raise_if("quitting listener"))
+
+@events.init.add_listener
+def register(environment, **_):
+    environment.runner.register_message("hello", lambda **_: raise_if("message listener"))
+
+@events.spawning_complete.add_listener
+def greet(**_):
+    if not env.parsed_options.worker and env.parsed_options.processes:
+        env.runner.send_message("hello")
+"""
+IMPORT = "import dkv_harness.load.dkv_users\n"
+ONE, WORKERS = (), ("--processes", "1")
+
+
+@pytest.mark.parametrize(
+    ("how", "processes", "told"),
+    [
+        ("stop", ONE, "verdict: PASSED"),
+        ("stop", WORKERS, "verdict: PASSED"),
+        ("failure", ONE, "requests MISSED"),
+        ("failure", WORKERS, "requests MISSED"),
+        ("no request", ONE, "load MISSED: no request ended"),
+        ("task", WORKERS, "a task raised an exception: task"),
+        ("timeout", ONE, "a user raised an exception: Timeout: 0.01 seconds"),
+        ("timeout", WORKERS, "a user raised an exception: Timeout: 0.01 seconds"),
+        ("on_start", ONE, "locustfile MISSED"),
+        ("on_stop of a task set", ONE, "a user raised an exception: ValueError: on_stop"),
+        ("slow on_stop", WORKERS, "a user raised an exception: ValueError: slow on_stop"),
+        ("request listener", ONE, "a listener or a greenlet raised"),
+        ("quitting listener", WORKERS, "a listener or a greenlet raised"),
+        ("message listener", WORKERS, "a listener or a greenlet raised an exception: ValueError: message"),
+    ],
+    ids=lambda value: {ONE: "one process", WORKERS: "workers"}.get(value, value)[:24],
+)
+def test_dkv_is_never_greener_than_locust_alone(how: str, processes: tuple, told: str, tmp_path: Path) -> None:
+    def outcome(name: str, imports: str) -> tuple[int, str]:
+        (folder := tmp_path / name).mkdir()
+        (folder / "locustfile.py").write_text(AFTER % "os.path.exists('done')" + LOCUSTFILE + imports)
+        with started(folder, *LOCUST, "--headless", "--only-summary", *processes, HOW=how) as process:
+            return process.wait(2 * PATIENCE_S), (folder / "told").read_text()
+
+    (alone, out_alone), (ours, out) = outcome("alone", ""), outcome("with dkv", IMPORT)
+    assert f"Shutting down (exit code {alone})" in out_alone, out_alone
+    assert (told in out, ours == 0) == (True, "PASSED" in told), out
+    assert alone in (0, ours), "where Locust fails, the exit code is Locust's"
