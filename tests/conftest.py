@@ -14,10 +14,10 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pytest
+from dkv_harness.linux import processors
 from hypothesis import HealthCheck, settings
 
 import dkv
-from dkv.runtime.linux import processors
 from tests import loopback
 from tests.connection_errors import connection_errors, node_logs  # noqa: F401 - fixtures of every test
 

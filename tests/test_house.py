@@ -160,9 +160,10 @@ def linux_only(source: str) -> set[str]:
     return {word for word in words | texts if isinstance(word, str) and LINUX_ONLY.fullmatch(word)}
 
 
-def test_what_is_linuxs_own_is_behind_one_door() -> None:
+def test_what_is_linuxs_own_is_behind_one_door_in_each_package() -> None:
     found = {str(path.relative_to(ROOT)): linux_only(path.read_text()) for path in sources(*PACKAGES)}
-    assert {"/proc/self/stat", "TCP_USER_TIMEOUT", "ctypes", "fsync", "prctl"} <= found.pop("dkv/runtime/linux.py")
+    assert {"TCP_USER_TIMEOUT", "ctypes", "fsync"} <= found.pop("dkv/runtime/linux.py")
+    assert {"/proc/self/stat", "prctl"} <= found.pop("harness/dkv_harness/linux.py")
     beside = {name: words - BESIDE_THE_DOOR.get(name, set()) for name, words in found.items()}
     assert {name: words for name, words in beside.items() if words} == {}
 

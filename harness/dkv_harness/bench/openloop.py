@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic

@@ -27,9 +27,8 @@ from click.core import ParameterSource
 import dkv
 from dkv.errors import VerbExit, exit_codes
 from dkv.notation import counted
-from dkv.runtime import linux
 from dkv.runtime.command_line import HELP_OPTIONS, CommandsByTask, output_option
-from dkv_harness import terminal
+from dkv_harness import linux, terminal
 from dkv_harness.cli.bench import bench, compare, loadtests
 from dkv_harness.cli.chaos import chaos, doctor
 from dkv_harness.cli.check import check

@@ -28,7 +28,7 @@ from io import FileIO
 from pathlib import Path
 from typing import NamedTuple
 
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.errors import Refused, UsageError
 
 HOST = "127.0.0.1"

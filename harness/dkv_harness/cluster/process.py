@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from dkv.runtime import linux
+from dkv_harness import linux
 
 POLL_S = 0.05
 """The interval at which a watched process is polled, where the kernel cannot notify us of its end."""

@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 
 from dkv.notation import counted
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster

@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.cluster import ports, roster
 from dkv_harness.cluster.control import LINE_BYTES_MAX
 from dkv_harness.cluster.process import Child

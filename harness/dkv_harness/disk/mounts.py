@@ -18,7 +18,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.cluster.awake_clock import is_heard
 from dkv_harness.cluster.process import module_command
 from dkv_harness.disk.operations import Faults, Loss

@@ -21,7 +21,7 @@ from typing import Any
 
 import psutil
 
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.errors import Refused, in_words
 
 WALL, MONOTONIC = "wall", "monotonic"

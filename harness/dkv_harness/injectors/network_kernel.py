@@ -37,7 +37,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.cluster import ports
 from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.roster import Place

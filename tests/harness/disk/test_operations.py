@@ -11,9 +11,8 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from dkv_harness import linux
 from dkv_harness.disk.operations import Disk, Faults, Loss
-
-from dkv.runtime import linux
 
 pytestmark = pytest.mark.skipif(not linux.has_networks(), reason="the testbed's disks need Linux")
 

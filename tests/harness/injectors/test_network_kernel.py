@@ -9,13 +9,13 @@ import sys
 from pathlib import Path
 
 import pytest
+from dkv_harness import linux
 from dkv_harness.cluster.fault_ports import FaultPorts
 from dkv_harness.cluster.links import Broken
 from dkv_harness.errors import Refused
 from dkv_harness.injectors import network_kernel, relay
 from dkv_harness.injectors.network_kernel import KernelNetwork
 
-from dkv.runtime import linux
 from tests.harness.fake_fault_port import FakeFaultPort
 
 TRIAL_S = 90.0

@@ -22,7 +22,7 @@ from gevent.pool import Group
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
-from dkv.runtime import linux
+from dkv_harness import linux
 from dkv_harness.load.measurements.raised import RAISED, USER
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.choices import is_ours

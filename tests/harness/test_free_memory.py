@@ -5,8 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-
-from dkv.runtime import linux
+from dkv_harness import linux
 
 CACHED = "anon 60\nfile 1940\nshmem 40\ninactive_file 1800\nactive_file 100\n"
 

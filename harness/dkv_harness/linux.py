@@ -1,0 +1,197 @@
+"""The Linux-specific calls and files that only the testbed needs, with fallbacks for other systems.
+
+As in ``dkv.runtime.linux``, each function tests for what it needs rather than for the system's name. ``psutil`` is
+imported where it is used, since most commands can do without it.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import signal
+import socket
+import struct
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from dkv.runtime.linux import boot_time, call_libc, libc_function, read_text
+
+# ---- Files
+
+_IN_ACCESS: Final = 1
+
+
+def watch_reads(folder: Path) -> int:
+    """Return an inotify descriptor that becomes readable when a file in ``folder`` is read. Raises OSError."""
+    descriptor = call_libc("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        call_libc("inotify_add_watch", descriptor, os.fsencode(folder), _IN_ACCESS)
+    except OSError:
+        os.close(descriptor)
+        raise
+    return descriptor
+
+
+# ---- Sockets
+
+
+def bind_abstract(name: str) -> socket.socket:
+    """Return a Unix socket bound to ``name`` in the abstract namespace, where it has no file.
+
+    Raises OSError: EADDRINUSE if the name is taken, and another errno on systems without such sockets.
+    """
+    holder = socket.socket(socket.AF_UNIX)
+    try:
+        holder.bind(f"\0{name}")
+    except OSError:
+        holder.close()
+        raise
+    return holder
+
+
+@functools.cache
+def shares_bound_ports() -> bool:
+    """Whether a server can bind a port to which another socket is bound without listening. The BSDs refuse that."""
+    with socket.socket() as first, socket.socket() as second:
+        for each in (first, second):
+            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            first.bind(("127.0.0.1", 0))
+            second.bind(first.getsockname())
+        except OSError:
+            return False
+    return True
+
+
+def source_port_settings() -> tuple[str, str]:
+    """Return the kernel's range of ephemeral ports and its reserved ports, as text; empty if they are unknown."""
+    settings = Path("/proc/sys/net/ipv4")
+    return read_text(settings / "ip_local_port_range"), read_text(settings / "ip_local_reserved_ports")
+
+
+# ---- Timers
+
+
+def has_timers() -> bool:
+    """Whether ``open_timer`` works here."""
+    return libc_function("timerfd_create") is not None
+
+
+def open_timer(period_ns: int) -> int:
+    """Return a timerfd that becomes readable at once and then every ``period_ns``. Raises OSError."""
+    descriptor = call_libc("timerfd_create", time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+    # struct itimerspec: the interval, then the first expiration, each as seconds and nanoseconds
+    call_libc("timerfd_settime", descriptor, 0, struct.pack("qqqq", *divmod(period_ns, 10**9), 0, 1), None)
+    return descriptor
+
+
+# ---- Processes
+
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def parent_death_signal() -> Callable[[], bool] | None:
+    """Return a function by which a child process asks to be killed when the thread that forked it ends.
+
+    Returns None if the system cannot do that. The function returns whether it worked. It imports nothing, so it may be
+    called between fork and exec.
+    """
+    prctl, kill = libc_function("prctl"), int(signal.SIGKILL)
+    return None if prctl is None else lambda: bool(prctl(_PR_SET_PDEATHSIG, kill, 0, 0, 0) == 0)
+
+
+def open_process(pid: int) -> int | None:
+    """Return a pidfd, which becomes readable when the process ends; None if unsupported. Raises ProcessLookupError."""
+    try:
+        return os.pidfd_open(pid)
+    except ProcessLookupError:
+        raise
+    except (AttributeError, OSError):
+        return None
+
+
+def has_ended(child_pid: int) -> bool:
+    """Whether this child has ended. It is not reaped, so its pid cannot be reused."""
+    if hasattr(os, "waitid"):  # on macOS from Python 3.13 on
+        return os.waitid(os.P_PID, child_pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
+    import psutil
+
+    try:
+        return bool(psutil.Process(child_pid).status() == psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return True
+
+
+def process_began() -> float:
+    """Return this process's start time, in seconds since the epoch.
+
+    On Linux it is read from ``/proc``, because psutil's answer may be a second off.
+    """
+    if stat := read_text(Path("/proc/self/stat")):
+        ticks = int(stat.rpartition(")")[2].split()[19])  # proc(5): starttime
+        return time.time() - (boot_time() - ticks / os.sysconf("SC_CLK_TCK"))
+    import psutil
+
+    return float(psutil.Process().create_time())
+
+
+def processors() -> int:
+    """Return how many processors this process may use or, if that is unknown, how many the machine has."""
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def free_memory_bytes(root: Path = Path("/")) -> int:
+    """Return the memory available without swapping: the machine's, or less if a container's limit leaves less.
+
+    A container's page cache counts towards its use, but the kernel reclaims it on demand, so here it counts as free.
+    """
+    if available := read_text(root / "proc/meminfo").partition("MemAvailable:")[2].split():
+        free = int(available[0]) << 10
+    else:
+        import psutil
+
+        free = int(psutil.virtual_memory().available)
+    limit, used, stat = (read_text(root / f"sys/fs/cgroup/memory.{name}") for name in ("max", "current", "stat"))
+    if not (limit.isdecimal() and used.isdecimal()):
+        return free
+    lines = (line.partition(" ") for line in stat.splitlines())
+    cache = sum(int(size) for name, _, size in lines if name in ("active_file", "inactive_file"))
+    return min(free, max(0, int(limit) - int(used) + cache))
+
+
+# ---- Network namespaces, which have no fallback on other systems
+
+_CLONE_NEWNET: Final = 0x40000000
+IP_FORWARD: Final = "/proc/sys/net/ipv4/ip_forward"
+
+
+def has_networks() -> bool:
+    """Whether the system has network namespaces. The functions below raise OSError where it has none."""
+    return Path("/proc/self/ns/net").exists()
+
+
+def unshare_network() -> None:
+    """Move this thread, and all that it starts from now on, into a fresh network namespace."""
+    call_libc("unshare", _CLONE_NEWNET)
+
+
+def open_network() -> int:
+    """Open a descriptor of this thread's network namespace."""
+    return os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
+
+
+def enter_network(network: int) -> None:
+    """Move this thread into the namespace of that descriptor."""
+    call_libc("setns", network, _CLONE_NEWNET)
+
+
+def path_of_network(network: int) -> str:
+    """Return a path by which other processes can open the namespace, while this process keeps the descriptor open."""
+    return f"/proc/{os.getpid()}/fd/{network}"
+
+
+def network_number() -> int:
+    """Return the inode number that identifies this process's network namespace."""
+    return os.stat("/proc/self/ns/net").st_ino
