@@ -15,6 +15,7 @@ from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.commands import FAULT_NAMES
 from dkv_harness.cluster.partitions import parse_duration
 from dkv_harness.experiment.event_list import FORMS, parse_events
+from dkv_harness.load.measurements.requirement import parse_requirement
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.stages import parse_stages
 
@@ -91,7 +92,7 @@ def test_the_load_tests_times_take_units(name: str) -> None:
     parser, flag = argparse.ArgumentParser(exit_on_error=False), f"--{name.replace('_', '-')}"
     flags.add_flags(parser)
     assert {text: getattr(parser.parse_args([flag, text]), name) for text in TIMES} == TIMES
-    with pytest.raises(argparse.ArgumentError, match="'soon' is neither"):
+    with pytest.raises(argparse.ArgumentError, match=r"'soon' is not a time.* 1m30s"):
         parser.parse_args([flag, "soon"])
 
 
@@ -99,6 +100,8 @@ def test_ramps_events_and_delays_take_the_same_units() -> None:
     assert parse_stages("500ms:1,1.5m:2") == [(0.5, 1), (90, 2)]
     assert [event.at_s for event in parse_events("at 1500ms add; at 5m add")] == [1.5, 300]
     assert parse_duration("1m") == 60
+    assert parse_stages("1m30s:5,1d:5") == [(90, 5), (86_400, 5)]
+    assert [term.limit_ms for term in parse_requirement("stall<1m30s,recovery<2m,p99<500us")] == [90_000, 120_000, 0.5]
     assert [event.at_s for event in parse_events("at 1m30s slow-link n1 1s500ms")] == [90]
 
 
@@ -106,6 +109,14 @@ def test_ramps_events_and_delays_take_the_same_units() -> None:
 def test_an_events_time_needs_a_unit_and_the_refusal_shows_the_forms(event: str) -> None:
     with pytest.raises(ValueError, match=r"written as 500ms, 30s, 1m30s, 1\.5h or 2d$"):
         parse_events(event)
+
+
+@pytest.mark.parametrize(
+    ("parse", "text"), [(parse_stages, "30:5"), (parse_requirement, "p99<20"), (parse_requirement, "p99<1m30")]
+)
+def test_ramps_and_terms_need_a_unit_and_the_refusal_shows_the_forms(parse, text: str) -> None:
+    with pytest.raises(ValueError, match=r"written as 500ms, 30s, 1m30s, 1\.5h or 2d$"):
+        parse(text)
 
 
 def test_h_is_help() -> None:

@@ -66,7 +66,7 @@ def test_a_run_without_requests_misses_everything(text: str) -> None:
         ("p99", "is no comparison"),
         ("p99<1ms,", "is no comparison"),
         ("p99<-1ms", "is no comparison"),
-        ("p99<20", "in us, ms or s"),
+        ("p99<20", "written as 500ms"),
         ("p99>20ms", "the longest time"),
         ("p99<0ms", "the longest time"),
         ("p999<20ms", "measures nothing"),

@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 import gevent
 from locust.runners import LocalRunner, WorkerRunner
 
-from dkv_harness.clients.adapted_client import AdaptedClient, status_of
+from dkv_harness.clients.adapted_client import AdaptedClient, ask_adapter
 from dkv_harness.cluster.crashes import Exits
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
@@ -32,9 +32,10 @@ from dkv_harness.load.measurements.timeline import LEADS, SILENT, Condition, Pol
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
 from dkv_harness.supervised.adapted import exits_of
+from dkv_harness.survey.survey import Member, State, Survey, survey_of
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
-from dkv_harness.systems.adapter import Adapter, Node, Role, Status
+from dkv_harness.systems.adapter import Adapter, Node, Role
 
 WRITERS = 16
 """The clients that preload the records together, since an adapter has no batches."""
@@ -83,7 +84,7 @@ class Foreign(UnderLoad):
     def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
         choices.fit_users(self._environment, self.adapter.operations)
         self.nodes = nodes_of(host) if host else self._started(events)
-        if not any(self._statuses().values()):
+        if not self._survey().statuses:
             raise NoCluster(f"no node of {self._options.dkv_system} answers at {', '.join(self.addresses)}")
         self.description = self._as_host()
         return f"a temporary cluster in {started.path}" if (started := self.run_dir) else "--host"
@@ -133,10 +134,10 @@ class Foreign(UnderLoad):
 
     def _learn_nodes(self) -> None:
         """Restrict the clients to nodes that answer and are not candidates, if there are any."""
-        statuses = self._statuses()
-        self._avoided = {address for address, status in statuses.items() if not status or status.role == Role.CANDIDATE}
-        if len(self._avoided) == len(statuses):
-            self._avoided = {address for address, status in statuses.items() if not status}
+        members = self._survey().members
+        silent = {member.rest for member in members if member.status is None}
+        electing = {member.rest for member in members if member.status and member.status.role == Role.CANDIDATE}
+        self._avoided = silent if len(silent | electing) == len(self.nodes) else silent | electing
         for order, targets in list(self._targets.values()):
             self._narrow(order, targets)
 
@@ -199,16 +200,16 @@ class Foreign(UnderLoad):
 
     def poll(self) -> Poll:
         """Poll the nodes for the chart: which one leads, and which do not answer."""
-        statuses = self._statuses()
-        # Use the testbed's node names, and omit silent nodes: the testbed reports those with the cause.
-        if self.run_dir:
-            statuses = {node.name: statuses[node.address] for node in self.nodes if statuses[node.address]}
-        leaders = [address for address, status in statuses.items() if status and status.role == Role.LEADER]
-        silent = [Condition.of(address, SILENT) for address, status in statuses.items() if status is None]
-        return Poll([*(Condition.of(address, LEADS) for address in leaders), *silent])
+        survey = self._survey()
+        if self.run_dir:  # Use the testbed's names, and omit silent nodes: the testbed reports those with the cause.
+            return Poll([Condition.of(survey.leader.name, LEADS)] if survey.leader else [])
+        silent = [Condition.of(member.rest, SILENT) for member in survey.members if member.status is None]
+        return Poll([Condition.of(survey.leader.rest, LEADS), *silent] if survey.leader else silent)
 
-    def _statuses(self) -> dict[str, Status | None]:
-        return {node.address: wait(status_of(self.adapter, node, self.nodes)) for node in self.nodes}
+    def _survey(self) -> Survey:
+        members = [Member(node.name, node.address, State.RUNNING) for node in self.nodes]
+        answers = wait(ask_adapter(self.adapter, self.nodes, [member.name for member in members]))
+        return survey_of(members, answers, is_adapted=True)
 
     def _exits(self) -> Exits:
         return exits_of(self.adapter)

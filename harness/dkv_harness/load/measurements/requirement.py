@@ -12,6 +12,7 @@ import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
 from dkv_harness.load.measurements.latency import Latencies
 from dkv_harness.masking import masked
 from dkv_harness.measures import wording
@@ -35,7 +36,7 @@ _COMMA = re.compile(r',(?=[^"]*(?:"[^"]*"[^"]*)*$)')
 """Matches a comma outside of quotes."""
 _PERCENTILE = re.compile(r"p[1-9]\d?(\.\d+)?")
 _SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "=": operator.eq}
-_MICROS = {"us": 1, "µs": 1, "ms": 1_000, "s": 1_000_000}
+_MICROS = {unit: round(unit_s * 1e6) for unit, unit_s in UNIT_S.items()}
 
 
 class Term(NamedTuple):
@@ -95,6 +96,8 @@ def _term(text: str) -> Term:
         raise ValueError(f"--dkv-require: {text!r} is no comparison; a requirement looks like '{EXAMPLE}'")
     name, measure, sign, limit, unit = match.groups()
     term = Term(text, None, measure, sign, float(limit), unit)
+    if unit not in _MICROS and not math.isnan(limit_s := seconds_in(limit + unit, needs_unit=True)):
+        term = term._replace(limit=limit_s, unit="s")  # It has several units, as 1m30s.
     if name == "events" or (not name and measure in (*EVENT_TIMES, SLOW)):
         term = term._replace(event=EACH_EVENT)
     elif name and re.fullmatch(r"[1-9]\d{0,3}", name):
@@ -128,7 +131,9 @@ def _flaw(term: Term) -> str:
         return f"is no figure of an event: there are {', '.join(EVENT_TIMES)}, slow, p99, failures and rate"
     if of_event or term.measure in ("mean", "max") or _PERCENTILE.fullmatch(term.measure):
         is_right = term.sign in ("<", "<=") and term.unit in _MICROS and term.limit > 0
-        return "" if is_right else f"must give the longest time in us, ms or s, as in {term.measure}<20ms"
+        return (
+            "" if is_right else f"must give the longest time, as in {term.measure}<20ms, written as {TIMES_WITH_UNIT}"
+        )
     return "measures nothing that is known: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
 
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
-from dkv.notation import quoted, seconds_in
+from dkv.notation import TIMES, quoted, seconds_in
 from dkv_harness.experiment.event_driver import WINDOW_S
 from dkv_harness.experiment.event_list import Event, parse_events, parts_of
 from dkv_harness.load.measurements.requirement import RATE, Term, parse_requirement
@@ -98,7 +98,7 @@ def add_flags(parser: Any) -> None:
 
 def _seconds(text: str) -> float:
     if math.isnan(seconds := seconds_in(text)):
-        raise argparse.ArgumentTypeError(f"{quoted(text)} is neither seconds nor a time such as 500ms, 30s or 5m")
+        raise argparse.ArgumentTypeError(f"{quoted(text)} is not a time, which is written as {TIMES}")
     return seconds
 
 

@@ -8,9 +8,9 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from dkv.notation import quoted, seconds_in
+from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 
-_STAGE = re.compile(r"(\d{1,6}(?:\.\d+)?(?:ms|s|m|h)):(\d{1,6})")
+_STAGE = re.compile(r"([^:]{1,32}):(\d{1,6})")
 
 
 class Stage(NamedTuple):
@@ -24,9 +24,13 @@ def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> li
     """Parse a ramp. Raises ValueError, whose message uses ``flag`` and calls the levels ``what``."""
     stages = []
     for part in text.split(","):
-        if (match := _STAGE.fullmatch(part.strip())) is None:
-            raise ValueError(f"{flag}: {quoted(part)} is not TIME:{what}; a ramp looks like 30s:100,2m:100,10s:0")
-        stages.append(Stage(seconds_in(match[1]), int(match[2])))
+        match = _STAGE.fullmatch(part.strip())
+        if match is None or math.isnan(duration_s := seconds_in(match[1], needs_unit=True)):
+            raise ValueError(
+                f"{flag}: {quoted(part)} is not TIME:{what}; a ramp looks like 30s:100,2m:100,10s:0, "
+                f"with times written as {TIMES_WITH_UNIT}"
+            )
+        stages.append(Stage(duration_s, int(match[2])))
     if not mean_level(stages):
         raise ValueError(f"{flag}: {text} makes no load; it needs some time above 0, as in 30s:100")
     return stages
