@@ -32,6 +32,10 @@ CLOCK_POLL_S: Final = 1.0
 learns within this time that its lock has expired.
 """
 
+REST_S_PER_LEASE: Final = 2e-5
+REST_S_MAX: Final = 0.02
+"""Each round of the scheduler looks at all leases, so with many it rests between rounds and takes several at once."""
+
 WORKERS_MAX: Final = 8
 """The threads that renew locks, each with one request at a time, and likewise those that call ``on_lost``. With commits
 of 5 ms they renew 1,600 locks a second. Workers that hang do not count.
@@ -201,7 +205,8 @@ class Renewals:
                 self._queues = {name: queue for name, queue in self._queues.items() if queue.leases or queue.workers}
                 self._start_workers()
                 looks_at = [now + queue.crew.hangs_after_s for queue in self._queues.values() if queue.leases]
-                self._wake_at = min(now + CLOCK_POLL_S, *looks_at, *self._due.values(), *self._late_at.values())
+                due_at = min(now + CLOCK_POLL_S, *looks_at, *self._due.values(), *self._late_at.values())
+                self._wake_at = max(due_at, now + min(len(self._due) * REST_S_PER_LEASE, REST_S_MAX))
             self._alarm.acquire(timeout=max(0.0, min(self._wake_at - self._clock(), CLOCK_POLL_S)))
         runner.close()
 
