@@ -19,11 +19,15 @@ from dkv.client.locking.renewals import Lease
 class Entry:
     """One use of a lock object by ``caller``, which is a thread or a task.
 
+    ``user`` differs from ``caller`` if one task has called ``acquire`` and another runs it, as ``wait_for`` does
+    before Python 3.12. Both count as the holder.
+
     ``through`` is the object or handle that was entered. ``is_block`` is true for ``with``, and false for ``acquire``.
     ``wake`` tells the caller that its turn has come, and raises ``RuntimeError`` if its event loop is closed.
     """
 
     caller: object
+    user: object
     through: object
     is_block: bool
     wake: Callable[[], None]
@@ -41,9 +45,9 @@ class Entries:
         """Reentrant, because a signal handler may use the object in the thread that holds it."""
         self._queue: deque[Entry] = deque()
         self._callers: set[object] = set()
-        self._first_caller: object | None = None
+        self._first_user: object | None = None
         self.is_shared = False
-        """Whether more than one caller has ever entered."""
+        """Whether more than one user has ever entered."""
 
     def __len__(self) -> int:
         return len(self._queue)
@@ -58,11 +62,12 @@ class Entries:
     def join(self, entry: Entry) -> bool:
         """Append ``entry``, unless its caller is in the queue and would wait for itself. Returns whether it joined."""
         with self._mutex:
-            if entry.caller in self._callers:
+            first = self.first
+            if entry.caller in self._callers or (first and first.lease and first.user is entry.caller):
                 return False
-            if self._first_caller is None:
-                self._first_caller = entry.caller
-            self.is_shared |= entry.caller is not self._first_caller
+            if self._first_user is None:
+                self._first_user = entry.user
+            self.is_shared |= entry.user is not self._first_user
             self._queue.append(entry)
             self._callers.add(entry.caller)
             return True

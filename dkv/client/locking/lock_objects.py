@@ -35,7 +35,7 @@ from dkv.client.waits import LEAST_S
 from dkv.errors import BadArgument, ClientClosed, Locked, LockLost
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
+    from collections.abc import Awaitable, Coroutine
 
     from dkv.client.locking.locks import AsyncSleep
     from dkv.client.loop_resources import LoopResources
@@ -81,10 +81,6 @@ class BaseLock(ABC):
     def _caller(self) -> object:
         """Return the running thread, greenlet or task."""
 
-    @abstractmethod
-    def _has_ended(self, caller: Any) -> bool:
-        """Whether a result of ``_caller`` runs no more."""
-
     @property
     def _entries(self) -> Entries:
         pid = os.getpid()
@@ -96,7 +92,7 @@ class BaseLock(ABC):
         """Return the entry for which this object or handle answers its present caller."""
         entries = self._entries
         first = entries.first
-        is_holder = first is not None and first.caller is self._caller()
+        is_holder = first is not None and self._caller() in (first.caller, first.user)
         if self._handle_of is None:
             return first if is_holder or not entries.is_shared else None
         return first if is_holder and first is not None and first.through is self else self._handle_of
@@ -176,9 +172,7 @@ class BaseLock(ABC):
 
     def _to_release(self) -> Entry:
         """Return the entry that ``release`` ends. Raises ``BadArgument`` rather than end another caller's."""
-        entry, first = self._entry(), self._entries.first
-        if entry is None and first is not None and self._has_ended(first.caller):  # Like wait_for(lock.acquire()).
-            entry = first
+        entry = self._entry()
         if entry is None or entry.tenure is None or entry.lease is None or entry.tenure.pid != os.getpid():
             raise self._not_acquired()
         if entry.is_block:
@@ -250,13 +244,10 @@ class Lock(BaseLock):
     def _caller(self) -> object:
         return threading.current_thread()  # gevent and eventlet give each greenlet one. An ident may be used again.
 
-    def _has_ended(self, caller: threading.Thread) -> bool:
-        return caller not in threading.enumerate()
-
     def _enter(self, *, is_block: bool) -> Self:
         waits, woken = self._waits(), threading.Lock()
         woken.acquire()
-        entry = Entry(self._caller(), self, is_block, partial(_release, woken))
+        entry = Entry(self._caller(), self._caller(), self, is_block, partial(_release, woken))
         try:
             tenure = self._begin(entry, self._wait_for_turn(entry, woken, waits) if self._join(entry) else 0.0)
             self._drive(tenure, tenure.taking(waits))
@@ -318,9 +309,9 @@ class AsyncLock(BaseLock):
         self._resources = resources
         self._run, self._blocking, self._on_lost = run, blocking, for_loop(on_lost)
 
-    async def acquire(self) -> Self:
-        """Wait for the lock as ``async with`` does, and return the grant's handle."""
-        return await self._enter(is_block=False)
+    def acquire(self) -> Coroutine[Any, Any, Self]:
+        """Wait for the lock as ``async with`` does, and return the grant's handle. Await the result."""
+        return self._enter(self._caller(), is_block=False)
 
     async def release(self) -> None:
         """Release what ``acquire`` took, and raise ``LockLost`` if it was lost. Any task may release a handle."""
@@ -328,7 +319,7 @@ class AsyncLock(BaseLock):
 
     async def __aenter__(self) -> Self:
         """Acquire the lock, and return the grant's handle. Raises ``Locked`` after the timeout."""
-        return await self._enter(is_block=True)
+        return await self._enter(self._caller(), is_block=True)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -345,10 +336,7 @@ class AsyncLock(BaseLock):
         except RuntimeError:  # This thread runs no event loop.
             return None
 
-    def _has_ended(self, caller: Any) -> bool:
-        return bool(caller.done())
-
-    async def _enter(self, *, is_block: bool) -> Self:
+    async def _enter(self, user: object | None, *, is_block: bool) -> Self:
         import asyncio
 
         from dkv.client.locking.loop_calls import LoopCalls
@@ -360,7 +348,7 @@ class AsyncLock(BaseLock):
         def wake() -> None:
             loop.call_soon_threadsafe(woken.set)
 
-        entry, waited_s = Entry(self._caller(), self, is_block, wake), 0.0
+        entry, waited_s = Entry(self._caller(), user or self._caller(), self, is_block, wake), 0.0
         try:
             if self._join(entry) and self._terms.timeout_s != 0:
                 began_at = loop.time()

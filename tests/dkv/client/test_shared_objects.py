@@ -17,6 +17,7 @@ import pytest
 
 from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, Locked, LockLost, Set
 from tests.dkv.client.conftest import Answer, ScriptedNode
+from tests.dkv.client.test_shells import run_python
 from tests.system.processes import PATIENCE_S, eventually
 
 KEYS = [f"k{number:03}" for number in range(120)]
@@ -211,15 +212,46 @@ def test_nobody_releases_the_grant_of_another(client):
 
 
 @pytest.mark.asyncio
-async def test_a_task_may_release_what_a_finished_task_has_acquired(store):
+async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it(store):
     async with AsyncClient(store.address, PATIENCE_S) as client:
         lock = client.lock("a")
-        for _ in range(2):
-            await asyncio.create_task(lock.acquire())
-            await lock.release()
-        async with lock:
+
+        async def work(token):
+            await asyncio.create_task(lock.acquire())  # As wait_for does before Python 3.12.
+            assert lock.token == token
             with pytest.raises(BadArgument, match="not reentrant"):
                 await lock.acquire()
+            if token > 1:
+                with pytest.raises(BadArgument, match="has not acquired"):
+                    await asyncio.create_task(lock.release())
+            await lock.release()
+
+        for token in (1, 2):
+            await asyncio.create_task(work(token))
+
+
+GREENLETS = """
+import sys
+from dkv.client import Client
+from gevent import joinall, monkey, sleep, spawn
+monkey.patch_all(ssl=False)
+client = Client(sys.argv[1], 60)
+lock, tokens = client.lock("a"), []
+def work():
+    with lock as held:
+        sleep(0.01)
+        assert spawn(lambda: (held.is_held, lock.is_held)).get() == (True, False)
+        tokens.append(lock.token)
+joinall([spawn(work) for _ in range(5)], raise_error=True)
+print(tokens)
+client.close()
+"""
+
+
+@pytest.mark.slow
+def test_greenlets_take_turns(store):
+    pytest.importorskip("gevent")
+    assert (run_python(GREENLETS, store.address), store.most) == ("[1, 2, 3, 4, 5]\n", 1)
 
 
 def test_closing_the_client_ends_the_wait_for_a_turn(store, client):
