@@ -22,8 +22,8 @@ from dkv.runtime.clock import NEVER, Clock
 M = TypeVar("M", bound=StateMachine)
 
 RECENT_READ_S: Final = 1.0
-"""For this long after a read, a follower expects another. Meanwhile it applies entries at once, and asks the leader to
-include it in every round of appends.
+"""For this long after a client has watched or read without asking the leader, a follower expects that again. Meanwhile
+it applies entries at once, and asks the leader to include it in every round of appends.
 """
 
 
@@ -63,12 +63,15 @@ class Follower(Generic[M]):
         self.ticked_index = log.last_index
         """The log's last index at the last tick."""
 
-    def defers(self, now: float) -> bool:
-        """Whether this tick should leave committed entries unapplied, because no client reads at this follower."""
+    def defers(self, now: float, *, is_awaited: bool) -> bool:
+        """Whether this tick should leave committed entries unapplied, because no client reads at this follower.
+        ``is_awaited`` says that a read waits for one of them.
+        """
         library = self._library
         if library.is_leader or library.commit_index <= library.applied_index or self.owes_tick:
             return False
-        if self.was_read or now - self._read_at <= RECENT_READ_S or not 0 <= now - self._applied_at < self.apply_s:
+        is_read = is_awaited or self.was_read or now - self._read_at <= RECENT_READ_S
+        if is_read or not 0 <= now - self._applied_at < self.apply_s:
             self._applied_at = now
             return False
         self.deferred_index = library.commit_index
@@ -82,14 +85,14 @@ class Follower(Generic[M]):
     def answers_first(self) -> bool:
         """Return whether to postpone this tick. If so, set ``owes_tick``, which starts the next turn at once.
 
-        The leader is waiting for the reply to its new entries, so the follower writes those and replies first, and
-        applies the older, committed entries afterwards.
+        The leader is waiting for the reply to new entries that are not committed, so the follower writes those and
+        replies first, and applies the older, committed entries afterwards.
         """
         self.owes_tick = (
             not self.owes_tick
             and not self._library.is_leader
             and self._log.last_index != self.ticked_index
-            and self._library.commit_index > self._library.applied_index
+            and self._log.last_index > self._library.commit_index > self._library.applied_index
         )
         return self.owes_tick
 

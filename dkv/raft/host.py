@@ -14,6 +14,9 @@ On a slow disk step 4 runs in a thread. Meanwhile the node delivers the results 
 on disk already, and goes on with reads (``Replica.serve_reads``). It sends no heartbeats, so a leader whose disk hangs
 is voted out.
 
+Reads need no turn, since they write nothing: between two turns they are served in the same way. Nor does a reply to an
+append, unless it completes a majority.
+
 Events (``wake``) and the replicas' timers cause turns. At most one turn is scheduled, so frames and proposals that
 arrive before it share it and its fsync. A full disk *stalls* the node: nothing is sent or answered until the same
 commit succeeds. A broken invariant ends the node.
@@ -107,7 +110,7 @@ class Source(Protocol):
         ...
 
     def hand_over_reads(self, replica: Replica[Any]) -> None:
-        """Pass on only the reads, while a slow commit runs."""
+        """Pass on only the reads, between two turns or while a slow commit runs."""
         ...
 
     def refuse(self, error: DkvError) -> None:
@@ -216,6 +219,8 @@ class Host:
         self.turns = 0
         self.flush_times = FlushTimes()
         self._reads_handle: asyncio.Handle | None = None
+        self._reading: list[_HostedGroup] = []
+        """The groups whose reads ``_serve_reads`` takes next."""
         self.waiters = Waiters(clock, self._loop)
         self.refused_frames: dict[str, int] = {}
         """The number of dropped frames, by reason."""
@@ -260,6 +265,7 @@ class Host:
         while self._phase is not Phase.IDLE or self._background_jobs.get(group):
             await self._end_of_turn()
         hosted = self._groups.pop(group)
+        self._reading = [each for each in self._reading if each is not hosted]
         ours = [each for each in self._inbox if each.group == group]
         self._inbox = [each for each in self._inbox if each.group != group]
         for each in ours:  # To Raft, the messages among them are simply lost.
@@ -289,18 +295,29 @@ class Host:
         elif isinstance(message, AppendEntries) and message.quiet and self._takes_without_turn(hosted, sender, message):
             hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))
             self._arm(self._next_timer())
+        elif self._has_no_turn and hosted.replica.needs_no_turn(sender, message):
+            self._receive_between_turns(hosted, sender, message)
         elif self._is_flushing and isinstance(message, OF_READS) and hosted.replica.is_term_durable:
             hosted.replica.receive(sender, message)
-            hosted.has_work = True
-            self._schedule()
+            self.wake_reads(group)
         elif self._inbox_bytes + len(body) > INBOX_BYTES_MAX:
             self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes wait for a turn")
         else:
             self._inbox_bytes += len(body)
-            replica, hosted.has_work = hosted.replica, True
-            self._inbox.append(_Inbound(replica, sender, message))
-            if not replica.can_wait(sender, message):
-                self._schedule()
+            hosted.has_work = True
+            self._inbox.append(_Inbound(hosted.replica, sender, message))
+            self._schedule()
+
+    def _receive_between_turns(self, hosted: _HostedGroup, sender: NodeId, message: Message) -> None:
+        replica = hosted.replica
+        try:
+            replica.receive(sender, message)
+            if replica.needs_turn():
+                self.wake(replica.group)
+            elif isinstance(message, OF_READS):
+                self.wake_reads(replica.group)
+        except Exception as error:
+            self._end_fatally(error)
 
     def _takes_without_turn(self, hosted: _HostedGroup, sender: NodeId, heartbeat: AppendEntries) -> bool:
         is_idle = self._has_no_turn and not hosted.has_work and self._clock.now() < self._after_turn_due + TURNLESS_S
@@ -437,11 +454,20 @@ class Host:
                 hosted.has_work = True
         self._schedule()
 
+    def wake_reads(self, group: GroupId) -> None:
+        """Go on with the reads of ``group`` soon: without a turn, unless one is coming anyway."""
+        hosted = self._groups.get(group)
+        if not self._has_no_turn:
+            self.wake(group)
+        if hosted is not None and (self._has_no_turn or self._is_flushing):
+            if hosted not in self._reading:
+                self._reading.append(hosted)
+            if self._reads_handle is None:
+                self._reads_handle = self._loop.call_soon(self._serve_reads)
+
     def _schedule(self) -> None:
         if self._phase is not Phase.IDLE:
             self._needs_next_turn = True
-            if self._reads_handle is None and self._is_flushing:
-                self._reads_handle = self._loop.call_soon(self._serve_reads)
         elif self._turn_handle is None:
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
 
@@ -514,17 +540,21 @@ class Host:
             self._end_commit(started, self._storage.commit)
 
     def _serve_reads(self) -> None:
-        self._reads_handle = None
-        if not self._is_flushing:
-            return  # The next turn takes the reads.
+        asking, self._reading, self._reads_handle = self._reading, [], None
+        reading: list[_HostedGroup] = []
+        for hosted in asking:
+            if (self._has_no_turn or self._is_flushing) and hosted.replica.is_term_durable:
+                reading.append(hosted)
+            else:
+                self.wake(hosted.replica.group)
         try:
-            reading = [hosted for hosted in self._groups.values() if hosted.has_work and hosted.replica.is_term_durable]
             for hosted in reading:
                 hosted.source.hand_over_reads(hosted.replica)
                 hosted.replica.serve_reads()
             self._send_all(reading, early=True)
             for hosted in reading:
                 hosted.replica.release()
+                self.wake_by(hosted.replica.reads_timer(), hosted.replica.group)
         except Exception as error:
             self._end_fatally(error)
 

@@ -39,8 +39,9 @@ candidate that is about to win.
 class Leader:
     """Decides when appends are sent and to which followers, and tracks the followers' replies.
 
-    ``up`` holds the peers to which this node has a sending link. A *patient* follower is one at which no client is
-    reading. A busy leader may leave such a follower out of a round of appends (``thrifty_quorum``).
+    ``up`` holds the peers to which this node has a sending link. A *patient* follower is one at which no client
+    watches, or reads without asking the leader. A busy leader may leave such a follower out of a round of appends
+    (``thrifty_quorum``), and sends it what a linearizable read needs together with the read index.
     """
 
     def __init__(
@@ -126,6 +127,11 @@ class Leader:
             self._patient.remove(node)
             self.owes_news = self.owes_news or (self._thrifty_quorum.is_owing and self._library.is_leader)
 
+    def level(self, node: NodeId, index: int) -> None:
+        """Send a patient follower the entries and the commit index that it lacks for a read at ``index``."""
+        if node in self._patient and not self._outbox.has_told(node, index):
+            self._library.replicate_to(node)
+
     def lost(self, node: NodeId) -> None:
         """Note that the link to ``node`` is gone. The other followers may now be needed, so none is left out."""
         self._thrifty_quorum.lost(node)
@@ -159,10 +165,9 @@ class Leader:
             self._outbox.caught_up(sender, self._replied_at[sender])
         self._library.deliver(sender, reply)
 
-    def is_late(self, sender: NodeId, reply: AppendReply) -> bool:
-        """Whether ``reply`` can wait for the next turn: its entries are committed, and no sending depends on it."""
-        is_confirmed = reply.success and reply.next_index <= self._library.commit_index + 1
-        return is_confirmed and not self._outbox.is_paused(sender) and self._learners.is_empty
+    def needs_no_tick(self, sender: NodeId, reply: AppendReply) -> bool:
+        """Whether all that a tick could do for ``reply`` is to commit (``Library.may_commit``)."""
+        return reply.success and not self._outbox.is_paused(sender)
 
     def majority_heard_at(self, me: NodeId, now: float) -> float:
         """Return the latest time T such that a majority of the voters have replied at T or later. This node counts as

@@ -159,6 +159,15 @@ class Library:
     def others(self) -> Collection[NodeId]:
         return {node.id for node in self._engine.otherNodes}
 
+    def may_commit(self) -> bool:
+        """Whether a leader's next tick would find a majority for an entry that is not committed yet."""
+        index, holders = self.commit_index, 1
+        matches: dict[object, int] = self._engine._SyncObj__raftMatchIndex
+        others: set[object] = self._engine._SyncObj__otherNodes
+        for peer in others:
+            holders += matches[peer] > index
+        return index < self._log.last_index and 2 * holders > len(others) + 1
+
     def match_indexes(self) -> dict[NodeId, int]:
         """Return each peer's match index at a leader. Goes through the library's status, so too slow for hot paths."""
         prefix = "match_idx_server_"
@@ -188,7 +197,16 @@ class Library:
         ``spared`` are skipped.
         """
         connected: set[object] = self._engine._SyncObj__connectedNodes
-        hidden = [peer for node in spared if (peer := Peer(node)) in connected]
+        self._send_appends(connected, [peer for node in spared if (peer := Peer(node)) in connected])
+
+    def replicate_to(self, node: NodeId) -> None:
+        """Like ``replicate``, for one peer. It does not count as a heartbeat, which the other peers are still owed."""
+        connected: set[object] = self._engine._SyncObj__connectedNodes
+        only, heartbeat_due = Peer(node), self.heartbeat_due
+        self._send_appends(connected, list(connected - {only}))
+        self._engine._SyncObj__newAppendEntriesTime = heartbeat_due
+
+    def _send_appends(self, connected: set[object], hidden: list[object]) -> None:
         connected.difference_update(hidden)
         self._engine._SyncObj__sendAppendEntries()
         connected.update(hidden)

@@ -50,7 +50,8 @@ class AppendReply(_Message, frozen=True, tag=2):
 
     ``success``: the follower's log equals the leader's before ``next_index``.
     ``reset``: the leader should send again from ``next_index`` on.
-    ``patient``: no client reads or watches at this follower, so it may be left out of rounds (``thrifty_quorum``).
+    ``patient``: no client watches at this follower or reads there without a read index, so it may be left out of rounds
+    (``thrifty_quorum``).
     """
 
     next_index: Number

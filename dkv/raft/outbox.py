@@ -86,7 +86,7 @@ class Outflow:
 
 def size_bytes(entries: list[Entry]) -> int:
     """Return the total size of the entries' commands."""
-    return sum(len(entry.command) for entry in entries)
+    return sum([len(entry.command) for entry in entries])
 
 
 def merged(first: AppendEntries, second: AppendEntries, bytes_max: int) -> AppendEntries | None:
@@ -159,6 +159,11 @@ class Outbox:
     def confirmed(self, node: NodeId, index: int) -> None:
         """Note that ``node`` has the log up to ``index`` on its disk."""
         self._acknowledged[node] = index
+
+    def has_told(self, node: NodeId, index: int) -> bool:
+        """Whether the link to ``node`` has carried the entries up to ``index``, and that they are committed."""
+        flow = self._flow(node)
+        return flow.told_commit_index >= index and flow.sent_index >= index
 
     def caught_up(self, node: NodeId, now: float) -> None:
         """Note that ``node`` has just confirmed the whole log, so the next heartbeats need no reply."""

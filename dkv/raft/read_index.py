@@ -4,6 +4,10 @@ The leader notes its commit index, and has a majority confirm its term *after* t
 follower asks the leader for that index (``RemoteReads``). Either way, the read then waits until the index is applied on
 its own node (``Readers``).
 
+A follower's request also confirms the term: the follower sent it after the read had arrived, and knew no higher term
+then. So a round that serves only that request counts the follower without a probe, and of three voters needs no probe
+at all. The request confirms nothing for any other read, which may have arrived after it was sent.
+
 A leader answers only after its term's first entry is committed, because until then it does not know what earlier
 leaders committed.
 """
@@ -12,7 +16,6 @@ from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection
-from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from dkv.errors import NoLeader
@@ -47,9 +50,12 @@ class ReadRounds(Generic[R]):
         self._waiting: list[R] = []
         self._running: _Round[R] | None = None
         self._last_number = 0
+        self.asker: NodeId | None = None
+        """The follower that has confirmed the term for all readers of the next round, by asking for each of them."""
 
-    def begin(self, reader: R) -> None:
-        """Queue a reader for the next round."""
+    def begin(self, reader: R, asker: NodeId | None = None) -> None:
+        """Queue a reader for the next round. ``asker`` is the follower that has asked for it in the leader's term."""
+        self.asker = asker if asker == self.asker or not self._waiting else None
         self._waiting.append(reader)
 
     def next_round(self, commit_index: int, now: float) -> int | None:
@@ -57,8 +63,9 @@ class ReadRounds(Generic[R]):
         if self._running is not None or not self._waiting:
             return None
         self._last_number += 1
-        self._running = _Round(self._last_number, commit_index, self._waiting, {self.me}, now)
-        self._waiting = []
+        confirmed_by = {self.me} if self.asker is None else {self.me, self.asker}
+        self._running = _Round(self._last_number, commit_index, self._waiting, confirmed_by, now)
+        self._waiting, self.asker = [], None
         return self._last_number
 
     def resend(self, now: float, timeout_s: float) -> int | None:
@@ -165,12 +172,13 @@ a restart may still arrive, with an outdated index, and must not be taken for th
 """
 
 
-@dataclass(frozen=True, slots=True)
 class RemoteReader:
     """A follower's request for a read index, as a reader in the leader's rounds."""
 
-    node: NodeId
-    ticket: int
+    __slots__ = ("node", "ticket")
+
+    def __init__(self, node: NodeId, ticket: int) -> None:
+        self.node, self.ticket = node, ticket
 
 
 class Readers:
@@ -187,7 +195,7 @@ class Readers:
         self._rounds: ReadRounds[Ticket | RemoteReader] = ReadRounds(me)
         self._remote: RemoteReads[Ticket] = RemoteReads(first_ticket)
         self._awaiting: list[tuple[int, int, Ticket]] = []
-        self._thrifty_quorum = ThriftyQuorum(options)
+        self._thrifty_quorum = ThriftyQuorum(options, of_probes=True)
         self._sequence = 0
         self._leader: NodeId | None = None
 
@@ -198,9 +206,9 @@ class Readers:
         else:
             self._remote.begin(ticket, now)
 
-    def asked(self, node: NodeId, ticket: int) -> None:
-        """Queue a follower's request for this leader's next round."""
-        self._rounds.begin(RemoteReader(node, ticket))
+    def asked(self, node: NodeId, request: ReadIndexRequest, term: int) -> None:
+        """Queue a follower's request for the next round of this leader, which is in ``term``."""
+        self._rounds.begin(RemoteReader(node, request.ticket), node if request.term == term else None)
 
     def confirmed(self, node: NodeId, number: int) -> None:
         """Count a voter's reply to the probe of round ``number``."""
@@ -212,9 +220,14 @@ class Readers:
         """Return the time at which the running round must be sent to the voters that were left out of it."""
         return NEVER if self._rounds.idle else self._thrifty_quorum.due
 
-    def is_late(self, number: int) -> bool:
-        """Whether round ``number`` is over already."""
-        return not self._rounds.awaits(number)
+    @property
+    def is_asking(self) -> bool:
+        """Whether reads at this follower wait for a read index."""
+        return not self._remote.idle
+
+    def awaits(self, index: int) -> bool:
+        """Whether a read waits for ``index``, or for a lower one, to be applied."""
+        return bool(self._awaiting) and self._awaiting[0][0] <= index
 
     def answered(self, ticket: int, index: int) -> None:
         """Handle the leader's answer to a request: its readers now wait for ``index`` to be applied."""
@@ -232,16 +245,19 @@ class Readers:
             return
         self._serve(term, voters)
         needed: list[NodeId] | None = None
+        asker = self._rounds.asker
         number = self._rounds.next_round(commit_index, now)
         if number is not None:
-            needed = self._thrifty_quorum.begin(voters, now)
+            self._serve(term, voters)  # The leader, alone or with the asker, may be a majority.
+            if self._rounds.idle:
+                return
+            needed = self._thrifty_quorum.begin(voters, now, asker)
         else:
             number = self._rounds.resend(now, 0.0 if now >= self._thrifty_quorum.due else 2 * self._options.heartbeat_s)
         if number is not None:
             self._thrifty_quorum.addressed(now, everybody=needed is None)
             for voter in [voter for voter in voters if voter != me] if needed is None else needed:
                 self._send(voter, ReadProbe(term, number))
-            self._serve(term, voters)  # a lone voter is its own majority
 
     def _serve(self, term: int, voters: Collection[NodeId]) -> None:
         served = self._rounds.take_served(voters)

@@ -34,7 +34,7 @@ from dkv.raft.snapshots import Background
 from dkv.raft.state import State
 from dkv.raft.status import ReplicaStatus, Role
 from dkv.raft.storage.recovery import recovery_point
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 
 
 class Dispatch:
@@ -71,8 +71,7 @@ class Dispatch:
                     self._readers.confirmed(sender, message.round)
             case m.ReadIndexRequest():
                 if self._library.is_leader:
-                    self._leading.hurry(sender)
-                    self._readers.asked(sender, message.ticket)
+                    self._readers.asked(sender, message, self._library.term)
             case m.ReadIndexReply():
                 self._readers.answered(message.ticket, message.index)
             case m.RequestVote():
@@ -94,12 +93,6 @@ class Dispatch:
             case m.SnapshotChunk():
                 self._state.take(sender, message, self._library.term, self._clock.now())
 
-    def can_wait(self, sender: NodeId, message: m.Message) -> bool:
-        """Whether ``message`` is a late reply that nothing waits for, so that it needs no turn of its own."""
-        if isinstance(message, m.ReadProbeReply):
-            return self._readers.is_late(message.round)
-        return isinstance(message, m.AppendReply) and self._leading.is_late(sender, message)
-
     def _on_read_probe(self, sender: NodeId, probe: m.ReadProbe) -> None:
         if not self._candidacy.refuses_old(sender, probe.term) and probe.term == self._library.term:
             self._send(sender, m.ReadProbeReply(probe.term, probe.round))
@@ -116,7 +109,8 @@ class Replica(Generic[M]):
 
     In each turn the caller passes in messages and requests, and then calls ``tick``, ``take_early_messages``, the
     storage's commit, ``take_messages`` and ``settle``, in that order. While a slow commit runs it may call ``release``,
-    and, if ``is_term_durable``, pass in reads and ``messages.OF_READS`` and call ``serve_reads``.
+    and, if ``is_term_durable``, pass in reads and ``messages.OF_READS`` and call ``serve_reads``. The caller may do the
+    same between two turns: see ``needs_no_turn``.
     """
 
     def __init__(
@@ -162,7 +156,7 @@ class Replica(Generic[M]):
         self._ends: list[tuple[Ticket, Any, DkvError | None]] = []
 
         self.guard = Guard(me)
-        self._readers = Readers(me, options, self._send, first_ticket=rng.getrandbits(TICKET_BITS))
+        self._readers = Readers(me, options, self._readers_send, first_ticket=rng.getrandbits(TICKET_BITS))
         self._outbox = Outbox(options)
         self._library = Library(
             me=me,
@@ -256,9 +250,24 @@ class Replica(Generic[M]):
 
     # ---- requests
 
-    def can_wait(self, sender: NodeId, message: m.Message) -> bool:
-        """Whether ``message`` needs no turn of its own, and can wait for whichever turn comes next."""
-        return self._dispatch.can_wait(sender, message) and not self._handover.is_pending
+    def needs_no_turn(self, sender: NodeId, message: m.Message) -> bool:
+        """Whether ``message`` may be received between two turns, because it changes nothing that goes to disk. The
+        caller then asks ``needs_turn``, and for a message of a read calls ``serve_reads``.
+        """
+        if isinstance(message, m.AppendReply):
+            return self._leading.needs_no_tick(sender, message) and not self._is_reconfiguring
+        return isinstance(message, m.OF_READS) and message.term == self._durable_term == self._library.term
+
+    def needs_turn(self) -> bool:
+        """Whether what was received between two turns lets a tick commit, apply what a read waits for, or send news."""
+        library = self._library
+        if library.is_leader:
+            return self._leading.owes_news or library.may_commit()
+        return library.commit_index > library.applied_index and self._readers.awaits(library.commit_index)
+
+    def reads_timer(self) -> float:
+        """The clock time at which a tick is due for the running round of reads."""
+        return self._readers.next_timer() if self.can_serve_reads else NEVER
 
     def confirms(self, probe: m.ReadProbe) -> bool:
         """Whether the probe may be confirmed between two turns: its term is ours and on disk. Changes no state."""
@@ -266,7 +275,7 @@ class Replica(Generic[M]):
 
     def take_idle_heartbeat(self, sender: NodeId, message: m.AppendEntries) -> bool:
         """Between two turns, take a heartbeat that only restarts the election timer. False if it needs a turn."""
-        is_taken = self._following.take_idle_heartbeat(sender, message)
+        is_taken = not self._readers.is_asking and self._following.take_idle_heartbeat(sender, message)
         if is_taken:
             self._last_tick_at = self._following.heard_at  # Or the next tick would take the gap for a pause.
         return is_taken
@@ -277,7 +286,9 @@ class Replica(Generic[M]):
         return self._durable_term == self._library.term
 
     def attend(self) -> None:
-        """Note that a client reads or watches here, so that the leader keeps this replica up to date."""
+        """Note that a client watches here, or reads without a read index, so that the leader keeps this replica up to
+        date.
+        """
         self._following.was_read = True
 
     def apply_eagerly(self) -> None:
@@ -299,7 +310,6 @@ class Replica(Generic[M]):
 
     def read(self, ticket: Ticket) -> None:
         """Begin a linearizable read, in any role. The ticket gets the read index once that is applied here."""
-        self.attend()
         self._readers.begin(ticket, leading=self._library.is_leader, now=self._clock.now())
 
     def wait_applied(self, index: int, ticket: Ticket) -> None:
@@ -340,7 +350,7 @@ class Replica(Generic[M]):
     def tick(self) -> None:
         """Do the turn's work: run timers and elections, commit and apply entries, and queue appends and probes."""
         now = self._clock.now()
-        defers = self._following.defers(now)
+        defers = self._following.defers(now, is_awaited=self._readers.awaits(self._library.commit_index))
         if not defers and self._following.answers_first():
             return
         self._candidacy.step(now, self._last_tick_at)
@@ -446,9 +456,7 @@ class Replica(Generic[M]):
         heartbeat_s = self._options.heartbeat_s
         regular = self._last_tick_at + heartbeat_s / 2
         if self._library.is_leader:
-            due = self._leading.next_timer()
-            if self.can_serve_reads:
-                due = min(due, self._readers.next_timer())
+            due = min(self._leading.next_timer(), self.reads_timer())
             return min(due, regular) if self._is_reconfiguring else due
         # The leader's next heartbeat will cause a turn anyway, so the timer needs to fire only if that is late.
         due = min(max(regular, self._following.heard_at + 1.25 * heartbeat_s), self._following.apply_due)
@@ -519,6 +527,11 @@ class Replica(Generic[M]):
     def _send(self, node: NodeId, message: m.Message) -> None:
         if node in self._up:
             self._outbox.put(node, message)
+
+    def _readers_send(self, node: NodeId, message: m.Message) -> None:
+        if isinstance(message, m.ReadIndexReply):
+            self._leading.level(node, message.index)
+        self._send(node, message)
 
     def _end(self, ticket: Ticket, value: Any, error: DkvError | None) -> None:
         self._ends.append((ticket, value, error))

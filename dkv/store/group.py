@@ -57,6 +57,7 @@ if TYPE_CHECKING:
 _LATEST: Final = features.LATEST
 _GET: Final = Op.GET
 _NONE: Final = Level.NONE
+_LINEARIZABLE: Final = Level.LINEARIZABLE
 
 REQUESTS_MAX = 4096
 """How many writes, and likewise reads, may be in flight: half a second's work. A longer queue only adds latency."""
@@ -402,7 +403,7 @@ class GroupStore:
 
     def _begin(self, read: Read) -> Waiter | None:
         if read.level is Level.LINEARIZABLE:
-            return self.begin_index(read, deadline=read.deadline)
+            return self._await_index(read, read.deadline)
         if read.level is Level.WEAK and self._replica.leader != self._replica.me:
             raise self.not_leader()
         self.finish_read(read)
@@ -410,21 +411,26 @@ class GroupStore:
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
         """Complete the ticket with a read index, once this node has applied it. That index covers every write that was
-        acknowledged before this call.
+        acknowledged before this call. The caller is a watch, for which the replica is then kept up to date.
         """
+        self._replica.attend()
+        return self._await_index(ticket, deadline)
+
+    def _await_index(self, ticket: Ticket, deadline: float) -> Waiter:
         if len(self._readers) >= REQUESTS_MAX:
             raise Busy("Too many reads wait at this node already; try again shortly.", retry_after_s=RETRY_AFTER_S)
         reader = Waiter("read", deadline, ticket)
         self._readers.append(reader)
         self._host.waiters.add(reader)
-        self._host.wake(self._group)
+        self._host.wake_reads(self._group)
         return reader
 
     def finish_read(self, read: Read) -> None:
         """Answer a read whose consistency level is satisfied, once its ``min_index`` is applied here. May raise
         ``DkvError``.
         """
-        self._replica.attend()
+        if read.level is not _LINEARIZABLE:
+            self._replica.attend()
         applied_index = self._replica.applied_index
         needed = read.min_index
         if read.level is _NONE and self._host.phase is Phase.IDLE:  # A stalled turn would apply nothing.

@@ -108,7 +108,14 @@ class MemoryReplica:
 
     def serve_reads(self) -> None: ...
 
-    def release(self) -> None: ...
+    def reads_timer(self) -> float:
+        return float("inf")
+
+    def release(self) -> None:
+        if not self.hold:
+            readers, self.readers = self.readers, []
+            for reader in readers:
+                reader.complete(self.last_index)
 
     def last_unapplied_payload(self) -> bytes | None:
         return None

@@ -118,7 +118,7 @@ class Client:
             finished()
 
         node.replica.read(Reply(done))
-        node.wake()
+        self.world.clock.after(0.0, node.wake_reads)
 
     def _new_serial(self) -> int:
         self._serial += 1

@@ -99,6 +99,11 @@ def _hold_from_now_on(self: Tenure, grant: GrantReply, asked_at: float) -> None:
     _HOLD(self, grant, self.now() - grant.waited)
 
 
+def _any_asker_confirms(self: ReadRounds[Any], reader: Any, asker: Any = None) -> None:
+    self.asker = asker or self.asker
+    self._waiting.append(reader)
+
+
 def _served_at_once(self: ReadRounds[Any], _: Any) -> Any:
     if self._running is None:
         return None
@@ -166,6 +171,7 @@ MUTANTS = (
     Mutant("a lock's time counts from before the request", "tcp", ((Tenure, "_hold", _hold_from_now_on),)),
     Mutant("a lock ends by its own time", "tcp", ((Tenure, "is_held", property(lambda self: not self._is_over)),)),
     Mutant("a read needs a round", "tcp", ((ReadRounds, "take_served", _served_at_once),)),
+    Mutant("a request confirms only its own read", "tcp", ((ReadRounds, "begin", _any_asker_confirms),)),
     Mutant(
         "a read waits for the term's first entry",
         "tcp",

@@ -81,11 +81,29 @@ class Node:
     def deliver(self, sender: NodeId, data: bytes) -> None:
         if not self.alive:
             return
-        if self._serves_reads and isinstance(message := decode(data), OF_READS):
+        message = decode(data)
+        if self._has_no_turn and self.replica.needs_no_turn(sender, message):
+            self.replica.receive(sender, message)
+            self.wake() if self.replica.needs_turn() else self.wake_reads()
+            return
+        if self._serves_reads and isinstance(message, OF_READS):
             self.replica.receive(sender, message)
         else:
             self._inbox.append((sender, data))
         self.wake()
+
+    def wake_reads(self) -> None:
+        """Go on with the reads: without a turn, unless one is coming anyway."""
+        if self._has_no_turn and self.replica.is_term_durable:
+            self.replica.serve_reads()
+            self._leave_early()
+            self.replica.release()
+        else:
+            self.wake()
+
+    @property
+    def _has_no_turn(self) -> bool:
+        return self.alive and not (self._busy or self._scheduled or self._inbox or self.me in self.world.paused)
 
     @property
     def _serves_reads(self) -> bool:

@@ -207,6 +207,7 @@ def an_answer_to_a_question_of_an_earlier_life() -> None:
 
     stage.read(B, "x")
     stage.turn(B)
+    stage.read(A, "x")  # it shares the round, which therefore needs a probe
     stage.deliver(B, A)  # A begins a round at the first write's index, for B's question
     stage.relink(A, C)  # C's probe is lost with its connection, B's with B
     second = stage.write(A, "x", "new")
@@ -232,12 +233,33 @@ def an_answer_to_a_question_of_an_earlier_life() -> None:
     assert read.ended
 
 
+def an_old_request_meets_a_younger_read() -> None:
+    """B's request reaches A after B has been elected. It shows that A led when it was sent, and not since."""
+    stage = Stage(A, B, C)
+    stage.elect(A, B, C)
+    stage.write(A, "x", "old")
+    stage.run(0.5)
+    stage.isolate(A)
+    stage.read(B, "x")
+    stage.turn(B)
+    stage.elect(B, C)
+    new = stage.write(B, "x", "new")
+    stage.run(0.1, B, C)
+    assert new.succeeded
+
+    read = stage.read(A, "x")
+    stage.deliver(B, A, 1)
+    stage.reckon()
+    assert read.ended
+
+
 STORIES: dict[Callable[[], None], tuple[str, str]] = {
     a_leader_commits_what_this_follower_has_otherwise: ("commit no further than proven", "something else at"),
     an_answer_claims_more_than_was_sent: ("an acknowledgement claims what was proven", "something else at|LOST"),
     an_answer_of_an_earlier_term_comes_late: ("replies of another term do not count", "something else at|LOST"),
     one_voter_votes_twice: ("one voter, one vote", "two leaders in term 1"),
     an_answer_to_a_question_of_an_earlier_life: ("an answer is one to a question of this life", "stale read"),
+    an_old_request_meets_a_younger_read: ("a request confirms only its own read", "stale read"),
     a_deposed_leader_comes_back_with_one_entry_too_many: ("a refusal answers commit + 1", "LIVENESS"),
     a_snapshot_is_older_than_what_the_follower_has: (
         "no snapshot over a log that has its last entry",

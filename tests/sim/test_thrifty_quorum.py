@@ -35,7 +35,7 @@ def busy(ask=Stage.write, voters=(A, B, C), options=OPTIONS):
 @pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D), (A, B, C, D, E)], ids=len)
 def test_most_rounds_go_to_a_bare_majority(ask, voters):
     stage = busy(ask, voters)
-    sizes = [len(round_of(stage, ask)) for _ in range(40)]
+    sizes = [len(round_of(stage, ask)) for _ in range(40 if ask is Stage.write else 130)]
     assert set(sizes) == {len(voters) // 2, len(voters) - 1}
     assert sizes.count(len(voters) - 1) in (2, 3)
     stage.reckon()
@@ -89,12 +89,36 @@ def test_all_are_level_soon_after_the_last_write():
     assert stage[C].applied_index == stage[B].applied_index == stage[A].applied_index
 
 
-def test_a_read_at_a_follower_that_was_left_out_does_not_wait_and_keeps_it_level():
+@pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D, E)], ids=len)
+def test_a_linearizable_read_waits_at_no_follower_and_leaves_the_rounds_small(voters):
+    stage, sizes = busy(voters=voters), []
+    for reader in 10 * voters[1:]:
+        sizes.append(len(round_of(stage)))
+        asked = stage.read(reader, "k")
+        stage.turn(reader)
+        stage.talk(*voters)
+        assert asked.succeeded
+        assert stage[reader].applied_index == stage[A].applied_index
+    assert sizes.count(len(voters) // 2) > 0.8 * len(sizes)
+    stage.reckon()
+
+
+def test_reads_at_one_follower_do_not_put_off_the_heartbeat():
     stage = busy()
-    asked = stage.read(C, "k")
+    due = stage[A]._library.heartbeat_due
+    stage.time += ROUND_S
+    stage.read(C, "k")
     stage.turn(C)
-    stage.talk(A, B, C)
-    assert asked.succeeded
+    stage.talk(A, C)
+    assert stage[C].applied_index == stage[A].applied_index
+    assert stage[A]._library.heartbeat_due == due
+
+
+def test_a_follower_at_which_a_client_watches_is_kept_level():
+    stage = busy()
+    stage[C].attend()
+    while C not in round_of(stage):
+        pass
     for _ in range(30):
         round_of(stage)
         assert stage[C].applied_index == stage[A].applied_index
@@ -118,6 +142,21 @@ def test_a_probe_is_confirmed_without_a_turn_only_in_the_term_that_is_on_disk():
     assert [stage[B].confirms(ReadProbe(each, 1)) for each in (term - 1, term, term + 1)] == [False, True, False]
     stage[B].receive(C, HigherTerm(term + 1))
     assert not any(stage[B].confirms(ReadProbe(each, 1)) for each in (term, term + 1))
+
+
+def test_only_the_reply_that_completes_a_majority_needs_a_turn():
+    stage = busy(voters=(A, B, C, D, E), options=replace(OPTIONS, spare_s=0))
+    stage.write(A, "k")
+    stage.turn(A)
+    needs = []
+    for follower in (B, C):
+        stage.deliver(A, follower)
+        stage.turn(follower)
+        reply = decode(stage.wires[follower, A].pop())
+        assert stage[A].needs_no_turn(follower, reply)
+        stage[A].receive(follower, reply)
+        needs.append(stage[A].needs_turn())
+    assert needs == [False, True]
 
 
 def test_a_follower_at_which_nobody_reads_applies_in_portions_and_at_once_for_a_read():

@@ -17,7 +17,7 @@ from dkv.raft import flush_times
 from dkv.raft import host as host_module
 from dkv.raft.contracts import DiskFull, NodeId
 from dkv.raft.host import LINGER_PASSES_MAX, Host, Phase
-from dkv.raft.messages import HigherTerm, Message, ReadProbe, ReadProbeReply, Vote, encode
+from dkv.raft.messages import OF_READS, AppendReply, HigherTerm, Message, ReadProbe, ReadProbeReply, Vote, encode
 from dkv.raft.storage import space as disk_space
 from dkv.raft.storage.space import Room, room_on
 from dkv.raft.waiters import FutureTicket
@@ -56,8 +56,14 @@ class FakeReplica:
         self.diary.append(f"receive {sender}")
         self.outbox.append((sender, Vote(term=1)))
 
-    def can_wait(self, sender: NodeId, message: Message) -> bool:
+    def needs_no_turn(self, sender: NodeId, message: Message) -> bool:
+        return isinstance(message, (AppendReply, *OF_READS))
+
+    def needs_turn(self) -> bool:
         return False
+
+    def reads_timer(self) -> float:
+        return float("inf")
 
     def add_voter(self, node: NodeId, ticket: Any) -> None:
         self.diary.append(f"add {node}")
@@ -428,6 +434,43 @@ async def test_reads_go_on_while_a_slow_commit_runs(scene: Scene, monkeypatch: p
     assert scene.diary == ["receive n2.bb", "send n2.bb 1"]
     scene.storage.may_end.set()
     await scene.wait(lambda: "receive n3.cc" in scene.diary)
+
+
+@pytest.mark.asyncio
+async def test_reads_are_served_between_turns_without_one(scene: Scene) -> None:
+    scene.replica.serve_reads = lambda: scene.replica.early.append(("n2.bb", ReadProbe(1, 8)))
+    scene.host.deliver("n2.bb", GROUP, encode(ReadProbeReply(1, 7)))
+    scene.host.wake_reads(GROUP)
+    await scene.wait(lambda: "send n2.bb 1" in scene.diary)
+    assert (scene.diary, scene.host.turns) == (["receive n2.bb", "send n2.bb 1"], 1)
+
+
+@pytest.mark.asyncio
+async def test_a_read_of_a_term_that_is_not_on_disk_gets_a_turn(scene: Scene) -> None:
+    scene.replica.is_term_durable = False
+    scene.host.wake_reads(GROUP)
+    await scene.wait(lambda: scene.host.turns == 2)
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("commits", [False, True])
+async def test_a_reply_to_an_append_causes_a_turn_only_if_that_commits(scene: Scene, commits: bool) -> None:
+    scene.replica.needs_turn = lambda: commits
+    scene.host.deliver("n2.bb", GROUP, encode(AppendReply(1, 5, success=True, reset=False)))
+    assert scene.diary == ["receive n2.bb"]
+    for _ in range(5):
+        await asyncio.sleep(0)
+    assert scene.host.turns == 1 + commits
+
+
+@pytest.mark.asyncio
+async def test_a_broken_invariant_between_turns_ends_the_node(scene: Scene) -> None:
+    def receive(sender: NodeId, message: Message) -> None:
+        raise FatalError("broken")
+
+    scene.replica.receive = receive
+    scene.host.deliver("n2.bb", GROUP, encode(ReadProbeReply(1, 7)))
+    assert (scene.host.phase, len(scene.dead)) == (Phase.ENDED, 1)
 
 
 @pytest.mark.asyncio

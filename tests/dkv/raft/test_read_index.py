@@ -73,7 +73,7 @@ def test_a_lost_probe_is_sent_again(readers, sent):
 def test_a_followers_question_shares_the_round_and_is_answered_with_its_ticket(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
-    readers.asked(D, 33)
+    readers.asked(D, ReadIndexRequest(TERM, 33), TERM)
     lead(readers)
     readers.confirmed(B, 1)
     sent.take()
@@ -117,7 +117,7 @@ def test_without_a_leader_a_reader_waits_for_its_patience_only(readers, sent):
 def test_a_deposed_leaders_own_readers_ask_the_next_one_and_its_rounds_count_no_more(readers, sent):
     waiter = Waiter()
     readers.begin(waiter, leading=True, now=0.0)
-    readers.asked(D, 33)
+    readers.asked(D, ReadIndexRequest(TERM, 33), TERM)
     lead(readers)
     sent.take()
     readers.deposed(0.0)
@@ -327,11 +327,36 @@ def test_a_new_leader_takes_all_its_readers_over():
     assert remote.answered(41) == []
 
 
-def test_a_confirmation_is_late_only_once_its_round_is_served(readers):
-    readers.begin(Waiter(), leading=True, now=0.0)
+@pytest.mark.parametrize(
+    ("requests", "has_own_reader", "is_served"),
+    [
+        pytest.param([(B, TERM)], False, True, id="one follower"),
+        pytest.param([(B, TERM), (B, TERM)], False, True, id="the same one twice"),
+        pytest.param([(B, TERM - 1)], False, False, id="of an earlier term"),
+        pytest.param([(B, TERM + 1)], False, False, id="of a later term"),
+        pytest.param([(D, TERM)], False, False, id="a learner"),
+        pytest.param([(B, TERM), (C, TERM)], False, False, id="two followers"),
+        pytest.param([(B, TERM), (C, TERM), (C, TERM)], False, False, id="two, and the second again"),
+        pytest.param([(B, TERM)], True, False, id="a read at the leader, which may be younger"),
+    ],
+)
+def test_a_request_confirms_the_term_for_its_own_read_only(readers, sent, requests, has_own_reader, is_served):
+    for ticket, (node, term) in enumerate(requests):
+        readers.asked(node, ReadIndexRequest(term, ticket), TERM)
+    if has_own_reader:
+        readers.begin(Waiter(), leading=True, now=0.0)
     lead(readers)
-    assert not readers.is_late(1)
+    assert {type(message) for _, message in sent} == {ReadIndexReply if is_served else ReadProbe}
+
+
+def test_of_five_voters_a_request_needs_one_more(readers, sent):
+    voters = (A, B, C, D, E)
+    readers.asked(B, ReadIndexRequest(TERM, 33), TERM)
+    lead(readers, voters=voters)
     readers.confirmed(B, 1)
-    readers.begin(Waiter(), leading=True, now=0.0)
-    lead(readers)
-    assert (readers.is_late(1), readers.is_late(2)) == (True, False)
+    sent.take()
+    lead(readers, voters=voters)
+    assert sent == []
+    readers.confirmed(C, 1)
+    lead(readers, voters=voters)
+    assert sent == [(B, ReadIndexReply(TERM, 33, 9))]
