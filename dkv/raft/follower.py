@@ -27,6 +27,12 @@ it applies entries at once, and asks the leader to include it in every round of 
 """
 
 
+APPLIED_FIRST_BYTES_MAX: Final = 1024
+"""Committed entries up to this size, a handful of sets, are applied before a new entry is answered. That takes no
+longer than a turn of their own would.
+"""
+
+
 class Follower(Generic[M]):
     """The follower's side of replication: accepts entries and snapshots, and decides when entries are applied.
 
@@ -86,15 +92,25 @@ class Follower(Generic[M]):
         """Return whether to postpone this tick. If so, set ``owes_tick``, which starts the next turn at once.
 
         The leader is waiting for the reply to new entries that are not committed, so the follower writes those and
-        replies first, and applies the older, committed entries afterwards.
+        replies first, and applies the older, committed entries afterwards. That is worth a second turn only if those
+        take longer to apply than a turn does.
         """
         self.owes_tick = (
             not self.owes_tick
             and not self._library.is_leader
             and self._log.last_index != self.ticked_index
             and self._log.last_index > self._library.commit_index > self._library.applied_index
+            and self._unapplied_bytes() > APPLIED_FIRST_BYTES_MAX
         )
         return self.owes_tick
+
+    def _unapplied_bytes(self) -> int:
+        """Return the size of the committed entries that are not applied, as far as ``APPLIED_FIRST_BYTES_MAX`` needs."""
+        size_bytes, index = 0, self._library.applied_index
+        while index < self._library.commit_index and size_bytes <= APPLIED_FIRST_BYTES_MAX:
+            index += 1
+            size_bytes += len(self._log.entry(index).command)
+        return size_bytes
 
     def on_append(self, sender: NodeId, message: AppendEntries) -> None:
         """Check an append and pass it to the library.
