@@ -9,6 +9,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -137,9 +138,17 @@ def is_paused(pid: int) -> bool:
     import psutil  # Imported late: it takes 60 ms of CPU time, which starting nodes need more.
 
     try:
-        return bool(psutil.Process(pid).status() == psutil.STATUS_STOPPED)
+        return bool(_process(pid).status() == psutil.STATUS_STOPPED)
     except psutil.Error:
         return False
+
+
+@lru_cache(maxsize=256)
+def _process(pid: int) -> Any:
+    """Return psutil's handle of a process. Making one costs more than asking it, and polls ask many times a second."""
+    import psutil
+
+    return psutil.Process(pid)
 
 
 def with_usage(members: Sequence[Member], answers: dict[str, Answers]) -> dict[str, Answers]:

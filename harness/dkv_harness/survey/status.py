@@ -49,6 +49,8 @@ class Peer(msgspec.Struct, frozen=True):
     name: str
     link: str | None = None
     rtt_s: float | None = None
+    last_contact_s: float | None = None
+    """At a leader: the time since that follower's last reply."""
 
 
 class Speed(msgspec.Struct, frozen=True):

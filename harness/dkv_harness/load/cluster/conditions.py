@@ -6,7 +6,9 @@ The results are drawn in the test's chart. "The testbed" is ``dkv-harness``, if 
 from __future__ import annotations
 
 import http.client
+import math
 import re
+import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -14,17 +16,27 @@ from typing import Any
 
 import psutil
 
-from dkv_harness.cluster import observe, partitions
+from dkv_harness.cluster import observe, partitions, security
 from dkv_harness.cluster.control import ask
+from dkv_harness.cluster.exchange import KeptConnections, Unanswered, exchange
+from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
 from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage
-from dkv_harness.survey.status import NO_LEADER
-from dkv_harness.survey.survey import State
+from dkv_harness.survey.status import NO_LEADER, NodeStatus
+from dkv_harness.survey.survey import Member, State, Survey
 
 STATUS_S = 1.0
 """The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""
+CALM_S, CALM_POLL_S = 2.0, 2.0
+"""A cluster is calm ``CALM_S`` after its last command, change or fault. All its nodes are then asked only once in
+``CALM_POLL_S``, for the troubles that their leader cannot see.
+"""
+LEADER_S = 0.2
+"""The timeout for asking only the leader. After that all nodes are asked."""
+CONTACT_S = 0.6
+"""A follower that has not replied to its leader for this long may be silent. An idle one replies within 0.45 s."""
 _NORMAL_STATES = (State.RUNNING, State.STOPPED)
 _USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
 
@@ -44,17 +56,72 @@ def of_processes(run_dir: RunDir) -> list[Condition]:
     return [*states_told, *map(Condition, stopping)]
 
 
-def of_testbed(run_dir: RunDir, known_pids: set[int]) -> Poll:
-    """Poll a testbed cluster for what ``of_processes`` omits: the leader, link faults, stopped voters, node troubles.
+class ClusterPoller:
+    """Polls a testbed cluster for what ``of_processes`` omits: the leader, link faults, stopped voters, node troubles.
 
-    ``known_pids`` is updated in place. It holds the processes that ran at the first poll or have answered since; any
-    other process is reported as starting.
+    Asking every node four times a second would take a fifth of the processor time of a test at a moderate rate. So of
+    a *calm* cluster, which has no fault and gets no command, most polls only ask the leader whether anything has changed.
     """
-    try:
-        broken, survey = partitions.current_faults(run_dir), observe.survey(run_dir)
-        serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
-    except HarnessError:
-        return Poll([Condition("the testbed does not answer")])
+
+    def __init__(self, run_dir: RunDir) -> None:
+        self.run_dir, self._kept = run_dir, KeptConnections()
+        self._known_pids: set[int] = set()
+        """The processes that ran at the first poll or have answered since. Any other is reported as starting."""
+        self._last, self._polled_s = Poll(()), -math.inf
+        self._leader: Member | None = None
+        self._acts_bytes, self._changed_s = 0, time.monotonic()
+
+    def is_calm(self) -> bool:
+        with suppress(OSError):
+            if (size_bytes := self.run_dir.acts.stat().st_size) != self._acts_bytes:
+                self._acts_bytes, self._changed_s = size_bytes, time.monotonic()
+        return time.monotonic() - self._changed_s > CALM_S
+
+    def poll(self) -> Poll:
+        if self.is_calm() and time.monotonic() - self._polled_s < CALM_POLL_S:
+            if self._leader_sees_no_change():
+                return self._last
+            self._changed_s = time.monotonic()
+        poll = self._ask_all()
+        if poll != self._last or any(condition.is_fault for condition in poll.conditions):
+            self._changed_s = time.monotonic()
+        self._last, self._polled_s = poll, time.monotonic()
+        return poll
+
+    def close(self) -> None:
+        self._kept.close()
+
+    def _leader_sees_no_change(self) -> bool:
+        if (leader := self._leader) is None or leader.status is None:
+            return False
+        with suppress(Unanswered, HarnessError):
+            credentials = security.credentials(self.run_dir)
+            reply = exchange(
+                leader.rest, "GET", "/status", timeout_s=LEADER_S, credentials=credentials, kept=self._kept
+            )
+            return is_unchanged(leader.status, observe.status_of(reply, pid=leader.pid))
+        return False
+
+    def _ask_all(self) -> Poll:
+        run_dir = self.run_dir
+        try:
+            broken, survey = partitions.current_faults(run_dir), observe.survey(run_dir, kept=self._kept)
+            serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
+        except HarnessError:
+            return Poll([Condition("the testbed does not answer")])
+        self._leader = survey.leader
+        return _of_survey(survey, broken, serving, self._known_pids)
+
+
+def is_unchanged(before: NodeStatus, now: NodeStatus | None) -> bool:
+    """Whether the node that led at ``before`` still leads the same voters, hears them all, and has no trouble."""
+    if now is None or now.troubles or (now.role, now.term, now.voters) != (before.role, before.term, before.voters):
+        return False
+    return all((peer.last_contact_s or 0) < CONTACT_S for peer in now.peers.values())
+
+
+def _of_survey(survey: Survey, broken: Broken, serving: set[int], known_pids: set[int]) -> Poll:
+    """Return a survey's conditions, and add the processes that it has heard to ``known_pids``."""
     faults = [*map(Condition, broken.sentences())]
     known_pids |= {member.pid for member in survey.members if member.pid and (member.status or not known_pids)}
     for member in survey.members:

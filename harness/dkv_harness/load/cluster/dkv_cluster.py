@@ -47,7 +47,7 @@ class DkvCluster(UnderLoad):
         self._given_host = getattr(options, "host", None)
         self._own_urls: dict[str, str] = {}
         """For each node that the command line has led to: its URL, and the host (or "") by which it was found."""
-        self._known_pids: set[int] = set()
+        self._poller: conditions.ClusterPoller | None = None
         self._target = targets.NO_NODES
         self._temporary: Temporary | None = None
 
@@ -112,6 +112,7 @@ class DkvCluster(UnderLoad):
         return self.url
 
     def stop(self) -> None:
+        self._close_poller()
         if self._temporary is not None:
             self._temporary.stop()
 
@@ -168,10 +169,23 @@ class DkvCluster(UnderLoad):
         return closing(EventProcess(Setup(str(self.owned().path))))
 
     def poll(self) -> Poll:
-        self.names()
+        if not self.is_calm():
+            self.names()
         if own := self.run_dir:
-            return conditions.of_testbed(own, self._known_pids)
+            if self._poller is None or self._poller.run_dir.path != own.path:
+                self._close_poller()
+                self._poller = conditions.ClusterPoller(own)
+            return self._poller.poll()
+        self._close_poller()
         return conditions.of_nodes(self.addresses, self.access) if self.addresses else Poll(())
+
+    def is_calm(self) -> bool:
+        return self._poller is not None and self._poller.is_calm()
+
+    def _close_poller(self) -> None:
+        if self._poller is not None:
+            self._poller.close()
+        self._poller = None
 
     def usage(self) -> dict[str, Usage]:
         if self.run_dir or not self.addresses:

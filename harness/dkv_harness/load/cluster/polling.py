@@ -14,7 +14,7 @@ from dkv_harness.load.measurements.timeline import Poll, Timeline
 POLL_S = 0.25
 """How often the cluster is polled for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
-"""How often the state of the nodes' processes is polled. A poll costs a millisecond."""
+"""How often the state of the nodes' processes is polled, unless the cluster is calm. A poll costs a millisecond."""
 
 
 def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int], tasks: Group) -> None:
@@ -23,10 +23,11 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
     effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes.
     """
-    poll = Poll(())
+    poll, noted_s = Poll(()), time.monotonic()
 
     def note() -> None:
-        harmed = cluster.harmed()
+        nonlocal noted_s
+        harmed, noted_s = cluster.harmed(), time.monotonic()
         timeline.note_poll(time.time(), [*poll.conditions, *harmed], users(), poll.voters)
 
     def keep_polling() -> None:
@@ -40,7 +41,8 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     tasks.spawn(keep_polling)
     while True:
         sleep(PROCESSES_S)
-        note()
+        if not cluster.is_calm() or time.monotonic() - noted_s > POLL_S + PROCESSES_S:
+            note()
 
 
 def usage(cluster: UnderLoad, timeline: Timeline) -> None:

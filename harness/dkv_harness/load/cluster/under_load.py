@@ -179,6 +179,10 @@ class UnderLoad(ABC):
     def poll(self) -> Poll:
         """Poll the cluster for its leader and its faults."""
 
+    def is_calm(self) -> bool:
+        """Whether the cluster is known to have had no fault and no command lately, so that fewer polls will do."""
+        return False
+
     def harmed(self) -> list[Condition]:
         """Return the paused, stopping or dead processes of a testbed cluster. Unlike ``poll``, it waits for no node."""
         return conditions.of_processes(own) if (own := self.run_dir) else []

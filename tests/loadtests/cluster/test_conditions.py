@@ -1,0 +1,61 @@
+"""A calm cluster is polled less, and whatever happens to it ends the calm."""
+
+from types import SimpleNamespace
+
+import pytest
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.survey.status import NodeStatus, Peer, Trouble
+from msgspec.structs import replace
+
+LEADING = NodeStatus("leader", 4, voters=("n1", "n2"), peers={"n2.aa": Peer("n2", last_contact_s=0.4)})
+
+
+@pytest.fixture
+def conditions():
+    from dkv_harness.load.cluster import conditions
+
+    return conditions
+
+
+@pytest.mark.parametrize(
+    ("now", "is_unchanged"),
+    [
+        (replace(LEADING, commit_index=99), True),
+        (None, False),
+        (replace(LEADING, role="follower"), False),
+        (replace(LEADING, term=6), False),
+        (replace(LEADING, voters=("n1", "n2", "n3")), False),
+        (replace(LEADING, troubles=(Trouble("disk_full", "n1 has no room"),)), False),
+        (replace(LEADING, peers={"n2.aa": Peer("n2", last_contact_s=0.7)}), False),
+    ],
+)
+def test_what_the_leader_shows_of_a_change(conditions, now, is_unchanged):
+    assert conditions.is_unchanged(LEADING, now) is is_unchanged
+
+
+@pytest.mark.parametrize("disturbance", ["nothing", "a command", "the leader", "a fault"])
+def test_all_nodes_are_asked_at_every_poll_until_the_cluster_is_calm(conditions, monkeypatch, tmp_path, disturbance):
+    world = SimpleNamespace(now=0.0, asked=[], is_unchanged=True, conditions=[conditions.Condition.of("n1", "leads")])
+    monkeypatch.setattr(conditions, "time", SimpleNamespace(monotonic=lambda: world.now))
+    poller = conditions.ClusterPoller(RunDir(tmp_path))
+    poller._leader_sees_no_change = lambda: world.is_unchanged
+    poller._ask_all = lambda: world.asked.append(world.now) or conditions.Poll(list(world.conditions))
+
+    def full_polls_in(seconds):
+        world.asked.clear()
+        for _ in range(4 * seconds):
+            world.now += 0.25
+            poller.poll()
+        return len(world.asked)
+
+    assert full_polls_in(2) == 8
+    full_polls_in(1)
+    assert full_polls_in(4) == 2
+    if disturbance == "a command":
+        poller.run_dir.acts.write_text("{}\n")
+    elif disturbance == "the leader":
+        world.is_unchanged = False
+    elif disturbance == "a fault":  # Given at a fault port, it is in no record, and shows at the next full poll.
+        world.conditions.append(conditions.Condition("n2 has a slow disk"))
+        full_polls_in(2)
+    assert full_polls_in(2) == (1 if disturbance == "nothing" else 8)
