@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import errno
 import math
+import os
 import select
 import ssl
 import threading
@@ -116,9 +117,11 @@ class Connection:
         """Return whether the node has closed this idle connection or sent unexpected data, so that it is unusable."""
         if not hasattr(select, "poll"):  # eventlet removes it, and ``select.select`` fails from descriptor 1024 on.
             return self._can_be_read()
-        poll = select.poll()
-        poll.register(self._sock, select.POLLIN)
-        return bool(poll.poll(0))
+        try:  # Not ``poll``, which under gevent costs a pass of its event loop. The descriptor never blocks.
+            os.read(self._sock.fileno(), 1)
+        except OSError as error:
+            return not isinstance(error, BlockingIOError)
+        return True
 
     def _can_be_read(self) -> bool:
         self._sock.settimeout(0.0)

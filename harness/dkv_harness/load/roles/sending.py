@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import math
 import os
 import time
@@ -10,7 +11,8 @@ from collections.abc import Mapping
 from typing import Any
 
 import locust
-from gevent import sleep, spawn
+from gevent import get_hub, sleep, spawn
+from gevent.event import Event
 
 from dkv_harness.load.clients.python_client import PythonClient
 from dkv_harness.load.clients.records import Records
@@ -42,6 +44,7 @@ class SendingRun(Run):
         super()._start()
         plan, options = self.plan, self.options
         CALLS.ledger = self.ledger
+        gc.freeze()  # A collection of the imported modules' objects would hold up all users for a tenth of a second.
         if plan.workload:
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
             self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
@@ -63,9 +66,12 @@ class SendingRun(Run):
 
     def _beat(self) -> None:
         hiccups = self._hiccups = Hiccups(time.time())
-        while True:
-            sleep(BEAT_S)
-            hiccups.beat(time.time())
+        with get_hub().loop.timer(BEAT_S, BEAT_S) as timer:  # Cheaper than waking a greenlet each time.
+            timer.start(lambda: hiccups.beat(time.time()))
+            try:
+                Event().wait()
+            finally:
+                timer.stop()
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         """Send at this rate from now on. Return False if the users are not ready for that."""
@@ -99,6 +105,7 @@ class SendingRun(Run):
 
     def end(self, **_: Any) -> None:
         super().end()
+        gc.unfreeze()
         if self.pacer:
             self.pacer.join()
         self.ledger.abandoned += map(wait_of, CALLS.open.values())  # Those of a locustfile's own greenlets.
