@@ -681,6 +681,7 @@ class Host:
         if self._timer is not None:
             self._timer.cancel()
         self._timer, self._timer_due = None, float("inf")
+        self.waiters.clock_changed()
         self.wake()
 
     def _on_timer(self) -> None:

@@ -1,7 +1,7 @@
 """Enforces the deadlines of operations whose outcome goes to a callback (a ``Ticket``).
 
-A timer per request would cost more than the rest of the request's bookkeeping, so one sweep every ``SWEEP_S`` checks
-all deadlines. Invariant: an operation that times out before it was handed to the log fails as "not applied"; one that
+A timer per request would cost more than the rest of the request's bookkeeping, so one sweep now and then checks all
+deadlines. Invariant: an operation that times out before it was handed to the log fails as "not applied"; one that
 times out later fails as "unknown". Each ticket gets one outcome.
 """
 
@@ -9,15 +9,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 from dkv.errors import DkvError, Outcome, Timeout
 from dkv.raft.contracts import Ticket
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 
 SWEEP_S = 0.02
-"""The interval between sweeps, and so how late a timeout may be noticed. It is far below any deadline that a person
-sets, and 50 sweeps per second are cheap.
+"""The shortest interval between sweeps, and so how late a timeout may be noticed. It is far below any deadline that a
+person sets.
+"""
+SWEEP_S_MAX: Final = 0.25
+FEW_WAITERS: Final = 256
+"""A few waiters are swept only when a deadline is due, or after ``SWEEP_S_MAX``. At a
+moderate rate a node would otherwise wake for every second request once more. Many are swept soon, to free them.
 """
 
 
@@ -89,6 +94,7 @@ class Waiters:
         self._loop = loop
         self._waiting: list[Waiter] = []
         self._timer: asyncio.TimerHandle | None = None
+        self._sweep_at = NEVER
 
     def __len__(self) -> int:
         return sum(not waiter.done for waiter in self._waiting)
@@ -96,8 +102,16 @@ class Waiters:
     def add(self, waiter: Waiter) -> None:
         """Start watching the waiter's deadline."""
         self._waiting.append(waiter)
-        if self._timer is None:
-            self._timer = self._loop.call_later(SWEEP_S, self._sweep)
+        if self._timer is None or waiter.deadline < self._sweep_at - SWEEP_S or len(self._waiting) == FEW_WAITERS:
+            self._sweep_by(waiter.deadline)
+
+    def _sweep_by(self, deadline: float) -> None:
+        delay_s = min(self._clock.until(deadline), SWEEP_S_MAX) if len(self._waiting) < FEW_WAITERS else 0.0
+        sweep_at = self._clock.now() + max(delay_s, SWEEP_S)
+        if self._timer is None or sweep_at < self._sweep_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._sweep_at = self._loop.call_later(max(delay_s, SWEEP_S), self._sweep), sweep_at
 
     async def outcome(self, begin: Callable[[Ticket], Waiter | None]) -> Any:
         """Call ``begin`` with a ticket, and return its result or raise its error. Cancelling abandons the waiter."""
@@ -108,6 +122,11 @@ class Waiters:
         finally:
             if waiter is not None:
                 waiter.done = True
+
+    def clock_changed(self) -> None:
+        """Sweep soon, because the clock has jumped or changed its rate."""
+        self._sweep_at = NEVER
+        self._sweep_by(-NEVER)
 
     def fail_all(self, error: DkvError) -> None:
         """Fail all waiters because the node stops. An operation that may be in the log gets an unknown outcome."""
@@ -121,5 +140,5 @@ class Waiters:
         self._waiting = [waiter for waiter in self._waiting if not waiter.done]
         for waiter in [waiter for waiter in self._waiting if waiter.deadline <= now]:
             waiter.expire()
-        if self._waiting and self._timer is None:
-            self._timer = self._loop.call_later(SWEEP_S, self._sweep)
+        if self._waiting:
+            self._sweep_by(min([waiter.deadline for waiter in self._waiting]))
