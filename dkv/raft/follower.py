@@ -61,6 +61,8 @@ class Follower(Generic[M]):
         every read would cost more.
         """
         self._read_at = float("-inf")
+        self._patient_reply: AppendReply | None = None
+        """The last reply to the leader, if it said that this follower is patient."""
         self.apply_s = apply_s
         self._applied_at = float("-inf")
         self.deferred_index = 0
@@ -105,7 +107,7 @@ class Follower(Generic[M]):
         return self.owes_tick
 
     def _unapplied_bytes(self) -> int:
-        """Return the size of the committed entries that are not applied, as far as ``APPLIED_FIRST_BYTES_MAX`` needs."""
+        """Return the size of the committed entries that are not applied, counted only up to the limit."""
         size_bytes, index = 0, self._library.applied_index
         while index < self._library.commit_index and size_bytes <= APPLIED_FIRST_BYTES_MAX:
             index += 1
@@ -182,9 +184,21 @@ class Follower(Generic[M]):
         if self.was_read:
             self.was_read, self._read_at = False, self.heard_at
         reply = self._guard.judge_reply(reply, self._answering, self._library.commit_index)
+        self._patient_reply = None
         if reply.success and self.heard_at - self._read_at > RECENT_READ_S:
-            return AppendReply(reply.term, reply.next_index, True, reply.reset, patient=True)
+            self._patient_reply = reply = AppendReply(reply.term, reply.next_index, True, reply.reset, patient=True)
         return reply
+
+    @property
+    def owes_word(self) -> bool:
+        """Whether a client has begun to watch or read here, while the leader takes this follower for patient."""
+        return self.was_read and self._patient_reply is not None
+
+    def end_patience(self) -> None:
+        """Repeat the last reply without its ``patient``, so that the leader sends at once what it has held back."""
+        last, self._patient_reply, leader = self._patient_reply, None, self._library.leader
+        if last is not None and leader is not None and last.term == self._library.term:
+            self._send(leader, AppendReply(last.term, last.next_index, True, last.reset))
 
     def _heard_leader(self) -> None:
         self.heard_at = self._clock.now()

@@ -62,7 +62,7 @@ class Leader:
         self._thrifty_quorum = ThriftyQuorum(options)
         self._patient: list[NodeId] = []
         self._term_start = 0
-        self._sent_index = self._told_commit_index = 0
+        self._sent_index = self._told_commit_index = self._seen_commit_index = 0
         self.owes_news = False
         """Whether the followers are to be sent the commit index in the next turn, which should follow at once."""
         self._replied_at: dict[NodeId, float] = {}
@@ -90,6 +90,9 @@ class Leader:
         """
         last_index, commit_index = self._log.last_index, self._library.commit_index
         thrifty_quorum = self._thrifty_quorum
+        if commit_index != self._seen_commit_index:
+            self._seen_commit_index = commit_index
+            thrifty_quorum.reached_majority(now)
         if hurries:
             self._hurry_all()
         spared: list[NodeId] = []

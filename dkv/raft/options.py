@@ -35,11 +35,12 @@ class Options:
     """
     window_bytes: int = 8 * 1024 * 1024
     """Sending to a peer pauses when more than this many bytes of entries are unacknowledged: two full appends."""
-    spare_s: float = 0.02
+    spare_s: float = 0.08
     busy_rounds: int = 16
     """A leader counts as busy after ``busy_rounds`` rounds of messages in a row, each within half a heartbeat of the
     last. Followers that it does not need for a majority then get a message only every ``spare_s`` (see
-    ``thrifty_quorum``; 0 turns this off). ``spare_s`` is about ten rounds of a saturated leader.
+    ``thrifty_quorum``; 0 turns this off). A round waits for a follower that stalls for a quarter of ``spare_s``, which
+    is about ten rounds of a saturated leader.
     """
     apply_s: float = 0.02
     """A follower at which no client reads applies entries at most this often, which saves a turn (a pass of the node's

@@ -195,7 +195,7 @@ class Readers:
         self._rounds: ReadRounds[Ticket | RemoteReader] = ReadRounds(me)
         self._remote: RemoteReads[Ticket] = RemoteReads(first_ticket)
         self._awaiting: list[tuple[int, int, Ticket]] = []
-        self._thrifty_quorum = ThriftyQuorum(options, of_probes=True)
+        self._thrifty_quorum = ThriftyQuorum(options)
         self._sequence = 0
         self._leader: NodeId | None = None
 
@@ -251,6 +251,7 @@ class Readers:
             self._serve(term, voters)  # The leader, alone or with the asker, may be a majority.
             if self._rounds.idle:
                 return
+            self._thrifty_quorum.reached_majority(now)  # The last round has, or this one would not begin.
             needed = self._thrifty_quorum.begin(voters, now, asker)
         else:
             number = self._rounds.resend(now, 0.0 if now >= self._thrifty_quorum.due else 2 * self._options.heartbeat_s)

@@ -263,7 +263,8 @@ class Replica(Generic[M]):
         library = self._library
         if library.is_leader:
             return self._leading.owes_news or library.may_commit()
-        return library.commit_index > library.applied_index and self._readers.awaits(library.commit_index)
+        is_awaited = library.commit_index > library.applied_index and self._readers.awaits(library.commit_index)
+        return is_awaited or self._following.owes_word
 
     def reads_timer(self) -> float:
         """The clock time at which a tick is due for the running round of reads."""
@@ -285,11 +286,12 @@ class Replica(Generic[M]):
         """Whether the current term is on disk, so that messages of this term may be sent before the turn's commit."""
         return self._durable_term == self._library.term
 
-    def attend(self) -> None:
+    def attend(self) -> bool:
         """Note that a client watches here, or reads without a read index, so that the leader keeps this replica up to
-        date.
+        date. Return whether the leader has yet to be told, which the next turn does.
         """
         self._following.was_read = True
+        return self._following.owes_word
 
     def apply_eagerly(self) -> None:
         """Apply committed entries at once from now on, even if no client reads here."""
@@ -350,6 +352,8 @@ class Replica(Generic[M]):
     def tick(self) -> None:
         """Do the turn's work: run timers and elections, commit and apply entries, and queue appends and probes."""
         now = self._clock.now()
+        if self._following.owes_word:
+            self._following.end_patience()
         defers = self._following.defers(now, is_awaited=self._readers.awaits(self._library.commit_index))
         if not defers and self._following.answers_first():
             return
@@ -449,7 +453,8 @@ class Replica(Generic[M]):
     def more_to_do(self) -> bool:
         """Whether another turn should follow at once, because there is progress to make without any input."""
         alone_and_behind = self._is_alone and self._log.last_index > self._library.commit_index
-        return alone_and_behind or self._state.has_more_to_do or self._following.owes_tick or self._leading.owes_news
+        owes = self._following.owes_tick or self._following.owes_word or self._leading.owes_news
+        return alone_and_behind or self._state.has_more_to_do or owes
 
     def next_timer(self) -> float:
         """The clock time at which a tick is due even if nothing comes in."""

@@ -2,11 +2,12 @@
 
 A commit or a read needs only a majority, and a round costs each follower far more than the commands in it. So a leader
 that sends rounds in quick succession sends only to the followers that answered the last rounds first, and to all
-followers only now and then. Paxos calls that being thrifty. To the followers that are left out it looks like a slow
-link, so safety does not depend on this file.
+followers once every ``Options.spare_s``. Paxos calls that being thrifty. To the followers that are left out it looks
+like a link with that delay, so safety does not depend on this file.
 
-Invariant: a round that has no majority by the time ``ThriftyQuorum.due`` goes to all followers. A follower that stalls
-therefore delays one round, for ``Options.spare_s`` at most, and the follower that answers instead takes its place.
+Invariant: a follower that was left out gets a message by the time ``ThriftyQuorum.due``, which is soon once no round
+reaches its majority any more. So a follower that stalls delays one round, and the follower that answers instead takes
+its place; and all followers are level soon after the last write.
 """
 
 from __future__ import annotations
@@ -19,25 +20,19 @@ from dkv.raft.options import Options
 from dkv.runtime.clock import NEVER
 
 FULL_ROUND_SHARE: Final = 0.75
-"""A round of appends goes to all followers if this fraction of ``spare_s`` has passed since the last such round. That
-saves an extra round just for the followers that were left out.
+"""A round goes to all followers if this fraction of ``spare_s`` has passed since the last such round. That saves an
+extra round just for the followers that were left out.
 """
-PROBE_PATIENCE_SHARE: Final = 0.5
-"""A round of probes waits for this fraction of ``spare_s`` before it goes to all followers."""
+PATIENCE_SHARE: Final = 0.25
+"""All followers are addressed when no round has reached its majority for this fraction of ``spare_s``."""
 
 
 class ThriftyQuorum:
-    """Chooses the followers for one kind of round: appends, or read probes.
+    """Chooses the followers for one kind of round: appends, or read probes."""
 
-    Every follower needs the entries, and gets them within ``spare_s``. No follower needs a probe, so probes go to all
-    followers only once in a heartbeat's period, which shows the quickest ones.
-    """
-
-    def __init__(self, options: Options, *, of_probes: bool = False) -> None:
+    def __init__(self, options: Options) -> None:
         # At most a heartbeat's period, because a follower that is left out misses heartbeats too.
         self._spare_s = min(options.spare_s, options.heartbeat_s)
-        self._of_probes = of_probes
-        self._full_round_s = options.heartbeat_s if of_probes else self._spare_s * FULL_ROUND_SHARE
         self._busy_rounds, self._gap_s = options.busy_rounds, options.heartbeat_s / 2
         self._quickest: list[NodeId] = []
         self._rounds = 0
@@ -60,7 +55,7 @@ class ThriftyQuorum:
         """
         self._rounds = self._rounds + 1 if now - self._round_at < self._gap_s else 0
         self._round_at = now
-        if not self.is_busy or now - self._everybody_at >= self._full_round_s:
+        if not self.is_busy or now - self._everybody_at >= self._spare_s * FULL_ROUND_SHARE:
             return None
         needed = len(voters) // 2 - (counted in voters)
         quickest = [node for node in self._quickest if node in voters and node != counted]
@@ -69,10 +64,16 @@ class ThriftyQuorum:
     def addressed(self, now: float, *, everybody: bool) -> None:
         if everybody:
             self._everybody_at, self.due = now, NEVER
-        elif self._of_probes:
-            self.due = now + self._spare_s * PROBE_PATIENCE_SHARE
         else:
-            self.due = self._everybody_at + self._spare_s
+            self.due = min(self.due, self._due_after(now))
+
+    def reached_majority(self, now: float) -> None:
+        """Note that a round has its majority, so that the followers that were left out can wait longer."""
+        if self.is_owing:
+            self.due = self._due_after(now)
+
+    def _due_after(self, now: float) -> float:
+        return min(now + self._spare_s * PATIENCE_SHARE, self._everybody_at + self._spare_s)
 
     def answered(self, node: NodeId) -> None:
         """Rank ``node`` first, because it answered before the round had its majority."""

@@ -429,8 +429,8 @@ class GroupStore:
         """Answer a read whose consistency level is satisfied, once its ``min_index`` is applied here. May raise
         ``DkvError``.
         """
-        if read.level is not _LINEARIZABLE:
-            self._replica.attend()
+        if read.level is not _LINEARIZABLE and self._replica.attend():
+            self._host.wake(self._group)
         applied_index = self._replica.applied_index
         needed = read.min_index
         if read.level is _NONE and self._host.phase is Phase.IDLE:  # A stalled turn would apply nothing.

@@ -7,7 +7,7 @@ import pytest
 from dkv.raft.messages import AppendReply, HigherTerm, ReadProbe, decode
 from tests.sim.stage import OPTIONS, A, Ask, B, C, D, E, Stage
 
-ROUND_S = OPTIONS.spare_s / 20
+ROUND_S = 0.001
 ASKS = pytest.mark.parametrize("ask", [Stage.write, Stage.read])
 
 
@@ -35,9 +35,9 @@ def busy(ask=Stage.write, voters=(A, B, C), options=OPTIONS):
 @pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D), (A, B, C, D, E)], ids=len)
 def test_most_rounds_go_to_a_bare_majority(ask, voters):
     stage = busy(ask, voters)
-    sizes = [len(round_of(stage, ask)) for _ in range(40 if ask is Stage.write else 130)]
+    sizes = [len(round_of(stage, ask)) for _ in range(130)]
     assert set(sizes) == {len(voters) // 2, len(voters) - 1}
-    assert sizes.count(len(voters) - 1) in (2, 3)
+    assert sizes.count(len(voters) - 1) in (2, 3, 4)  # Beside reads, heartbeats go to all as well.
     stage.reckon()
 
 
@@ -61,12 +61,26 @@ def test_a_follower_that_stalls_holds_up_one_round_until_the_timer(ask):
     stage.turn(A)
     stage.talk(A, B, C)
     assert not asked.ended
-    assert stage[A].next_timer() <= stage.time + OPTIONS.spare_s
+    assert stage[A].next_timer() <= stage.time + 0.02
     stage.time = stage[A].next_timer()
     stage.turn(A)
     stage.talk(A, B, C)
     assert asked.succeeded
     assert round_of(stage, ask) == {C}
+
+
+def test_further_writes_do_not_prolong_the_wait_for_a_follower_that_stalls():
+    stage = busy()
+    while round_of(stage) != {B, C}:
+        pass
+    (needed,) = round_of(stage)
+    stage.isolate(needed)
+    began = stage.time
+    for _ in range(4):
+        stage.write(A, "k")
+        stage.turn(A)
+        assert stage[A].next_timer() <= began + 0.02
+        stage.time += ROUND_S
 
 
 def test_a_follower_that_dies_holds_up_no_write():
@@ -82,7 +96,7 @@ def test_a_follower_that_dies_holds_up_no_write():
 def test_all_are_level_soon_after_the_last_write():
     stage = busy(options=replace(OPTIONS, apply_s=0))
     assert stage[C].applied_index < stage[B].applied_index < stage[A].applied_index
-    assert stage[A].next_timer() <= stage.time + OPTIONS.spare_s
+    assert stage[A].next_timer() <= stage.time + 0.02
     stage.time = stage[A].next_timer()
     stage.turn(A)
     stage.talk(A, B, C)
@@ -116,9 +130,13 @@ def test_reads_at_one_follower_do_not_put_off_the_heartbeat():
 
 def test_a_follower_at_which_a_client_watches_is_kept_level():
     stage = busy()
-    stage[C].attend()
-    while C not in round_of(stage):
-        pass
+    assert stage[C].applied_index < stage[A].applied_index
+    assert stage[C].attend()
+    assert stage[C].more_to_do()
+    stage.turn(C)
+    stage.talk(A, B, C)
+    assert stage[C].applied_index == stage[A].applied_index
+    assert not stage[C].attend()
     for _ in range(30):
         round_of(stage)
         assert stage[C].applied_index == stage[A].applied_index
