@@ -24,9 +24,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from dkv_harness.bench import closed_loop
-from dkv_harness.bench.dialects import LINEARIZABLE, DkvDialect
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.bench.wires.http1 import Http1Wire
+from dkv_harness.generators.dialects import LINEARIZABLE, DkvDialect
 
 from tests.benchmarks import callers
 
