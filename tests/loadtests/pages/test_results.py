@@ -8,7 +8,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
-from dkv_harness.bench import comparison, index
+from dkv_harness.bench import comparison
 from dkv_harness.errors import Refused
 from dkv_harness.load.measurements.timeline import Condition, Timeline, Usage
 from dkv_harness.load.measurements.window import Window
@@ -17,6 +17,8 @@ from dkv_harness.load.pages import results
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.measures import recording
 from dkv_harness.report import files as reports
+
+from tests import results_index
 
 HOST = {"system": "Linux", "processors": 2, "load_average_before": 0.1}
 
@@ -74,10 +76,10 @@ def test_compare_reads_two_tests_and_the_page_keeps_names_as_text(tmp_path: Path
     assert all(words in page for words in ("&lt;script&gt; killed", "Processor time", "Memory", "percentiles"))
     seconds = [json.loads(line) for line in (tmp_path / "a" / results.SECONDS).read_text().splitlines()]
     assert [(row["at_s"], row["conditions"]) for row in seconds if row["failed"]] == [(5, ["<script> killed"])]
-    assert "20 requests a second offered" in index.index(tmp_path)
+    assert "20 requests a second offered" in results_index.index(tmp_path)
 
     assert page.index("FAILED") < page.index("&lt;script&gt; MISSED") < page.index("<svg")
-    assert "(a/summary.md) | FAILED." in index.index(tmp_path)
+    assert "(a/summary.md) | FAILED." in results_index.index(tmp_path)
     assert "A FAILED: <script> MISSED" in told
     assert [comparison.compare(run, run, Random(0)).exit_code for run in (a, b)] == [2, 0]
     with pytest.raises(Refused, match="holds a load test"):
