@@ -213,7 +213,7 @@ RULES = (
     Rule("a checkpoint of another cluster is not deleted", WORLDS, CHANGED,
          (put(FileCheckpoints, "_is_foreign", lambda self, index: False),)),
     Rule("a node stops when its directory is swapped",
-         _in_directory(test_own_files.test_a_swapped_directory_is_not_changed, "renamed", "checkpoint", 6), "NOT RAISE",
+         _in_directory(test_own_files.test_a_swapped_directory_is_not_changed, "renamed", "checkpoint"), "NOT RAISE",
          (put(DirectoryLock, "check", lambda self: None),)),
     Rule("files are reached through the directory that was locked",
          _in_directory(test_own_files.test_a_swap_right_behind_the_check_changes_nothing_either), "AssertionError",
