@@ -145,6 +145,26 @@ def test_some_users_run_only_on_request(make: Make, options: dict[str, Any], nam
     assert [user.__name__ for user in users] == names
 
 
+@pytest.mark.parametrize(
+    ("page", "given", "is_ours", "proposed"),
+    [
+        (True, {}, True, (12, 6)),
+        (True, {"spawn_rate": 2}, True, (12, 2)),
+        (True, {"num_users": 3}, True, (3, None)),
+        (True, {"autostart": True}, True, (None, None)),
+        (True, {}, False, (None, None)),
+        (False, {}, True, (None, None)),
+    ],
+)
+def test_only_the_form_proposes_a_number_of_users(make, page, given, is_ours, proposed) -> None:
+    from dkv_harness.load.pacing.choices import propose_users
+
+    options = SimpleNamespace(**{"num_users": None, "spawn_rate": None} | given)
+    users = [type("User", (), {"take_turn": None} if is_ours else {})]
+    propose_users(SimpleNamespace(user_classes=users, web_ui=object() if page else None), options)
+    assert (options.num_users, options.spawn_rate) == proposed
+
+
 def test_a_pause_is_noted_while_a_look_still_waits_for_the_node(make: Make) -> None:
     run = make()
     run.environment.runner, run.environment.web_ui = SimpleNamespace(user_count=0), object()

@@ -91,6 +91,7 @@ def _init_leading(environment: Any, options: Any) -> None:
     choices.follow_ramp(environment, options)
     choices.drop_unnamed_users(environment, options)
     choices.drop_idle_users(environment, options)
+    choices.propose_users(environment, options)
     wants_tables = getattr(options, "print_stats", True) or options.only_summary
     if options.dkv_events and not wants_tables and options.headless:
         options.only_summary = True  # Locust's own tables would bury the events.

@@ -59,6 +59,8 @@ class Window:
         """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
         self.due = 0.0
         """The number of requests that the rate called for. It is counted where the rate is set, not at a worker."""
+        self.user_s = 0.0
+        """The sum of the times for which Locust's users ran. It is not counted at a worker either."""
 
     @property
     def seconds(self) -> float:

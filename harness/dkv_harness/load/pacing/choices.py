@@ -11,6 +11,11 @@ from locust.runners import WorkerRunner
 
 from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
 
+PROPOSED_USERS, PROPOSED_SPAWN_RATE = 12, 6
+"""What the page's form proposes for dkv's users. With their pauses they make about 500 requests a second, which five
+nodes on two cores can serve, and in which a failover stands out.
+"""
+
 
 class Ramp(LoadTestShape):
     """The Locust load shape of ``--dkv-ramp``.
@@ -52,6 +57,13 @@ def limit_user_settings(environment: Any) -> None:
         update({name: value for name, value in settings.items() if name in fields})
 
     environment.update_user_class = update_fields
+
+
+def propose_users(environment: Any, options: Any) -> None:
+    """Fill in the form of Locust's page, unless a number of users was given or the test starts without the form."""
+    has_form = environment.web_ui is not None and not getattr(options, "autostart", False)
+    if has_form and getattr(options, "num_users", 0) is None and all(map(is_ours, environment.user_classes)):
+        options.num_users, options.spawn_rate = PROPOSED_USERS, options.spawn_rate or PROPOSED_SPAWN_RATE
 
 
 def follow_ramp(environment: Any, options: Any) -> None:

@@ -27,6 +27,7 @@ from dkv_harness.load.cluster import polling
 from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.measurements import bottleneck
 from dkv_harness.load.measurements.raised import LISTENER, RAISED, USER
 from dkv_harness.load.measurements.requirement import check_names, missed_so_far, verdict_lines
 from dkv_harness.load.measurements.window import BY_LOCUST, Window
@@ -126,10 +127,10 @@ class CoordinatingRun(Run):
         if plan.events:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
-        # Else the quiet window, by which listed events and those by hand are judged, would read mostly missing keys.
-        expects_events = plan.events or (self.environment.web_ui and may_start and self.cluster.run_dir)
+        # Else most gets would find nothing. A cluster that the testbed does not run is written to only by the load.
+        is_testbeds = plan.events or (may_start and self.cluster.run_dir)
         is_cheap = self._has_only_packaged_users and records.are_few(options.dkv_keys, plan.value_bytes)
-        if plan.workload or (expects_events and is_cheap):
+        if plan.workload or (is_testbeds and is_cheap):
             self._preload()
 
     def _preload(self) -> None:
@@ -207,9 +208,11 @@ class CoordinatingRun(Run):
             self._warnings.append(sentence)
 
     def _supervise(self) -> None:
-        """Follow the page's edits, and stop logging requests when the log is full."""
+        """Count the users, follow the page's edits, and stop logging requests when the log is full."""
         while True:
+            since_s = time.time()
             sleep(polling.POLL_S)
+            self.window.user_s += self.environment.runner.user_count * (time.time() - max(since_s, self.window.began_s))
             self._warn(self._edits.follow())
             is_bounded = self.plan.events and self.plan.rate_per_s  # ``flags`` has refused what would be too many.
             if self.ledger.keeps_requests and not is_bounded and len(self.ledger.log) >= flags.EVENT_REQUESTS_MAX:
@@ -374,6 +377,8 @@ class CoordinatingRun(Run):
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
         figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
+        if not self.plan.rate_per_s and (limited := self._bottleneck(verdict.window)):
+            figures.append(limited)
         self._unprinted = ["", *figures]
         for crash in self._events.seen().crashes[:1]:  # A temporary cluster's logs are about to be deleted.
             log = self.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end)
@@ -386,11 +391,19 @@ class CoordinatingRun(Run):
                 verdict = replace(verdict, reasons=[*verdict.reasons, unsaved])
         self.verdict = verdict
 
+    @property
+    def _users_at_most(self) -> int:
+        return int(self._users_max or self.environment.runner.target_user_count)
+
+    def _bottleneck(self, window: Window) -> str:
+        ended_s = self.environment.runner.stats.total.total_response_time / 1e3
+        waited_s = ended_s + sum(wait.age_s for wait in self.ledger.open)
+        return bottleneck.line(window, self._users_at_most, waited_s, has_our_users=self._has_our_users)
+
     def _keep(self, verdict: Verdict, figures: list[str]) -> None:
         options, environment = self.options, self.environment
         names = [user.__name__ for user in environment.user_classes]
-        users = self._users_max or environment.runner.target_user_count
-        cell = results.cell_of(options, self.plan, names, users, self._nodes_at_start)
+        cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
         manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
         manifest["definition"] = results.definition_of(

@@ -1,0 +1,33 @@
+"""What limited a test without a rate."""
+
+import pytest
+from dkv_harness.load.measurements import bottleneck
+from dkv_harness.load.measurements.window import Window
+
+FIND = "--dkv-find-limit finds the highest rate"
+
+
+def line(users, in_flight, generator_share, has_our_users=True):
+    window = Window(100.0)
+    window.ended_s, window.user_s, window.cpu_s[""] = 110.0, 10 * users, 10 * generator_share
+    return bottleneck.line(window, users, 10 * in_flight, has_our_users=has_our_users).removeprefix("limited by ")
+
+
+@pytest.mark.parametrize(
+    ("users", "in_flight", "generator_share", "told"),
+    [
+        (1, 0.14, 0.05, f"the users' number and pauses: 1 user, waiting for answers 14% of the time; {FIND}"),
+        (100, 20, 0.4, f"the users' number and pauses: 100 users, waiting for answers 20% of the time; {FIND}"),
+        (2, 1.9, 0.3, f"the users' number: 2 users, with one request at a time each; {FIND}"),
+        (100, 90, 0.4, f"the cluster: 100 users, waiting for answers 90% of the time; {FIND}"),
+        (100, 90, 0.97, f"the load generator, which took 97% of a core; with --processes, {FIND}"),
+        (0, 0, 0.0, ""),
+    ],
+)
+def test_the_line_names_the_limit_and_the_flag(users, in_flight, generator_share, told):
+    assert line(users, in_flight, generator_share) == told
+
+
+def test_an_application_is_not_told_of_a_flag_that_it_cannot_use():
+    assert line(50, 45, 0.1, False).startswith("the application: 50 users")
+    assert not any("--dkv-find-limit" in line(50, in_flight, share, False) for in_flight in (1, 45) for share in (0, 1))
