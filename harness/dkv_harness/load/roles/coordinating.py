@@ -396,7 +396,7 @@ class CoordinatingRun(Run):
         return int(self._users_max or self.environment.runner.target_user_count)
 
     def _bottleneck(self, window: Window) -> str:
-        ended_s = self.environment.runner.stats.total.total_response_time / 1e3
+        ended_s = self.environment.stats.total.total_response_time / 1e3
         waited_s = ended_s + sum(wait.age_s for wait in self.ledger.open)
         return bottleneck.line(window, self._users_at_most, waited_s, has_our_users=self._has_our_users)
 
