@@ -79,7 +79,7 @@ class AsyncWatch:
         return self
 
     async def __anext__(self) -> WatchEvent:
-        while not self._is_closed and self._left_s() > 0:
+        while not self._is_closed and (self._ends_at == math.inf or self._left_s() > 0):
             while self._received:
                 self._watching.token, event = self._received.popleft()
                 if event is not None:

@@ -7,6 +7,7 @@ raises ``ClusterReplaced``.
 
 from __future__ import annotations
 
+import re
 from base64 import b64decode
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -115,6 +116,7 @@ class _End(msgspec.Struct):
 
 
 _bodies = msgspec.json.Decoder(_Body)
+_USUAL_EVENT = re.compile(rb"id: (.*)\ndata: (.*)")
 
 
 class BrokenStream(Exception):
@@ -139,25 +141,27 @@ class StreamReader:
         return [event for block in blocks if (event := self._read(block)) is not None]
 
     def _read(self, block: bytes) -> tuple[str, WatchEvent | None] | None:
+        if usual := _USUAL_EVENT.fullmatch(block):  # A reader that catches up spends most of its time here.
+            return _parse_event(usual[1], usual[2])
         fields: dict[bytes, bytes] = {}
         for line in block.split(b"\n"):
             name, _, value = line.partition(b":")
             fields[name] = value.removeprefix(b" ")
         if b"event" not in fields:
-            return _parse_event(fields)
+            return _parse_event(fields.get(b"id", b""), fields.get(b"data"))
         with suppress(ValueError):  # The reason is only for messages, so ignore a malformed one.
             self.end = msgspec.json.decode(fields.get(b"data", b""), type=_End).error.rstrip(".")
         return None
 
 
-def _parse_event(fields: Mapping[bytes, bytes]) -> tuple[str, WatchEvent | None] | None:
-    token = fields.get(b"id", b"").decode("ascii", "replace")
+def _parse_event(id: bytes, data: bytes | None) -> tuple[str, WatchEvent | None] | None:
+    token = id.decode("ascii", "replace")
     if not token:
         return None
-    if b"data" not in fields:
+    if data is None:
         return token, None
     try:
-        body = _bodies.decode(fields[b"data"])
+        body = _bodies.decode(data)
         val = b64decode(body.val, validate=True) if body.encoding and body.val is not None else body.val
     except ValueError as error:
         raise BrokenStream(f"a malformed event ({error})") from error
