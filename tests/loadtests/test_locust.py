@@ -21,6 +21,7 @@ FAKE_NODE = Path(__file__).parent.parent / "harness" / "fake_node.py"
 PORT_OFFSET = str(1000 + os.getpid() % 30 * 100)
 RUN_S = 90.0
 BOTH_KINDS = "min(map(env.dkv.latencies.successes, ('get', 'set'))) > 20"
+SOME_READS = "env.dkv.latencies.successes() > 60"
 
 
 def harness(directory: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -116,6 +117,14 @@ def test_a_dead_leader_is_failures_by_code_and_the_run_goes_on(cluster: Path, tm
     table = out.partition("dkv: 3 nodes")[2]
     codes = {line.split()[2] for line in table.partition("code\n")[2].splitlines() if line.startswith("kv:")}
     assert codes <= {"UNREACHABLE", "UNKNOWN_OUTCOME", "NO_LEADER", "TIMEOUT", "NOT_LEADER"}
+
+
+def test_a_node_that_was_dead_before_costs_no_failure(cluster: Path) -> None:
+    harness(cluster, "kill", "follower")
+    run = locust(cluster, "--dkv-timeout", str(RUN_S), "-u", "30", "-r", "30", "ReadHeavyUser", until=SOME_READS)
+    out, _ = run.communicate(timeout=RUN_S)
+    harness(cluster, "start", "all")
+    assert (run.returncode, "no failures" in out) == (0, True), out
 
 
 def test_without_a_cluster_it_says_what_to_do(tmp_path: Path) -> None:

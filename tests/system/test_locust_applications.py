@@ -72,7 +72,7 @@ def shop() -> Iterator[Shop]:
 
 
 USERS = """
-import gevent, urllib.request
+import gevent, os, urllib.request
 from locust import FastHttpUser, HttpUser, User, constant, events
 from locust.exception import RescheduleTask, StopUser
 
@@ -153,7 +153,11 @@ def add(parser):
     parser.add_argument("--db-password", dest="db", default="")
 
 import dkv_harness.load.dkv_users
+from dkv_harness.load.events import course
+
+course.OVERTIME_S_MAX = float(os.environ.get("OVERTIME_S", 60))
 """
+LASTING_FAULT = "slow-disk n1 1ms"
 WORKERS = pytest.mark.parametrize("workers", ["", "--processes 2"], ids=["one process", "workers"])
 
 
@@ -165,8 +169,9 @@ def locust(folder: Path, users: str, flags: str, until: str = "False", **environ
     )
 
 
-def with_event(one_node: Testbed, window_s: float) -> str:
-    return f"--dkv-run-dir {shlex.quote(str(one_node.run_dir.path))} --dkv-events heal --dkv-event-time {window_s}"
+def with_event(one_node: Testbed, window_s: float, event: str = "heal") -> str:
+    run_dir = str(one_node.run_dir.path)
+    return shlex.join(["--dkv-run-dir", run_dir, "--dkv-events", event, "--dkv-event-time", str(window_s)])
 
 
 @WORKERS
@@ -199,8 +204,8 @@ def test_an_event_excuses_neither_a_hang_nor_failures_that_last(
 ) -> None:
     before = len(acts.read(one_node.run_dir, 0))
     shop.is_broken = lambda: len(acts.read(one_node.run_dir, 0)) > before
-    flags = f"-H http://{shop.address} {with_event(one_node, 2)} --dkv-require write-stall<1s {workers}"
-    code, out = locust(tmp_path, "Browser Buyer Failing", flags)
+    flags = f"-H http://{shop.address} {with_event(one_node, 2, LASTING_FAULT)} --dkv-require write-stall<1s {workers}"
+    code, out = locust(tmp_path, "Browser Buyer Failing", flags, OVERTIME_S="0.5")
     assert (code, "MISSED: write-stall<1s (was " in out, "the failures did not end" in out) == (1, True, True), out
 
 
@@ -215,7 +220,7 @@ def test_the_load_goes_on_under_a_lasting_fault_until_the_failures_end(
 
     before, faults, shop.is_broken = len(acts.read(one_node.run_dir, 0)), [], is_broken
     (tmp_path / "locustfile.py").write_text(USERS)
-    events = with_event(one_node, 1).replace("heal", "'slow-disk n1 1ms'")
+    events = with_event(one_node, 1, LASTING_FAULT)
     flags = f"Failing --headless -H http://{shop.address} {events} --dkv-require 'max<60s' {workers}"
     with started(tmp_path, *LOCUST, *shlex.split(flags)) as process:
         code = process.wait(2 * PATIENCE_S)

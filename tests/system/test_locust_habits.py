@@ -365,9 +365,9 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
             assert time.monotonic() < until_s, "Locust makes no load"
             time.sleep(0.1)
 
-    flags = "--headless --only-summary --dkv-rate 50 --dkv-timeout 60 --dkv-out out --dkv-run-dir"
+    flags = "--headless --only-summary --dkv-rate 50 --dkv-timeout 60 --dkv-out out --dkv-require stall<1s"
     (tmp_path / "counted.py").write_text(COUNTED + AFTER % "env.dkv.latencies.successes() >= 350")
-    command = (*LOCUST, "-f", "counted.py", *flags.split(), str(one_node.run_dir.path))
+    command = (*LOCUST, "-f", "counted.py", *flags.split(), "--dkv-run-dir", str(one_node.run_dir.path))
     before, pid = served(), observe.survey(one_node.run_dir).members[0].pid
     with subprocess.Popen(command, cwd=tmp_path, env=clean(), stdout=subprocess.PIPE, text=True) as locust:
         try:
@@ -384,6 +384,7 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
     counted = served() - before
     rows = [row.cost for row in recording.read(tmp_path / "out").events]
     assert "pause n1, by hand" in [row["command"] for row in rows], out
+    assert "requirement MISSED: stall<1s (was " in out, out
     at_least_ms = 1_000 if any(row["delayed_by_generator"] for row in rows) else 1_900
     assert at_least_ms <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
     assert int(re.search(r"^kv:set +(\d+)", out, re.M)[1]) == counted == 350, out
