@@ -115,7 +115,7 @@ def local(self):
 
 def read_in_block(self, path):
     with self.client.get(path, name=type(self).__name__, stream=True, catch_response=True) as answer:
-        answer.content
+        list(answer.iter_content())
 
 def read_afterwards(self, path):
     self.client.get(path, name=type(self).__name__, stream=True).content

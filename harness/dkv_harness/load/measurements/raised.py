@@ -18,7 +18,8 @@ from dkv_harness.masking import masked
 
 USER, LISTENER = "user", "listener"
 NO_ERRORS = (
-    *(control.StopUser, control.StopTest, GreenletExit, KeyboardInterrupt),
+    getattr(control, "StopTest", control.StopUser),  # The lowest Locust lacks it.
+    *(control.StopUser, GreenletExit, KeyboardInterrupt),
     *(control.RescheduleTask, control.RescheduleTaskImmediately, control.InterruptTaskSet),
 )
 """Locust's own ways to stop or reschedule a user."""
