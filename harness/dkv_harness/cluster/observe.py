@@ -6,7 +6,7 @@ The supervisor is the nodes' parent process. ``ask_nodes`` is dkv's counterpart 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache
@@ -73,7 +73,12 @@ def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
 
     Call it as soon as the reply arrives, because the node's clock is compared with the present time.
     """
-    if not (body := body_of(reply, **expected)):
+    return status_in(body_of(reply, **expected))
+
+
+def status_in(body: Mapping[str, Any]) -> NodeStatus | None:
+    """Like ``status_of``, for the JSON object of a reply that came by another client."""
+    if not body:
         return None
     try:
         status = msgspec.convert(body, NodeStatus)

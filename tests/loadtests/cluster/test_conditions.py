@@ -59,3 +59,15 @@ def test_all_nodes_are_asked_at_every_poll_until_the_cluster_is_calm(conditions,
         world.conditions.append(conditions.Condition("n2 has a slow disk"))
         full_polls_in(2)
     assert full_polls_in(2) == (1 if disturbance == "nothing" else 8)
+
+
+def test_nodes_that_the_testbed_does_not_run_are_judged_by_the_same_survey(conditions):
+    bodies = {
+        "a:1": {"role": "leader", "term": 3, "voters": ["n1", "n2"]},
+        "b:1": {"role": "leader", "term": 4, "voters": ["n2", "n3"], "troubles": [{"code": "lag", "message": ""}]},
+        "c:1": {},
+    }
+    poll = conditions.of_nodes([*bodies], SimpleNamespace(get=lambda address, *_: bodies[address]))
+    of = conditions.Condition.of
+    expected = [of("b:1", conditions.LEADS), of("c:1", conditions.SILENT), conditions.Condition("b:1: lag")]
+    assert poll == conditions.Poll(expected, ("n2", "n3"))

@@ -12,6 +12,7 @@ import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import psutil
@@ -25,7 +26,7 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
 from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage
 from dkv_harness.survey.status import NO_LEADER, NodeStatus
-from dkv_harness.survey.survey import Member, State, Survey
+from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
 
 STATUS_S = 1.0
 """The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""
@@ -109,6 +110,7 @@ class ClusterPoller:
             serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
         except HarnessError:
             return Poll([Condition("the testbed does not answer")])
+        survey = replace(survey, cuts=broken.cuts)  # A claimant that is cut off does not lead.
         self._leader = survey.leader
         return _of_survey(survey, broken, serving, self._known_pids)
 
@@ -154,12 +156,12 @@ def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
     faults = [Condition.of(address, SILENT) for address, body in bodies.items() if not body]
     if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in bodies.values()):
         return Poll([Condition("the token may not read /status", is_fault=False), *faults])
-    faults += [
-        Condition(f"{address}: {each['code']}") for address, body in bodies.items() for each in body.get("troubles", ())
-    ]
-    leaders = [(body["term"], address) for address, body in bodies.items() if body.get("role") == "leader"]
-    leader = max(leaders)[1] if leaders else None
-    return Poll([_leading(leader), *faults], bodies[leader].get("voters") if leader else None)
+    statuses = {address: status for address, body in bodies.items() if (status := observe.status_in(body))}
+    faults += [Condition(f"{address}: {each.code}") for address, its in statuses.items() for each in its.troubles]
+    members = [Member(address, address, State.RUNNING) for address in bodies]
+    survey = survey_of(members, {address: Answers(status) for address, status in statuses.items()})
+    leader = survey.leader.name if survey.leader else None
+    return Poll([_leading(leader), *faults], survey.voters if leader else None)
 
 
 def _leading(name: str | None) -> Condition:
