@@ -174,7 +174,7 @@ class Nodes:
         if self._excluded_until and now >= self._all_free_at:
             self._excluded_until = {}
         leader = self.admit(self.leader_of(slot)) if at_leader else None
-        if leader and not self.is_excluded(leader, now, slot, kind):
+        if leader and not (self._excluded_until and self.is_excluded(leader, now, slot, kind)):
             return leader
         self._turn += 1
         nodes = self._known

@@ -42,6 +42,7 @@ CHANGE_TIMEOUT_S = 30.0
 
 SPLIT_PATH = "/?atomic=false"
 ID_HEADER = "Idempotency-Key"
+_JSON: Mapping[str, str] = {"Content-Type": "application/json"}
 
 Command = dict[str, Any]
 """A command's JSON object: ``cmd`` and ``key``, and optionally ``val``, ``level``, ``cas``, ``ttl`` and ``id``."""
@@ -64,6 +65,10 @@ class Kind(StrEnum):
     KEY_WAIT = "a wait for a key"
     WATCH = "a watch"
     OTHER = "a status, or a change of the cluster or its tokens"
+
+
+_READ, _LEADER_READ, _WRITE = Kind.READ, Kind.LEADER_READ, Kind.WRITE
+"""The kinds of the frequent calls. Python 3.11 is slow to look up a member of an enum."""
 
 
 class Call(msgspec.Struct, Generic[T], frozen=True):
@@ -115,7 +120,8 @@ Its driver runs each call, and sends the result into the generator, or throws th
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:
     """Read one key. A missing key gives ``ABSENT``. ``meta`` also asks for ``created`` and ``ttl``."""
     key, level = arguments.text("key", key), arguments.text("level", level)
-    return _get(key, {"cmd": "get", "key": key, "level": level, **({"meta": True} if meta else {})})
+    command: Command = {"cmd": "get", "key": key, "level": level}
+    return _get(key, command | {"meta": True} if meta else command)
 
 
 def _get(key: str, command: Command) -> Call[Answer]:
@@ -124,7 +130,7 @@ def _get(key: str, command: Command) -> Call[Answer]:
         _post("/", command),
         parse_answer,
         at_leader=at_leader,
-        kind=Kind.LEADER_READ if at_leader else Kind.READ,
+        kind=_LEADER_READ if at_leader else _READ,
         parse_refused=parse_absence,
         f="get",
         key=key,
@@ -381,10 +387,17 @@ def _administration(request: Request) -> Call[Any]:
     return Call(request, parse_document, mutation=True, resendable=False, at_leader=True)
 
 
-def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answer]:
-    request = _post("/", command)
+def _mutation(
+    command: Command,
+    resendable: bool,
+    f: str = "",
+    key: str | None = None,
+    value: Any = None,
+    cas: int | None = None,
+    parse_refused: Callable[[Reply], Answer | None] = lambda reply: None,
+) -> Call[Answer]:
     return Call(
-        request,
+        _post("/", command),
         parse_answer,
         mutation=True,
         resendable=resendable,
@@ -392,8 +405,12 @@ def _mutation(command: Command, resendable: bool, **described: Any) -> Call[Answ
         at_leader=True,
         routed_by=command["key"],
         queue="log",
-        kind=Kind.WRITE,
-        **described,
+        kind=_WRITE,
+        parse_refused=parse_refused,
+        f=f,
+        key=key,
+        value=value,
+        cas=cas,
     )
 
 
@@ -417,7 +434,7 @@ def _slim(command: Command) -> Command:
 
 
 def _post(path: str, document: Any) -> Request:
-    return Request("POST", path, json_body(document), {"Content-Type": "application/json"})
+    return Request("POST", path, json_body(document), _JSON)
 
 
 def json_body(document: Any) -> bytes:
