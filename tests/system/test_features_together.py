@@ -313,7 +313,19 @@ OPERATIONS = {
     "tokens": Operation(tokens, tokens_by_command, has_value=False, is_for_admins=True, needs="tokens"),
     "the cluster": Operation(the_cluster, the_cluster_by_command, has_value=False, is_for_admins=True),
 }
-ELSEWHERE = {"close", "process", "hashkv", "leave", "remove", "move_replica", "serve", "restore", "recover", "certs"}
+ELSEWHERE = {
+    "close",
+    "from_env",
+    "process",
+    "hashkv",
+    "leave",
+    "remove",
+    "move_replica",
+    "serve",
+    "restore",
+    "recover",
+    "certs",
+}
 """These ask no node, are for one node by its own address, or change the members; ``remove`` ends the test below."""
 
 

@@ -97,7 +97,7 @@ def test_a_real_nodes_advice_names_pythons_arguments(tmp_path):
         address = node.wait_ready().ready["rest"]
         with Client(address, PATIENCE_S) as client, client.lock("a", ttl=600):
             for timeout in (0, 1):
-                with pytest.raises((Locked), match=r"is held by .* renewed\. To wait longer .* timeout=, [^=]*$"):
+                with pytest.raises(Locked, match=r"is held by .* renewed\. To wait longer .* timeout=, [^=]*$"):
                     client.lock("a", timeout=timeout).acquire()
             command = [sys.executable, "-m", "dkv", "lock", "a", "--wait", "0", "--nodes", address]
             assert "larger --wait" in subprocess.run(command, capture_output=True, text=True).stderr
