@@ -156,10 +156,10 @@ def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
     faults = [Condition.of(address, SILENT) for address, body in bodies.items() if not body]
     if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in bodies.values()):
         return Poll([Condition("the token may not read /status", is_fault=False), *faults])
-    statuses = {address: status for address, body in bodies.items() if (status := observe.status_in(body))}
-    faults += [Condition(f"{address}: {each.code}") for address, its in statuses.items() for each in its.troubles]
+    statuses = {address: its for address, body in bodies.items() if (its := observe.status_in(body))}
+    faults += [Condition(f"{address}: {each.code}") for address in statuses for each in statuses[address].troubles]
     members = [Member(address, address, State.RUNNING) for address in bodies]
-    survey = survey_of(members, {address: Answers(status) for address, status in statuses.items()})
+    survey = survey_of(members, {address: Answers(told) for address, told in statuses.items()})
     leader = survey.leader.name if survey.leader else None
     return Poll([_leading(leader), *faults], survey.voters if leader else None)
 
