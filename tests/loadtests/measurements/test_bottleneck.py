@@ -21,7 +21,6 @@ def line(users, in_flight, generator_share, has_our_users=True):
         (2, 1.9, 0.3, f"the users' number: 2 users, with one request at a time each; {FIND}"),
         (100, 90, 0.4, f"the cluster: 100 users, waiting for answers 90% of the time; {FIND}"),
         (100, 90, 0.97, f"the load generator, which took 97% of a core; with --processes, {FIND}"),
-        (0, 0, 0.0, ""),
     ],
 )
 def test_the_line_names_the_limit_and_the_flag(users, in_flight, generator_share, told):

@@ -17,12 +17,10 @@ requests in flight. Fewer requests do not keep a cluster busy, however long each
 
 
 def line(window: Window, users: int, waited_s: float, *, has_our_users: bool) -> str:
-    """Return the line, or "" if no user ran. ``waited_s`` is the sum of all requests' times, failed and open ones too.
+    """Return the line for a window in which users ran. ``waited_s`` sums all requests' times, also of failed ones.
 
     Only dkv's users can keep a rate, so only their test can search for the highest one.
     """
-    if not window.user_s:
-        return ""
     in_flight, waiting = waited_s / window.seconds, min(1.0, waited_s / window.user_s)
     advice = "--dkv-find-limit finds the highest rate" if has_our_users else "-u sets the number of users"
     if window.generator_share > GENERATOR_SHARE_MAX:

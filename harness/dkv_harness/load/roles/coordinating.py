@@ -377,8 +377,8 @@ class CoordinatingRun(Run):
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
         figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
-        if not self.plan.rate_per_s and (limited := self._bottleneck(verdict.window)):
-            figures.append(limited)
+        if not self.plan.rate_per_s and verdict.window.user_s:
+            figures.append(self._bottleneck(verdict.window))
         self._unprinted = ["", *figures]
         for crash in self._events.seen().crashes[:1]:  # A temporary cluster's logs are about to be deleted.
             log = self.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end)
