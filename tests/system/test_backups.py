@@ -113,7 +113,7 @@ def test_a_checkpoint_is_written_only_to_save_bytes_or_to_replace_a_damaged_one(
     assert answer(*command)["checkpoint_bytes"] == 0
     for letter in "abcd":
         node.put("large", letter * 1_000_000)
-    assert answer(*command)["size_bytes"] < 3_100_000
+    assert answer(*command)["size_bytes"] < 4_100_000  # The value and its history; the log has five values.
 
     [checkpoint] = (tmp_path / "n1").glob("checkpoint-*")
     with checkpoint.open("r+b") as file:
