@@ -390,3 +390,19 @@ def test_a_level_that_is_held_ends_the_rise(
         for _ in range(3):
             gevent.sleep(0)
     assert found == resets
+
+
+def test_a_run_that_a_user_creates_begins_although_that_user_is_killed(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    from dkv_harness.load import run as installing
+
+    run, steps = make(), list[str]()
+    del run.environment.dkv
+    run.begin = lambda: (steps.append("asking"), gevent.sleep(0.01), steps.append("begun"))
+    monkeypatch.setattr(installing, "attach", lambda environment: setattr(environment, "dkv", run) or run)
+    first = gevent.spawn(installing.run_of, run.environment)
+    while not steps:
+        gevent.sleep(0)
+    first.kill()
+    assert (installing.run_of(run.environment), steps) == (run, ["asking", "begun"])

@@ -43,7 +43,7 @@ def begin(**_):
             gevent.sleep(0.05)
         env.runner.quit()
 
-    if not env.parsed_options.worker:
+    if "env" in globals() and not env.parsed_options.worker:  # A worker may hear this before its init.
         gevent.spawn(wait)
 
 @events.init.add_listener

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import locust
-from gevent import get_hub, sleep
+from gevent import GreenletExit, get_hub, sleep, spawn
 from locust.argument_parser import DEFAULT_CONFIG_FILES
 from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
 
@@ -54,7 +54,11 @@ def attach(environment: Any, *, waits: bool = False) -> Run:
 def run_of(environment: Any) -> SendingRun:
     """Return the environment's ``Run``. A script that runs Locust fires no ``init``, so its first user creates it."""
     if not hasattr(environment, "dkv"):
-        attach(environment).begin()
+        # Beginning waits for the nodes. Meanwhile Locust may kill the caller, or create users in another greenlet.
+        environment.dkv_beginning = spawn(attach(environment).begin)
+    beginning = getattr(environment, "dkv_beginning", None)  # A greenlet is true until it has ended.
+    if beginning and isinstance(refusal := beginning.get(), GreenletExit):
+        raise refusal
     run: SendingRun = environment.dkv
     return run
 
