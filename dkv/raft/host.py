@@ -39,6 +39,7 @@ from dkv.raft.flush_times import FlushTimes
 from dkv.raft.messages import OF_READS, AppendEntries, BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
 from dkv.raft.pacing import Pacing
 from dkv.raft.storage.space import Disk, Room, Space, no_space
+from dkv.raft.turn_timer import TurnTimer
 from dkv.raft.waiters import Waiter, Waiters
 from dkv.runtime.clock import NEVER, Clock, thread_ran_s
 
@@ -67,14 +68,6 @@ ALL_GROUPS: GroupId = -1
 TIMER_COALESCE_S: Final = 0.03
 """When the timer fires, groups that are due within this time join the turn, and so stay in step. An idle node then
 makes one turn, and one write to each peer, for all its groups.
-"""
-TIMER_STEP_S: Final = 0.001
-"""The shortest timer delay. uvloop counts in milliseconds, so a shorter timer would fire at once, over and over, until
-its due time.
-"""
-TIMER_EARLY_S: Final = 0.05
-"""A timer that would fire too early by less than this is kept, which costs a busy node less than setting it after every
-turn. An idle follower sets its timer anew at each heartbeat, and so is not woken in between.
 """
 LINGER_PASSES, LINGER_PASSES_MAX = 2, 8
 """A scheduled turn *lingers* to collect more writes: it waits for ``LINGER_PASSES`` passes of the event loop after the
@@ -210,8 +203,7 @@ class Host:
         """The number of passes of the event loop for which the scheduled turn still waits."""
         self._phase = Phase.IDLE
         self._turn_handle: asyncio.Handle | None = None
-        self._timer: asyncio.TimerHandle | None = None
-        self._timer_due = float("inf")
+        self._timer = TurnTimer(clock, self._on_timer)
         self._threads = ThreadPoolExecutor(BACKGROUND_THREADS, thread_name_prefix="dkv-background")
         self._writer = ThreadPoolExecutor(1, thread_name_prefix="dkv-writer")
         self.space = Space(storage, clock)
@@ -294,7 +286,7 @@ class Host:
             self.hit("send.after")
         elif isinstance(message, AppendEntries) and message.quiet and self._takes_without_turn(hosted, sender, message):
             hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))
-            self._arm(self._next_timer())
+            self._timer.set(self._next_timer())
         elif self._has_no_turn and hosted.replica.needs_no_turn(sender, message):
             self._receive_between_turns(hosted, sender, message)
         elif self._is_flushing and isinstance(message, OF_READS) and hosted.replica.is_term_durable:
@@ -488,8 +480,8 @@ class Host:
         hosted = self._groups.get(group)
         if hosted is not None and due < hosted.due:
             hosted.due = due
-        if self._has_no_turn and due < self._timer_due:
-            self._arm(due)
+        if self._has_no_turn and due < self._timer.due:
+            self._timer.set(due)
 
     @property
     def _has_no_turn(self) -> bool:
@@ -604,7 +596,7 @@ class Host:
             self._needs_next_turn = False
             self._schedule()
         elif self._turn_handle is None:
-            self._arm(self._next_timer())
+            self._timer.set(self._next_timer())
 
     def _after_turn(self) -> None:
         has_applied = False
@@ -668,29 +660,18 @@ class Host:
             due = min(due, hosted.due)
         return due
 
-    def _arm(self, due: float) -> None:
-        if self._timer_due <= due <= self._timer_due + TIMER_EARLY_S or due == NEVER:
-            return
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer_due = due
-        self._timer = self._loop.call_later(max(self._clock.until(due), TIMER_STEP_S), self._on_timer)
-
     def clock_changed(self) -> None:
         """Drop the timer and run a turn, because the clock has jumped or changed its rate."""
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer, self._timer_due = None, float("inf")
+        self._timer.cancel()
         self.waiters.clock_changed()
         self.wake()
 
-    def _on_timer(self) -> None:
+    def _on_timer(self, set_for: float) -> None:
         now = self._clock.now()
-        self.metrics.eventloop_lag.observe(max(0.0, now - self._timer_due))
-        self._timer, self._timer_due = None, float("inf")
+        self.metrics.eventloop_lag.observe(max(0.0, now - set_for))
         due = self._next_timer()
         if due > now:
-            self._arm(due)
+            self._timer.set(due)
             return
         for hosted in self._groups.values():
             hosted.has_work = hosted.has_work or hosted.due <= now + TIMER_COALESCE_S
@@ -701,9 +682,9 @@ class Host:
     def halt(self) -> None:
         """Stop all turns, so that nothing more is sent, and fail the waiting operations with ``ShuttingDown``."""
         self._phase = Phase.ENDED
-        for handle in (self._turn_handle, self._timer):
-            if handle is not None:
-                handle.cancel()
+        self._timer.cancel()
+        if self._turn_handle is not None:
+            self._turn_handle.cancel()
         stopping = ShuttingDown("This node is stopping; another one serves.")
         for hosted in self._groups.values():
             hosted.source.refuse(stopping)

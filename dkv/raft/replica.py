@@ -149,8 +149,7 @@ class Replica(Generic[M]):
             send=self._send,
         )
         self._up: set[NodeId] = set()
-        self._role = Role.FOLLOWER
-        self._removed = False
+        self._role, self._removed = Role.FOLLOWER, False
         self._durable_term = logged.term
         self._last_tick_at = clock.now()
         self._ends: list[tuple[Ticket, Any, DkvError | None]] = []

@@ -95,8 +95,8 @@ def _execute_each_time(self: KeyValue, command: Any) -> Any:
     return self._set(command) if command.op is Op.SET else self._delete(command)
 
 
-def _hold_from_now_on(self: Tenure, grant: GrantReply, asked_at: float) -> None:
-    _HOLD(self, grant, self.now() - grant.waited)
+def _hold_from_now_on(self: Tenure, grant: GrantReply, asked_at: float, ttl_s: float) -> None:
+    _HOLD(self, grant, self.now() - grant.waited, ttl_s)
 
 
 def _any_asker_confirms(self: ReadRounds[Any], reader: Any, asker: Any = None) -> None:

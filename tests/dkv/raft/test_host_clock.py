@@ -100,7 +100,7 @@ class Scene:
         ticks = self.sleeper.ticks
         self.host.wake()
         await self.until(lambda: self.sleeper.ticks > ticks)
-        assert self.host._timer is not None or self.sleeper.due == float("inf")
+        assert self.host._timer.due < float("inf") or self.sleeper.due == float("inf")
 
     def rings(self) -> bool:
         """The sleeper's time has come, and it had its turn."""
