@@ -1,20 +1,15 @@
-"""``python -m dkv`` and the command ``dkv``."""
+"""``python -m dkv`` and the command ``dkv``. What stands before the import of ``main`` must hold during the imports."""
 
 import gc
 import sys
 
+gc.disable()  # Collections during the imports take a fifth of a short command's time. ``program`` enables them again.
+if sys.argv[1:2] == ["serve"]:  # The imports take most of a node's start.
+    from dkv.runtime import reload_signals
 
-def main() -> None:
-    """Run ``dkv``, without collecting garbage during its imports. That would take a fifth of a short command's time."""
-    gc.disable()  # ``program`` enables it again.
-    if sys.argv[1:2] == ["serve"]:  # Before the imports, which take most of a node's start.
-        from dkv.runtime import reload_signals
+    reload_signals.ignore()
 
-        reload_signals.ignore()
-    from dkv.cli import main as command
-
-    command.main()
-
+from dkv.cli.main import main  # noqa: E402
 
 if __name__ == "__main__":
     main()

@@ -380,3 +380,10 @@ def test_host_that_cannot_be_a_host() -> None:
 def test_a_command_collects_garbage_once_it_is_imported(node: Any) -> None:
     code = "import atexit, gc, dkv.__main__; atexit.register(lambda: print(gc.isenabled())); dkv.__main__.main()"
     assert run_python(code, "get", "k", "--nodes", node.address) == "vTrue\n"
+
+
+@pytest.mark.slow
+def test_the_entry_point_leads_to_the_module_of_the_commands() -> None:
+    """Tools that list a program's commands and options look for its click group there."""
+    code = "import sys, dkv.__main__; print(sys.modules[dkv.__main__.main.__module__].program.name)"
+    assert run_python(code) == "program\n"
