@@ -124,7 +124,12 @@ class BaseLock(ABC):
     def _is_parents(self, tenure: Tenure | None) -> bool:
         if tenure is not None:
             return tenure.pid != os.getpid()
-        return any(len(entries) for pid, entries in self._entries_by_pid.copy().items() if pid != os.getpid())
+        return bool(self._parents_callers())
+
+    def _parents_callers(self) -> list[object]:
+        """Return the caller whose turn it was at the fork, for each process from which this one descends."""
+        firsts = [entries.first for pid, entries in self._entries_by_pid.copy().items() if pid != os.getpid()]
+        return [first.caller for first in firsts if first is not None]
 
     # Entering
 
@@ -193,9 +198,12 @@ class BaseLock(ABC):
         return tenure, None if tenure.is_held else self._lost(tenure)
 
     def _of_block(self, error: BaseException | None) -> Entry | None:
-        """Return the entry whose block ends. A forked child has none for its parent's block, and reports a loss."""
-        first = self._entries.first
-        if self._is_parents(None) and (first is None or first.caller is not self._caller()):
+        """Return the entry whose block ends. A forked child has none for its parent's block, and reports a loss.
+
+        Another thread or task may end a block than has begun it, as when a framework drives a context manager.
+        """
+        first, caller, parents = self._entries.first, self._caller(), self._parents_callers()
+        if parents and (first is None or (first.caller is not caller and caller in parents)):
             _report(self._lost(None), error)
             return None
         if first is None:

@@ -285,6 +285,18 @@ def test_a_forked_child_inherits_no_turn(store, client, monkeypatch):
     assert dict(parse_qsl(store.seen[1].path))["label"].endswith(f":{pid + 1}")
 
 
+def test_a_forked_child_ends_its_own_block_in_any_thread_but_not_with_its_parents(store, client, monkeypatch):
+    lock, pid = client.lock("a", timeout=0), os.getpid()
+    with lock, monkeypatch.context() as child:
+        child.setattr(os, "getpid", lambda: pid + 1)
+        own = in_thread(lock.__enter__)
+        with pytest.raises(LockLost, match="forked"):
+            lock.__exit__(None, None, None)
+        assert own.is_held
+        in_thread(partial(lock.__exit__, None, None, None))
+        assert (own.is_held, len(store.holders)) == (False, 1)
+
+
 @pytest.mark.parametrize("seed", range(2))
 def test_an_ephemeral_key_lets_one_in(client, seed):
     key, inside = client.ephemeral("a", "v", ttl=600), []
