@@ -81,14 +81,31 @@ class Configured(Forkable):
         return make(**settings)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        """Pickle the client as its settings, with its access token.
+        """Pickle the client as its settings, with its access token, and with the attributes that a program has added.
 
         ``rng`` is left out, or two clients would draw the same idempotency ids.
         """
-        return _remake, (type(self), self._session.settings(), os.getpid())
+        base = _base_of(type(self))
+        usual = vars(base(DEFAULT_NODES)).keys() | {"_renewals"}  # That one is made on first use.
+        added = {name: value for name, value in vars(self).copy().items() if name not in usual}
+        return _remake, (type(self), self._session.settings(), os.getpid()), added
+
+    def __copy__(self) -> Self:
+        """Return a shallow copy, which shares the session. ``copy`` would otherwise use ``__reduce__``."""
+        twin = object.__new__(type(self))
+        vars(twin).update(vars(self))
+        return twin
 
 
-def _remake(make: Callable[..., Configured], settings: dict[str, Any], pid: int) -> Configured:
+def _base_of(kind: type[Configured]) -> Any:
+    """Return ``Client`` or ``AsyncClient``, of which ``kind`` may be a program's subclass."""
+    return next(each for each in kind.__mro__ if Configured in each.__bases__)
+
+
+def _remake(kind: type[Configured], settings: dict[str, Any], pid: int) -> Configured:
+    """Make a client from a pickle. As usual, a subclass's ``__init__`` is not called: it may take other arguments."""
     if pid != os.getpid():
         settings["process"] = process_in(os.getpid(), settings["process"])
-    return make(**settings)
+    client = object.__new__(kind)
+    _base_of(kind).__init__(client, **settings)
+    return client

@@ -1,5 +1,6 @@
 """Clients from the environment and from pickles, and the slips that are caught."""
 
+import copy
 import multiprocessing
 import pickle
 import random
@@ -66,6 +67,27 @@ def test_a_pickle_has_the_settings_and_draws_its_own_ids(kind, variables):
     assert copies[0]._session.settings() == client._session.settings()
     assert {"timeout": 7, "level": "weak", "history": print, **more}.items() <= client._session.settings().items()
     assert len({each._session.fresh_id() for each in (client, *copies)}) == 3
+
+
+class Prefixed(Client):
+    def __init__(self, prefix, **settings):
+        self.prefix = prefix
+        super().__init__("a:1", **settings)
+
+
+@both
+def test_a_pickle_has_the_attributes_of_the_program_and_none_of_the_client(kind):
+    client = kind("a:1")
+    client.lock("a")
+    client.colour = "green"
+    assert client.__reduce__()[2] == {"colour": "green"}
+
+
+def test_a_subclass_with_other_arguments_can_be_pickled_and_copied():
+    twin = pickle.loads(pickle.dumps(Prefixed("shop/", token="t")))
+    assert (type(twin), twin.prefix, described(twin)) == (Prefixed, "shop/", (("a:1",), "t", None))
+    client = Prefixed("shop/", ca=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    assert vars(copy.copy(client)) == vars(client)
 
 
 def test_a_pickle_keeps_tls_or_is_refused():
