@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final, cast
 
 from dkv.client.requests.protocol import Reply, Request
@@ -55,6 +56,11 @@ class Stream(asyncio.Protocol):
             if transport is not None:
                 transport.abort()
             self._wake()
+
+    def close_soon(self) -> None:
+        """Let the event loop call ``close``. Any thread may call this, and so may a finaliser."""
+        with suppress(RuntimeError):  # The loop is closed.
+            self._loop.call_soon_threadsafe(self.close)
 
     async def _wait(self) -> None:
         if self._failure is not None:

@@ -115,6 +115,11 @@ class AsyncWatch:
     ) -> None:
         await self.aclose()
 
+    def __del__(self) -> None:
+        """Hang up if the program drops the watch, as ``break`` does. The event loop would keep its connection open."""
+        if self._response is not None:
+            self._response.close_soon()
+
     def _left_s(self) -> float:
         return self._ends_at + (0.0 if self._is_served else GRACE_S) - time.monotonic()
 

@@ -13,7 +13,7 @@ from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.http1 import HEAD_BYTES_MAX, StreamedReply
 from dkv.client.transport.stream_aio import UNREAD_BYTES_MAX, Stream
 from tests.dkv.client.conftest import Answer
-from tests.system.processes import PATIENCE_S
+from tests.system.processes import PATIENCE_S, eventually
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: Text/Event-Stream; charset=utf-8\r\n"
 CHUNKED = b"Transfer-Encoding: chunked\r\n\r\n"
@@ -102,6 +102,18 @@ def test_a_watch_that_no_node_has_served_by_then_raises(node, watched):
     node.script = [Answer(silent=True)]
     with pytest.raises(DkvError, match="watch"):
         watched(0.01)
+
+
+def test_a_watch_that_is_left_by_break_hangs_up(node):
+    node.script = [raw(HEAD + CHUNKED + chunks(EVENT))]
+
+    async def leave():
+        async with AsyncClient(node.address, PATIENCE_S) as client:
+            async for _ in client.watch():
+                break
+            await asyncio.to_thread(eventually, node._open[0].fileno, -1)
+
+    asyncio.run(leave())
 
 
 def test_a_refusal_in_chunks_is_read_whole(node, watched):
