@@ -32,9 +32,10 @@ RARE = {
     "LogBuffer.truncate_from",
     "LockRoutes._pass_on",
     "Forwarder.forward",
+    "Repeats.next_attempt",
 }
-"""Not met in so short a life: a time-out, a checkpoint, logs that differ, a wait for a lock, a follower. That they
-are met, the zoo's runs say.
+"""Not met in so short a life: a time-out, a checkpoint, logs that differ, a wait for a lock, a follower, a change
+of leader. That they are met, the zoo's runs say.
 """
 
 
