@@ -216,6 +216,8 @@ class SnapshotReads:
             if local.replica.is_leader:
                 await local.wait(place, deadline)
                 return self._require_open(local)
+            if local.must_wait(place):
+                local.store.attend()  # A busy leader would hold back the entry that frees the keys.
             try:
                 await local.wait(place, min(deadline, self._routing.clock.now() + FOLLOWER_WAIT_S))
             except Timeout:

@@ -409,11 +409,16 @@ class GroupStore:
         self.finish_read(read)
         return None
 
+    def attend(self) -> None:
+        """Have the leader keep this replica up to date from now on, because a request here needs the next entries."""
+        if self._replica.attend():
+            self._host.wake(self._group)
+
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
         """Complete the ticket with a read index, once this node has applied it. That index covers every write that was
         acknowledged before this call. The caller is a watch, for which the replica is then kept up to date.
         """
-        self._replica.attend()
+        self.attend()
         return self._await_index(ticket, deadline)
 
     def _await_index(self, ticket: Ticket, deadline: float) -> Waiter:
@@ -429,8 +434,8 @@ class GroupStore:
         """Answer a read whose consistency level is satisfied, once its ``min_index`` is applied here. May raise
         ``DkvError``.
         """
-        if read.level is not _LINEARIZABLE and self._replica.attend():
-            self._host.wake(self._group)
+        if read.level is not _LINEARIZABLE:
+            self.attend()
         applied_index = self._replica.applied_index
         needed = read.min_index
         if read.level is _NONE and self._host.phase is Phase.IDLE:  # A stalled turn would apply nothing.

@@ -171,6 +171,7 @@ class Feed:
         if self._groups is not None and group != HOME:
             return self._groups.open_track(group, revision, on_news)
         self._on_home_news = on_news
+        self._store.attend()
         return self.home, self._close_home_track
 
     def _close_home_track(self) -> None:
@@ -248,6 +249,7 @@ class Feed:
             beginning.probe = self._contact.probe()
             self._store.begin_index(beginning, deadline=deadline)
         else:
+            self._store.attend()
             self.admit(beginning, 0)
 
     def admit(self, beginning: Beginning, index: int) -> None:

@@ -82,9 +82,11 @@ class HistoryServer:
     async def _pull(self, pull: Pull, deadline: float) -> Pulled:
         after, until = pull.after, pull.until
         if after is not None and until is None:
-            await self._poll(ReplicaTrack(self._routing.hosted(pull.group).replica), after)
+            polled = self._routing.hosted(pull.group)
+            polled.store.attend()
+            await self._poll(ReplicaTrack(polled.replica), after)
         local = self._routing.hosted(pull.group)
-        local.replica.attend()
+        local.store.attend()
         track = ReplicaTrack(local.replica)
         history, revision = track.history, track.revision
         if until is None:
