@@ -7,8 +7,12 @@ from dkv_harness.load.measurements.window import Window
 FIND = "--dkv-find-limit finds the highest rate"
 
 
-def line(users, in_flight, generator_share, has_our_users=True):
+def line(users, in_flight, generator_share, has_our_users=True, succeeded=1, failed=0):
     window = Window(100.0)
+    for _ in range(succeeded):
+        window.latencies.succeeded("kv:get", 0.001)
+    for _ in range(failed):
+        window.latencies.failed("kv:get", "NO_LEADER")
     window.ended_s, window.user_s, window.cpu_s[""] = 110.0, 10 * users, 10 * generator_share
     return bottleneck.line(window, users, 10 * in_flight, has_our_users=has_our_users).removeprefix("limited by ")
 
@@ -25,6 +29,18 @@ def line(users, in_flight, generator_share, has_our_users=True):
 )
 def test_the_line_names_the_limit_and_the_flag(users, in_flight, generator_share, told):
     assert line(users, in_flight, generator_share) == told
+
+
+@pytest.mark.parametrize(
+    ("succeeded", "failed", "told"),
+    [
+        (0, 0, "the cluster: no request was answered, so "),
+        (1, 2, "the cluster: 2 of 3 requests failed, so "),
+        (2, 1, "the users' number: "),
+    ],
+)
+def test_a_cluster_that_does_not_serve_is_the_limit_even_for_one_user(succeeded, failed, told):
+    assert line(1, 0.99, 0.1, succeeded=succeeded, failed=failed).startswith(told)
 
 
 def test_an_application_is_not_told_of_a_flag_that_it_cannot_use():

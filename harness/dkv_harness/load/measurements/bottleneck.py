@@ -22,6 +22,11 @@ def line(window: Window, users: int, waited_s: float, *, has_our_users: bool) ->
     Only dkv's users can keep a rate, so only their test can search for the highest one.
     """
     in_flight, waiting = waited_s / window.seconds, min(1.0, waited_s / window.user_s)
+    system = "cluster" if has_our_users else "application"
+    succeeded, failed = window.latencies.successes(), window.latencies.failure_count()
+    if failed > succeeded or (not succeeded and waiting >= WAITING_SHARE_MIN):
+        told = f"{failed:,} of {counted(failed + succeeded, 'request')} failed" if failed else "no request was answered"
+        return f"limited by the {system}: {told}, so the rate says nothing about its speed"
     advice = "--dkv-find-limit finds the highest rate" if has_our_users else "-u sets the number of users"
     if window.generator_share > GENERATOR_SHARE_MAX:
         cause = f"the load generator, which took {window.generator_share:.0%} of a core"
@@ -31,6 +36,5 @@ def line(window: Window, users: int, waited_s: float, *, has_our_users: bool) ->
     elif in_flight < IN_FLIGHT_MIN:
         cause = f"the users' number: {counted(users, 'user')}, with one request at a time each"
     else:
-        system = "cluster" if has_our_users else "application"
         cause = f"the {system}: {counted(users, 'user')}, waiting for answers {waiting:.0%} of the time"
     return f"limited by {cause}; {advice}"
