@@ -90,6 +90,15 @@ def test_numbers_have_ranges(make: Make, option: str, value: float) -> None:
     assert failure.startswith(f"--dkv-{option.replace('_', '-')} {value}: expected a number from ")
 
 
+@pytest.mark.parametrize("trouble", [None, "NO_LEADER"])
+def test_keys_that_could_not_be_written_are_not_recorded_as_written(make: Make, trouble: str | None) -> None:
+    run = make()
+    run.cluster._write = lambda batches: trouble
+    run._preload()
+    run.begin()
+    assert run._began_preloaded is (trouble is None)
+
+
 def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> None:
     from dkv_harness.load.roles.coordinating import MasterRun
     from dkv_harness.load.roles.sending import WorkerRun

@@ -61,6 +61,8 @@ class CoordinatingRun(Run):
         """The verdict on the last test."""
         self._out: Path | None = None
         self._preloaded: object = None
+        """What the keys were written for, or were tried to be."""
+        self._has_preload_failed = False
         self._manifest: dict[str, Any] = {}
         self._unprinted: list[str] = []
         self._ending = RLock()
@@ -140,11 +142,13 @@ class CoordinatingRun(Run):
             return
         who = f"{options.dkv_workload} ({workload.title})" if workload else options.dkv_system
         self.say(f"{who}: writing {options.dkv_keys:,} records first")
+        self._has_preload_failed = False
         try:
             self.cluster.fill(self.value)
         except NoCluster as error:
             if workload:
                 raise
+            self._has_preload_failed = True
             self.say(masked(f"{who}: {error}"))
         self._preloaded = wanted
 
@@ -175,7 +179,7 @@ class CoordinatingRun(Run):
     def _start(self) -> None:
         plan, options = self.plan, self.options
         self.verdict, self._needs_verdict, self._nodes_at_start = None, True, len(self.cluster.addresses)
-        self._began_preloaded = self._preloaded is not None
+        self._began_preloaded = self._preloaded is not None and not self._has_preload_failed
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
         is_shown = bool(getattr(options, "html_file", None) or self.environment.web_ui)
         self.ledger.keeps_seconds = may_be_kept or is_shown or any(term.event is not None for term in plan.terms)
