@@ -106,12 +106,13 @@ class Waiters:
             self._sweep_by(waiter.deadline)
 
     def _sweep_by(self, deadline: float) -> None:
-        delay_s = min(self._clock.until(deadline), SWEEP_S_MAX) if len(self._waiting) < FEW_WAITERS else 0.0
-        sweep_at = self._clock.now() + max(delay_s, SWEEP_S)
+        now = self._clock.now()
+        sweep_at = max(min(deadline, now + SWEEP_S_MAX) if len(self._waiting) < FEW_WAITERS else now, now + SWEEP_S)
         if self._timer is None or sweep_at < self._sweep_at:
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._sweep_at = self._loop.call_later(max(delay_s, SWEEP_S), self._sweep), sweep_at
+            self._timer = self._loop.call_later(max(self._clock.until(sweep_at), SWEEP_S), self._sweep)
+            self._sweep_at = sweep_at
 
     async def outcome(self, begin: Callable[[Ticket], Waiter | None]) -> Any:
         """Call ``begin`` with a ticket, and return its result or raise its error. Cancelling abandons the waiter."""

@@ -13,14 +13,15 @@ pytestmark = pytest.mark.plain
 class Loop:
     """An event loop and a clock, in virtual time."""
 
-    def __init__(self):
+    def __init__(self, rate=1.0):
+        self.rate = rate
         self.time, self.ahead_s, self.timers, self.sweeps = 0.0, 0.0, [], 0
 
     def now(self):
-        return self.time + self.ahead_s
+        return self.time * self.rate + self.ahead_s
 
     def until(self, due):
-        return max(0.0, due - self.now())
+        return max(0.0, due - self.now()) / self.rate
 
     def call_later(self, delay_s, call):
         self.timers.append(timer := (self.time + delay_s, call))
@@ -43,16 +44,17 @@ def add(waiters, loop, timeout_s, lateness):
     return waiter
 
 
+@pytest.mark.parametrize("rate", [1.0, 4.0])
 @pytest.mark.parametrize("seed", range(5))
-def test_no_deadline_is_noticed_early_or_later_than_one_sweep(seed):
-    rng, loop, lateness = random.Random(seed), Loop(), []
+def test_no_deadline_is_noticed_early_or_later_than_one_sweep(seed, rate):
+    rng, loop, lateness = random.Random(seed), Loop(rate), []
     waiters = Waiters(loop, loop)
     for _ in range(1000):
         add(waiters, loop, rng.choice([0.001, 0.01, 0.1, 0.3, 5.0]) * rng.random(), lateness)
         loop.run(rng.choice([0, 0, 0.001, 0.05]) * seed)
     loop.run(6)
     assert len(lateness) == 1000
-    assert 0 <= min(lateness) <= max(lateness) <= SWEEP_S + 1e-9
+    assert 0 <= min(lateness) <= max(lateness) <= SWEEP_S * rate + 1e-9
 
 
 def test_requests_that_end_in_time_cause_few_sweeps_unless_they_are_many():
