@@ -272,7 +272,7 @@ class ApiServer:
                 max_line_size=URL_BYTES_MAX,
             )
 
-        lanes = self._lanes = Lanes(self._hot, places, self._limits, loop, full, self._turn_away)
+        lanes = self._lanes = Lanes(self._hot, places, self._limits, loop, full, self._turn_away, self._no_place)
 
         def accept() -> asyncio.Protocol:
             return lanes.lane() if self._https is None else self._https.wrap(lanes.lane())

@@ -24,6 +24,7 @@ from dkv.api.lane.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.lane.hot import HotExchange, HotRoutes
 from dkv.api.lane.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
+from dkv.errors import Busy
 from dkv.protocol import pipelining
 from dkv.runtime.connection_errors import contained, end_connection
 from dkv.runtime.tls import HELLO
@@ -52,10 +53,14 @@ SWEEP_S: Final = 0.5
 cost more than serving a request.
 """
 
-REFUSALS_PER_SWEEP: Final = 100
+REFUSALS_PER_SWEEP: Final = 25
 """How many requests for data from beyond the limit are answered at once between two sweeps. Further ones wait for the
-next sweep. A refusal costs as much as ten gets, so clients that ask again without a pause would take most of the time.
+next sweep. With its connection, a refusal costs as much as several gets, so clients that ask again without a pause
+would take most of the time.
 """
+
+WAITING_PER_SWEEP: Final = 256
+"""How many of the waiting requests a sweep refuses, oldest first. A full reserve thus takes two seconds."""
 
 _FOR_DATA: Final = re.compile(rb"\s*[A-Z]+ /(v1/|[ ?])")
 """The beginning of a request that is no probe. Whether it may use the reserve is decided later, by its route."""
@@ -75,14 +80,16 @@ class Lanes:
         loop: asyncio.AbstractEventLoop,
         full: Callable[[bool], web.RequestHandler],
         turn_away: Callable[[], bytes],
+        no_place: Callable[[], Busy],
     ) -> None:
         """Store what the connections share.
 
         ``full`` makes aiohttp's protocol for a connection that is handed over, and is told if that is beyond the limit.
         If ``hot`` is None, every connection is handed over. ``turn_away`` makes the reply for a client beyond the limit
-        of connections.
+        of connections whose request is not read. ``no_place`` counts any other refusal, and returns its error.
         """
         self.hot, self.places, self.limits, self.full, self.turn_away = hot, places, limits, full, turn_away
+        self.no_place = no_place
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.reserved: dict[Lane, float] = {}
@@ -127,12 +134,13 @@ class Lanes:
     def _sweep(self) -> None:
         self._timer = None
         self.now = self._loop.time()
-        for lane in list(self.open):
+        self.refusals_left = WAITING_PER_SWEEP
+        for lane in [*self.reserved, *self.open.difference(self.reserved)]:
             try:
                 lane.check_timeouts(self.now)
             except Exception as error:
                 lane.fail(error)
-        self.refusals_left = REFUSALS_PER_SWEEP
+        self.refusals_left = min(self.refusals_left, REFUSALS_PER_SWEEP)
         if self.open:
             self._timer = self._loop.call_later(self._every_s, self._sweep)
 
@@ -318,7 +326,25 @@ class Lane(asyncio.Protocol):
             if lanes.refusals_left <= 0:
                 return False
             lanes.refusals_left -= 1
-        return self._leave_lane()
+        return self._refuse()
+
+    def _refuse(self) -> bool:
+        """Refuse a hot request from beyond the limit here, at a fraction of aiohttp's cost. Hand any other over.
+
+        Always returns False, like ``_leave_lane``.
+        """
+        lanes, hot, buffer = self._lanes, self._lanes.hot, self._buffer
+        body_at = buffer.find(_END) + len(_END)
+        head = lanes.heads.read(buffer[:body_at]) if body_at <= HEAD_BYTES_MAX else None
+        if hot is None or head is None or len(buffer) < body_at + head.content_length:
+            return self._leave_lane()
+        del lanes.reserved[self]
+        exchange = hot.exchange(head, buffer[: body_at + head.content_length], self, self._pipeline)
+        exchange.refusal = lanes.no_place()
+        response = hot.response_to(exchange)
+        response.closes = True
+        self._add_reply(head, response)
+        return False
 
     def _leave_lane(self) -> bool:
         """Hand the connection to aiohttp if all earlier requests are answered; otherwise a later call will.
@@ -450,7 +476,6 @@ class Lane(asyncio.Protocol):
         waited_s, limits = now - self._since, self._lanes.limits
         if self in self._lanes.reserved:
             if _END in self._buffer.lstrip():  # It has waited for this sweep.
-                self._lanes.refusals_left += 1
                 self._serve_buffered()
             elif now - self._lanes.reserved[self] > RESERVED_S:
                 self.turn_away()

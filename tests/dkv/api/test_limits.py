@@ -256,3 +256,46 @@ async def test_a_flood_of_refusals_waits_for_the_sweep_and_probes_do_not(start_e
                 lanes._sweep()
                 assert (await reader.read()).startswith(b"HTTP/1.1 429 ")
                 assert lanes.refusals_left == protocol.REFUSALS_PER_SWEEP
+
+
+@pytest.mark.asyncio
+async def test_a_hot_request_from_beyond_the_limit_is_refused_without_aiohttp(start_edge: Any) -> None:
+    async with start_edge(limits=Limits(connections_max=1)) as edge:
+        lanes, handed_over = edge.server._lanes, []
+        by_aiohttp = [True] if lanes.hot is None else []
+        full, lanes.full = lanes.full, lambda is_reserved: handed_over.append(is_reserved) or full(is_reserved)
+        with closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]):
+            reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
+            with closing(writer):
+                writer.write(b"PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nX-Request-Id: r1\r\n")
+                writer.write(b"Content-Length: 1\r\n\r\n1" + GET)
+                head, _, body = (await reader.read()).partition(b"\r\n\r\n")
+            assert (head[9:12], b"Connection: close" in head, handed_over) == (b"429", True, by_aiohttp)
+            told = json.loads(body)
+            assert (told["code"], told["outcome"], told["request_id"]) == ("BUSY", "not_applied", "r1")
+            assert not lanes.reserved
+            assert (await edge.ask("GET", "/livez")).status == 200
+            assert handed_over == [*by_aiohttp, True]
+
+
+@pytest.mark.plain
+@pytest.mark.asyncio
+async def test_a_sweep_refuses_only_the_oldest_of_many_waiting_requests(start_edge, monkeypatch) -> None:
+    monkeypatch.setattr(protocol, "WAITING_PER_SWEEP", 3)
+    async with start_edge(limits=Limits(connections_max=1)) as edge:
+        lanes = edge.server._lanes
+        lanes._every_s, lanes.refusals_left = 3600.0, 0
+        with ExitStack() as stack:
+            _, *waiting = opened = [await asyncio.open_connection("127.0.0.1", edge.port) for _ in range(7)]
+            for _, writer in opened:
+                stack.enter_context(closing(writer))
+            for _, writer in waiting:
+                writer.write(GET)
+            assert (await edge.ask("GET", "/livez")).status == 200
+            for refused in (waiting[:3], waiting[3:]):
+                newer = list(lanes.reserved)[3:]
+                lanes._timer.cancel()
+                lanes._sweep()
+                assert (list(lanes.reserved), lanes.refusals_left) == (newer, 0)
+                for reader, _ in refused:
+                    assert (await reader.read()).startswith(b"HTTP/1.1 429 ")
