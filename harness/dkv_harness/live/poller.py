@@ -24,10 +24,11 @@ from dkv_harness.survey.status import Digest, NodeStatus
 from dkv_harness.survey.survey import Answers
 
 ANSWER_S = 1.0
-DUE_S = {"/status": 0.0, "/faults": 0.9, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
+DUE_S = {"/status": 0.0, "/faults": 0.4, shards.PATH: 0.4, "/nodes": 1.9, "/hashkv": 1.9, "/metrics": 1.9}
 """For each path, the age at which its answer is fetched again.
 
-``/metrics`` costs a node 4 ms, and the others well below 1 ms.
+``/metrics`` costs a node 4 ms, and the others well below 1 ms. Every calm poll asks for ``/faults``, because a leader
+counts as leading until its cuts are known.
 """
 STATUS_AGE_MAX_S = 1.5
 """How long a silent node is still shown with its last status, so that a busy machine does not look like a failure."""

@@ -151,10 +151,16 @@ def gaps(reigns: tuple[Leadership, ...], now_s: float) -> tuple[Gap, ...]:
 
 
 def _last_sign_s(reign: Leadership, poll: Poll) -> float:
-    """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended."""
+    """Return the latest of: when the leader was seen, when a follower heard from it, and when its process ended.
+
+    If the leader is cut off, only the nodes beyond the cut count. The leader and its side go on hearing from it.
+    """
+    beyond = {receiver for sender, receiver in poll.survey.cuts if sender == reign.leader}
     heard = [
         poll.at_s - (status.leader_contact_s or 0.0)
-        for status in poll.survey.statuses.values()
-        if status.leader is not None and (status.leader.id, status.term) == (reign.leader, reign.term)
+        for name, status in poll.survey.statuses.items()
+        if (name in beyond or not beyond)
+        and status.leader is not None
+        and (status.leader.id, status.term) == (reign.leader, reign.term)
     ]
     return max(reign.until_s, poll.ends.get(reign.leader, 0.0), *heard)

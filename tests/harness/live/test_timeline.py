@@ -26,6 +26,7 @@ def gaps(dashboard: Dashboard) -> list[tuple[float, float, bool, bool]]:
 
 FOLLOWERS = {name: status(name, "n1", contact_s=0.4) for name in ("n2", "n3")}
 DEAF = {name: status(name, None) for name in ("n2", "n3")}
+AROUND_N1, CLAIMING = links.around(["n1"], ["n1", "n2", "n3"]), {"n1": status("n1", "n1", contact_s=0.0)}
 
 
 @pytest.mark.parametrize(
@@ -38,6 +39,14 @@ DEAF = {name: status(name, None) for name in ("n2", "n3")}
         ([poll(10), poll(11, None, ended=KILLED), poll(11.2, "n2", 8, ended=KILLED)], [(10.0, 11.2, True, False)]),
         ([poll(10), poll(10.5, "n2", 8)], [(10.0, 10.5, False, False)]),
         ([poll(10), poll(10.5, "n2", 8, ended=KILLED, ends={"n1": 10.45})], [(10.45, 10.5, False, False)]),
+        (
+            [
+                poll(10),
+                poll(10.5, statuses=CLAIMING | FOLLOWERS, cuts=AROUND_N1),
+                poll(11.2, "n2", 8, statuses=CLAIMING, cuts=AROUND_N1),
+            ],
+            [(10.1, 11.2, True, False)],
+        ),
         ([poll(10), poll(11, None, statuses=DEAF), poll(12)], []),
         ([poll(10, None)], []),
         ([poll(10), poll(11, "n2", 8), poll(12 + KEPT_S, "n2", 8)], []),
@@ -49,6 +58,7 @@ DEAF = {name: status(name, None) for name in ("n2", "n3")}
         "seen",
         "between two looks",
         "its end was heard",
+        "cut off, and still claiming to lead",
         "it came back",
         "never",
         "long ago",
