@@ -40,7 +40,7 @@ _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark
 REMARK = 30
 """The width, in characters, that a remark needs to be readable."""
 RELAYED = {"delay": ("n1", "n2"), "delay-clients": ("n1", CLIENTS)}
-"""The kinds of faults that are tried through the packet relay (``systems.relay``), each with a link to try it on."""
+"""The kinds of faults that are tried through the packet relay (``injectors.relay``), each with a link to try it on."""
 _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE: "bold red"}
 
 
