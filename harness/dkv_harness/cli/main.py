@@ -206,6 +206,8 @@ def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
             return commands.carry_out(cluster, command, name, *words)
         with succession.following(cluster, meanwhile=name in commands.LASTING) as leaders:
             sentences = commands.carry_out(cluster, command, name, *words)
+            if name == "kill" and words[-1] in succession.ENDING_SIGNALS:
+                leaders.expect_end(node for act in command.acts for node in act.nodes)
         return sentences + leaders.sentences(min((act.began_s for act in command.acts), default=command.given_s))
 
     _act(view, run_dir, action)
@@ -241,7 +243,7 @@ def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
     "fault_ports",
     default=None,
     help=f"Give each new node a fault port (from {ports.LOW.fault} on, 127.0.0.1 only), by which `partition`, "
-    "`isolate`, `slow` and `heal` work: this is a testbed. [default: yes]",
+    "`isolate`, `slow-link` and `heal` work: this is a testbed. [default: yes]",
 )
 @click.option(
     "--gossip-key",
@@ -353,7 +355,8 @@ def _present(
         sentences.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
         sentences.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
     if exports := security.exports(run_dir, plan.roster):
-        sentences += ["the nodes want credentials; for your programs, and for `dkv` in other folders:", *exports]
+        where = "" if plan.roster.offset else " in other folders"
+        sentences += [f"the nodes want credentials; for your programs, and for `dkv`{where}:", *exports]
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
         "all_voters_s": serving.all_voters_s,

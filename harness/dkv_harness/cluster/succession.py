@@ -6,9 +6,10 @@ come here: their users measure the outage, and waiting would move the next event
 
 from __future__ import annotations
 
+import signal
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
@@ -25,6 +26,8 @@ SUCCESSOR_S = 5.0
 """How long a command waits for a successor. dkv notices a silent leader within 1.2 s, and etcd within 2 s."""
 POLL_PER_NODE_S = 0.005
 """The pause between two surveys, for each node. It is the precision of the reported time."""
+ENDING_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+"""The signals after which a leader still leads for a moment, while it hands over."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +49,11 @@ class Succession:
         self._led_s: dict[int, float] = {}
         """For each group, when the last survey began that found a leader."""
         self._changes: list[Change] = []
+        self._ending: set[str] = set()
+
+    def expect_end(self, names: Iterable[str]) -> None:
+        """Note that these nodes were told to end. A group that one of them leads still awaits its successor."""
+        self._ending.update(names)
 
     def see(self, survey: Survey, began_s: float, ended_s: float) -> None:
         """Take in the next survey, which was taken between these two times."""
@@ -60,8 +68,11 @@ class Succession:
 
     @property
     def is_pending(self) -> bool:
-        """Whether a group has no leader, but a majority that runs and is not cut apart."""
-        return any(electing(its) and (not its.cuts or its.can_lose >= 0) for its in self._groups.values())
+        """Whether a group's leader is ending, or a group has none but a majority that runs and is not cut apart."""
+        return any(
+            its.leader.name in self._ending if its.leader else electing(its) and (not its.cuts or its.can_lose >= 0)
+            for its in self._groups.values()
+        )
 
     def leaderless_s(self, acted_s: float) -> float | None:
         """Return the longest that a group can have been without a leader since ``acted_s``; None without a change."""

@@ -59,3 +59,12 @@ def test_the_successor_and_the_time_without_a_leader(surveys: tuple[Survey, ...]
 )
 def test_a_successor_is_awaited_only_while_a_majority_can_elect_one(survey: Survey, is_awaited: bool) -> None:
     assert followed(BEFORE, survey).is_pending is is_awaited
+
+
+@pytest.mark.parametrize(
+    ("ending", "survey", "is_awaited"), [("n1", BEFORE, True), ("n1", AFTER, False), ("n2", BEFORE, False)]
+)
+def test_a_successor_is_awaited_while_an_ending_node_still_leads(ending: str, survey: Survey, is_awaited: bool) -> None:
+    succession = followed(BEFORE, survey)
+    succession.expect_end([ending])
+    assert succession.is_pending is is_awaited
