@@ -280,3 +280,14 @@ def test_events_begin_with_the_first_command_and_elections_prolong_them() -> Non
 def test_an_application_that_hangs_for_good_never_recovers(routes: str, events: str) -> None:
     found = verdict(misbehaving("hangs", routes), "recovery<2s,failures<5%", events)
     assert (found.causes, [row.recovery_ms for row in found.costs]) == ({Cause.TERM}, [None, math.inf])
+
+
+@pytest.mark.parametrize("how", ["hangs", "fails"])
+def test_a_recovery_while_the_master_takes_the_faults_back_is_none(how: str) -> None:
+    plan, worker = plan_of(events="listed"), Ledger(END_S)
+    master = loaded(misbehaving(how), plan, by_workers=True)
+    master.stop()
+    worker.users["buy"] = Users()
+    worker.note(END_S + 3, 0.01, "POST", "buy", "")
+    master.add(json.loads(json.dumps(worker.take())))
+    assert judge(master, RESTART, plan).causes == {Cause.NO_RECOVERY}

@@ -65,6 +65,7 @@ class Ledger:
         self.reset_s = 0.0
         self.is_stopping = False
         self._frozen: Ledger | None = None
+        self._stopped: Ledger | None = None
         self.require(())
 
     def require(self, terms: Iterable[Term]) -> None:
@@ -111,6 +112,18 @@ class Ledger:
         frozen = self._frozen = copy(self)
         frozen.window, frozen.log, frozen.users = deepcopy((self.window, self.log, self.users))
         frozen.abandoned, frozen._frozen = [*self.abandoned], None
+
+    def stop(self) -> None:
+        """Note that the test stops. Its users may still send, and a master's workers do so until it has cleaned up."""
+        stopped = self._stopped = copy(self)
+        stopped.window, stopped.users, stopped.abandoned = copy(self.window), {**self.users}, [*self.abandoned]
+        stopped.window.failed_at, stopped.window.last_s = copy(self.window.failed_at), copy(self.window.last_s)
+        self.is_stopping = True
+
+    @property
+    def at_stop(self) -> Ledger:
+        """The ledger whose times of failures and successes, and whose open requests, are those of ``stop``."""
+        return self._stopped or self
 
     @property
     def measured(self) -> Ledger:

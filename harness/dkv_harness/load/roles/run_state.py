@@ -201,7 +201,7 @@ class Run(ABC):
     def _stop(self) -> None:
         self.tasks.kill(block=False)
         self.collect()
-        self.ledger.is_stopping = True
+        self.ledger.stop()
 
     def end(self, **_: Any) -> None:
         """Clean up after a test."""

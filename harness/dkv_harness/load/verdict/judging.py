@@ -122,7 +122,9 @@ def _of_events(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: 
 def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
     """Yield the failures that neither an event nor a term excuses."""
     before = failures.before_events(ledger.measured, happened.events, plan)
-    lasting = failures.lasting(ledger, happened.events, plan)
+    # The list's faults are taken back after the stop, so what recovers only then has not recovered from them.
+    ledgers = (ledger, ledger.at_stop) if plan.events else (ledger,)
+    lasting = max((failures.lasting(each, happened.events, plan) for each in ledgers), key=sum)
     if happened.own_exit_code == 0 and not plan.events:
         before, lasting = before._replace(reported=0), lasting._replace(reported=0)
     failed, rows = sum(before), [row for _, row in event_costs.numbered(costs[:1]) if row.command != REST]
