@@ -57,6 +57,9 @@ class Visitor(User):
             gevent.sleep(1)
         raise_if("slow on_stop")
 
+if HOW == "own run":  # As Locust's users of a pytest file have.
+    Visitor.run = lambda self: (self.on_start(), report(), raise_if("own run"))
+
 events.request.add_listener(lambda **_: raise_if("request listener"))
 events.quitting.add_listener(lambda **_: raise_if("quitting listener"))
 
@@ -66,7 +69,7 @@ def register(environment, **_):
 
 @events.spawning_complete.add_listener
 def greet(**_):
-    if not env.parsed_options.worker and env.parsed_options.processes:
+    if "env" in globals() and not env.parsed_options.worker and env.parsed_options.processes:
         env.runner.send_message("hello")
 """
 IMPORT = "import dkv_harness.load.dkv_users\n"
@@ -85,6 +88,7 @@ ONE, WORKERS = (), ("--processes", "1")
         ("timeout", ONE, "a user raised an exception: Timeout: 0.01 seconds"),
         ("timeout", WORKERS, "a user raised an exception: Timeout: 0.01 seconds"),
         ("on_start", ONE, "locustfile MISSED"),
+        ("own run", ONE, "a user raised an exception: ValueError: own run"),
         ("on_stop of a task set", ONE, "a user raised an exception: ValueError: on_stop"),
         ("slow on_stop", WORKERS, "a user raised an exception: ValueError: slow on_stop"),
         ("request listener", ONE, "a listener or a greenlet raised"),

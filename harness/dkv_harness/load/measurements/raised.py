@@ -72,7 +72,12 @@ def install() -> None:
     user: Any = locust.User
     task_set: Any = locust.TaskSet
     runner: Any = locust.runners.Runner
-    run_tasks, register = task_set.run, runner.register_message
+    start, run_tasks, register = user.start, task_set.run, runner.register_message
+
+    @wraps(start)
+    def start_noting(started: Any, group: Any) -> Any:
+        started.run = RAISED.noting(USER, started.run)  # A class may have its own, as the users of pytest files do.
+        return start(started, group)
 
     @wraps(run_tasks)
     def run_noting_on_stop(tasks: Any) -> None:
@@ -86,4 +91,4 @@ def install() -> None:
     def register_noting(runner: Any, msg_type: str, listener: Callable[..., Any], *more: Any, **options: Any) -> None:
         register(runner, msg_type, RAISED.noting(LISTENER, listener), *more, **options)
 
-    user.run, task_set.run, runner.register_message = RAISED.noting(USER, user.run), run_noting_on_stop, register_noting
+    user.start, task_set.run, runner.register_message = start_noting, run_noting_on_stop, register_noting
