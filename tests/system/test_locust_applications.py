@@ -31,6 +31,8 @@ pytestmark = pytest.mark.slow
 class Shop(ThreadingHTTPServer):
     """A path is an order: ``/hang`` and ``/fail`` do so while ``is_broken()``. ``/stall`` and ``/drip`` are streams."""
 
+    request_queue_size = 128  # All users connect at once. One that finds the queue full waits for seconds.
+
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Order)
         self.asked, self.closing, self.is_broken = Counter[str](), threading.Event(), lambda: True
