@@ -8,6 +8,7 @@ from aiohttp import ClientSession, web
 
 from dkv import FEATURE_LEVEL, errors
 from dkv.client import AsyncClient, Client, Retry
+from dkv.client.requests.advice import WAIT_LONGER
 from dkv.protocol.error_body import FIELDS
 from tests.dkv.api.conftest import start_edge  # noqa: F401 - a fixture
 from tests.system.processes import eventually
@@ -81,7 +82,8 @@ async def check_clients(status, body):
         got = {"error": error.message, "code": error.code, "outcome": error.outcome, "retryable": error.retryable}
         got |= {"leader": error.leader and {"id": error.leader.id, "rest": error.leader.rest}}
         got |= {"retry_after_s": error.retry_after_s, "request_id": error.request_id, **error.details}
-        assert got == {"leader": None, "retry_after_s": None, **body}
+        in_python = body["error"].replace("Ask with wait=SECONDS to be given it in turn.", WAIT_LONGER)
+        assert got == {"leader": None, "retry_after_s": None, **body, "error": in_python}
 
 
 async def test_the_refusals_of_a_running_node(start):
