@@ -117,6 +117,7 @@ def test_a_missing_temporary_directory_is_no_damage(stopped, monkeypatch):
     refusal(stopped, StartupError, "set TMPDIR")
 
 
+@pytest.mark.plain
 def test_a_long_log_is_split_into_segments(killed, monkeypatch):
     monkeypatch.setattr(log_files, "PORTION_ENTRIES", 3)
     monkeypatch.setattr(log_files, "SEGMENT_BYTES", 5000)

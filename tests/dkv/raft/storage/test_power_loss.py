@@ -104,6 +104,7 @@ def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives):
 # ---- mistakes are found out
 
 
+@pytest.mark.plain
 def test_a_log_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_lives):
     careless = {"mutant": "no_sync_of_the_log", "turns": 3}
     kept, (directory, promised) = run_lives([{"disk": disk, **careless} for disk in ({}, VOLATILE)])
