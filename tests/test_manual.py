@@ -82,6 +82,7 @@ def missing_sources(text: str) -> list[str]:
     paths = [word for word in words if word.endswith(".py") or word.startswith(tuple(f"{top}/" for top in TOPS))]
     modules = re.findall(r"python -m ((?:tests|dkv|dkv_harness)\b[\w.]*)", text)
     known = source_paths() | {"syncobj.py"}  # of the library pysyncobj
+    known |= set(re.findall(r"Save this as `([\w.]+)`", text))  # the reader's own files
     missing = [path for path in paths if path.rstrip("/") not in known]
     for module in modules:
         path = module.replace(".", "/")
