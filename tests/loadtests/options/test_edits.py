@@ -25,19 +25,23 @@ def test_an_edited_rate_is_followed_and_noted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("before", "name", "value"),
+    ("before", "name", "value", "why"),
     [
-        ({"dkv_rate": "50"}, "dkv_rate", "fast"),
-        ({"dkv_rate": "50"}, "dkv_rate", ""),
-        ({}, "dkv_rate", "50"),
-        ({"dkv_rate": "50", "dkv_find_limit": True}, "dkv_rate", "60"),
-        ({}, "dkv_keys", 7),
+        ({"dkv_rate": "50"}, "dkv_rate", "fast", "expected requests a second"),
+        ({"dkv_rate": "50"}, "dkv_rate", "", "began with a rate"),
+        ({}, "dkv_rate", "50", "began without a rate"),
+        ({"dkv_rate": "50", "dkv_find_limit": True}, "dkv_rate", "60", "--dkv-find-limit chooses"),
+        ({"dkv_events": "churn"}, "dkv_rate", "60", "events compare"),
+        ({}, "dkv_keys", 7, "needs a new test"),
     ],
 )
-def test_an_edit_that_cannot_take_effect_is_told_once_and_undone(before: dict, name: str, value: object) -> None:
+def test_an_edit_that_cannot_take_effect_is_told_once_and_undone(
+    before: dict, name: str, value: object, why: str
+) -> None:
     edits = Edits(options := flags.completed(Namespace(**before)))
     began, rate_per_s = dict(vars(options)), edits.rate_at(0)
     setattr(options, name, value)
     (told,) = edits.follow()
     assert told.startswith(f"--{name.replace('_', '-')} ")
+    assert why in told
     assert (vars(options), edits.rate_at(1), list(edits.follow())) == (began, rate_per_s, [])

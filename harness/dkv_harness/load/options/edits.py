@@ -62,10 +62,14 @@ class Edits:
                 yield f"{error}; this test goes on as before"
 
     def _change_rate(self, text: str) -> None:
-        if not self._fixed["events"] and (not text or not self.rates[-1] or self._fixed["find_limit"]):
-            raise ValueError("--dkv-rate needs a new test to be added, to be removed, or to begin a search elsewhere")
         if self._fixed["events"]:
             raise ValueError("--dkv-rate cannot change, because events compare windows at one rate")
+        if self._fixed["find_limit"]:
+            raise ValueError("--dkv-rate cannot change, because --dkv-find-limit chooses the rates")
+        if not self.rates[-1]:
+            raise ValueError("--dkv-rate cannot be set now, because this test began without a rate")
+        if not text:
+            raise ValueError("--dkv-rate cannot be left empty, because this test began with a rate")
         self._rate_per_s, self._stages = flags.parse_rate(text)
         self._ramp_began_s = None
         self.rates.append(text)
