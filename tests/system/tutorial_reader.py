@@ -3,8 +3,10 @@
 import json
 import os
 import re
+import signal
 import subprocess
 import sys
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -81,6 +83,22 @@ class Reader:
             text=True,
             timeout=3 * PATIENCE_S,
         )
+
+    @contextmanager
+    def started(self, command):
+        """Leave a command running in a terminal, until Ctrl-C after the block. Yields the file with its output."""
+        told = self.folder / "terminal.txt"
+        words = ["bash", "-c", SHELL + self._with_addresses(command)]
+        with told.open("wb") as output:
+            pipes = {"stdin": subprocess.DEVNULL, "stdout": output, "stderr": output}
+            with subprocess.Popen(words, cwd=self.folder, env=self.environment, process_group=0, **pipes) as process:
+                try:
+                    yield told
+                    os.killpg(process.pid, signal.SIGINT)
+                    process.wait(PATIENCE_S)
+                finally:
+                    with suppress(ProcessLookupError):
+                        os.killpg(process.pid, signal.SIGKILL)
 
     def _adopt_addresses(self):
         nodes = json.loads(self.typed("dkv-harness status -o json"))["nodes"]
