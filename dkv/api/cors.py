@@ -104,7 +104,7 @@ class Cors:
                 "that is started with that origin in --cors-origin serves the page."
             )
 
-    def mark(self, exchange: Exchange, response: Response) -> None:
+    def add_headers(self, exchange: Exchange, response: Response) -> None:
         """Add the headers that let an admitted page read the reply, even an error."""
         if self._origins and self.admits(exchange):
             allowed = ANY if self._any else f"{exchange.headers[ORIGIN]}\r\nVary: Origin"

@@ -229,8 +229,8 @@ class Exchange:
         node = f" (forwarded by {self.headers[FORWARDED_BY][:64]!r})" if FORWARDED_BY in self.headers else ""
         return f"{self.client()}{token}{node}"
 
-    async def take_turn(self, bulk: Bulk, job: Job | None, timeout_s: float) -> None:
-        """Wait until the request's work may begin, unless it is cheap or has its turn already.
+    async def wait_for_share(self, bulk: Bulk, job: Job | None, timeout_s: float) -> None:
+        """Wait until the request's work may begin, unless it is cheap or has its share of the work already.
 
         Raises ``Busy``, or ``ConnectionError`` if no reply can be sent any more.
         """

@@ -134,7 +134,7 @@ class Guard:
             self._metrics.anonymous_requests += 1
 
     def renew_grant(self, exchange: Exchange) -> None:
-        """Check the token again after a wait for a body or a turn, since it may have been revoked meanwhile."""
+        """Check the token again after a wait for a body or in the queue, since it may have been revoked meanwhile."""
         exchange.grant = self.grant_of(exchange.headers.get(AUTHORIZATION, ""))
 
     async def admit(self, exchange: Exchange, need: Need, timeout_s: float) -> None:

@@ -96,7 +96,7 @@ class Handling:
         admission = self.admission
         admission.leave(exchange.reserved_bytes)
         if exchange.work is not None:
-            self.end_turn(exchange, has_succeeded=has_succeeded)
+            self.release_share(exchange, has_succeeded=has_succeeded)
         elif has_succeeded:
             admission.bulk.window.cheap_count += 1
         if exchange.memory is not None:
@@ -104,7 +104,7 @@ class Handling:
         if admission.draining and admission.is_idle:
             self.drained.set()
 
-    def end_turn(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
+    def release_share(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
         """Give back a large request's share of the work."""
         if exchange.work is not None:
             bulk, job, exchange.work = self.admission.bulk, exchange.work, None
@@ -135,7 +135,7 @@ class Handling:
         """
         if self.admission.draining or self.admission.stops_announced:
             response.closes = True
-        self._cors.mark(exchange, response)
+        self._cors.add_headers(exchange, response)
         now = self._clock.now()
         duration_s = now - exchange.started - exchange.waited_s
         exchange.meter.observe(exchange.method, response.status, duration_s)

@@ -20,7 +20,7 @@ JSON cannot hold bytes, and there are two ways to return them:
 - The commands and routes that dkv's first release had return bytes only with ``encoding=base64``. Otherwise they
   refuse, so that a client of that release cannot mistake the base64 for the value. With that parameter text is base64
   too, and ``type`` says whether the value is text or bytes.
-- All later routes use the form ``MARKED``: text is returned as it is, and bytes as base64 with ``encoding`` and
+- All later routes use the form ``TYPED``: text is returned as it is, and bytes as base64 with ``encoding`` and
   ``type``.
 """
 
@@ -69,7 +69,7 @@ class Form(msgspec.Struct, frozen=True, gc=False):
 
 
 PLAIN: Final = Form()
-MARKED: Final = Form("bytes")
+TYPED: Final = Form("bytes")
 
 
 encode: Final = msgspec.json.Encoder().encode

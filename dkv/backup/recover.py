@@ -36,7 +36,7 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.net.handshake import HandshakeRefused, Refusal
 from dkv.net.strangers import prove
 from dkv.raft.contracts import Damaged
-from dkv.raft.storage.closed_replicas import MARK
+from dkv.raft.storage.closed_replicas import CLOSED_PREFIX
 from dkv.raft.storage.directory_lock import DirectoryLock
 from dkv.raft.storage.log_files import read_blocks
 from dkv.raft.storage.salvage import choose
@@ -148,7 +148,7 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
         machine.applied_index + 1, encode_batch(Batch(machine.clock_ms, [Command(Op.SET, lost.KEY, lost.encode(left))]))
     )
     with _locked_for_writing(node) as lock, ExitStack() as stack:
-        superseded = [*directory.glob("checkpoint-*"), *directory.glob(f"{MARK}*")]
+        superseded = [*directory.glob("checkpoint-*"), *directory.glob(f"{CLOSED_PREFIX}*")]
         superseded += [directory / name for name in _MEMBER_FILES]
         storage = None
         with _old_files_saved(node, superseded):

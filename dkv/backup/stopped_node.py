@@ -174,9 +174,9 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
     copies = {group: Copy(log.logs.get(group) or unknown_log({}), whole.get(group, [])) for group in sorted(seen)}
     if HOME not in copies and not found:
         raise StartupError(_never_a_member(directory))
-    marks = ClosedReplicas(source, files)
+    closed_replicas = ClosedReplicas(source, files)
     for group, (remains, checkpoints) in copies.items():
-        if remains.is_end_proven and group not in marks and _is_older_copy(copies[group], identity):
+        if remains.is_end_proven and group not in closed_replicas and _is_older_copy(copies[group], identity):
             found.append(f"the log of group {group} ends before its checkpoint")
         elif not verdict:
             continue
@@ -189,7 +189,7 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
         source=source,
         identity=identity,
         copies=copies,
-        closed=frozenset(group for group in copies if group in marks),
+        closed=frozenset(group for group in copies if group in closed_replicas),
         seen=seen,
         knows_groups=knows_groups,
         damage=found,

@@ -103,8 +103,8 @@ class Download:
         """
         nodes = list(self._options.nodes) if direct else self._discover()
         errors: list[DkvError] = []
-        for turn in range(ROUNDS):
-            if turn and nodes:
+        for attempt in range(ROUNDS):
+            if attempt and nodes:
                 time.sleep(self._left_s(PAUSE_S))
             for node in list(nodes):
                 if errors:

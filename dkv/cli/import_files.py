@@ -47,7 +47,7 @@ because quotes are escaped there.
 
 def foreign_format(sample: bytes) -> str:
     """Return the format of a file that begins with ``sample`` and how to import it, or "" if it is unknown."""
-    return next((what for mark, what in _FOREIGN if re.search(mark, sample[:SAMPLE_BYTES])), "")
+    return next((what for pattern, what in _FOREIGN if re.search(pattern, sample[:SAMPLE_BYTES])), "")
 
 
 def lines_of(file: BinaryIO) -> Iterator[bytes]:

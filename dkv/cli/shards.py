@@ -62,9 +62,9 @@ def _group_rows(table: Mapping[str, Any]) -> list[dict[str, Any]]:
 
 
 def _place(group: Mapping[str, Any]) -> dict[str, Any]:
-    marks = dict.fromkeys(group["replicas"], "")
-    marks |= dict.fromkeys(group["adding"], "+") | dict.fromkeys(group["removing"], "-")
-    return {"leader": _leader_of(group), "replicas": " ".join(marks[name] + name for name in sorted(marks))}
+    signs = dict.fromkeys(group["replicas"], "")
+    signs |= dict.fromkeys(group["adding"], "+") | dict.fromkeys(group["removing"], "-")
+    return {"leader": _leader_of(group), "replicas": " ".join(signs[name] + name for name in sorted(signs))}
 
 
 def _leader_of(group: Mapping[str, Any]) -> str | None:

@@ -282,8 +282,8 @@ class AsyncClient(Configured):
         If a renewal comes too late, ``on_lost`` is called in the event loop, and both ``lock.check()`` and leaving the
         block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
 
-        ``on_lost`` may be a coroutine function. Tasks may share the result as they would an ``asyncio.Lock``. Each turn
-        is a new grant with its own token.
+        ``on_lost`` may be a coroutine function. Tasks may share the result as they would an ``asyncio.Lock``. Each
+        acquisition is a new grant with its own fencing token.
         """
         terms = Terms.of(name, ttl, timeout, label)
         return AsyncLock(terms, self._ask, self._blocking, on_lost, self._renewals, self._resources)
@@ -295,7 +295,7 @@ class AsyncClient(Configured):
 
         Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
         process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
-        write the key is left alone, ``is_lost`` turns true, and ``on_lost`` is called in the event loop. It may be a
+        write the key is left alone, ``is_lost`` becomes true, and ``on_lost`` is called in the event loop. It may be a
         coroutine function.
         """
         return AsyncEphemeral(
@@ -516,14 +516,14 @@ class AsyncClient(Configured):
             return done.value
 
     async def _run_large(self, key: object, build: Callable[[], Call[T]]) -> T:
-        """Build a large call only once it has its turn.
+        """Build a large call only once it is admitted.
 
         Building hundreds at once would block the event loop for seconds, in which the calls in flight would time out.
         """
         session, resources, timeout_s = self._session, await self._resources(), self._session.timeout_s
         group = session.group_of(key) if isinstance(key, str) and key.isprintable() else 0
         queue, arrived_at = resources.admission.queue(group, UNBUILT), self._clock()
-        began_at = arrived_at if queue.enter() else await self._wait_for_turn(resources.pool, queue, timeout_s)
+        began_at = arrived_at if queue.enter() else await self._wait_for_admission(resources.pool, queue, timeout_s)
         try:
             if (left_s := timeout_s - (began_at - arrived_at)) <= 0:
                 raise queue.refusal()
@@ -543,7 +543,7 @@ class AsyncClient(Configured):
         began_at, queue = clock(), session.queue(resources.admission, call)
         deadline, has_waited = began_at + timeout_s, False
         if queue is not None and not queue.enter():
-            began_at, has_waited = await self._wait_for_turn(pool, queue, timeout_s), True
+            began_at, has_waited = await self._wait_for_admission(pool, queue, timeout_s), True
         exchanges: list[Exchange] = []
         operation = None
         try:
@@ -581,21 +581,21 @@ class AsyncClient(Configured):
                     queue.record(clock() - began_at)
                 queue.leave(clock())
 
-    async def _wait_for_turn(self, pool: Pool, queue: Queue, timeout_s: float) -> float:
+    async def _wait_for_admission(self, pool: Pool, queue: Queue, timeout_s: float) -> float:
         """Wait until the call is admitted, and return the clock's time at that moment. Raises ``Timeout``."""
-        turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        ticket = Ticket(self._clock(), timeout_s, partial(wake, turn))
+        admitted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        ticket = Ticket(self._clock(), timeout_s, partial(wake, admitted))
         queue.waiting.append(ticket)
-        sleepers = pool.wake_after(ticket.timeout_s, turn)
+        sleepers = pool.wake_after(ticket.timeout_s, admitted)
         try:
-            await turn
+            await admitted
             if not ticket.is_admitted:
                 raise queue.refusal()
         except BaseException:
             queue.withdraw(ticket, self._clock())
             raise
         finally:
-            sleepers.discard(turn)
+            sleepers.discard(admitted)
         return self._clock()
 
     async def _send_probes(self, session: Session) -> None:

@@ -265,7 +265,7 @@ class Client(Configured):
         session, timeout_s = self._session, math.inf if timeout is None else arguments.timeout("timeout", timeout)
         with self._lock:
             watching = session.watching(prefix, token, key, timeout_s)
-        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s, self._pool.turns)
+        return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s, self._pool.permits)
 
     def txn(self, *, idempotent: bool | None = None) -> Txn[TxnResult]:
         """Begin a transaction: ``client.txn().compare(…).then(…).otherwise(…).commit()``."""
@@ -292,7 +292,8 @@ class Client(Configured):
         If a renewal comes too late, ``on_lost`` is called from another thread, and both ``lock.check()`` and leaving
         the block raise ``LockLost``. Pass the fencing token ``lock.token`` to whatever the lock guards.
 
-        Threads may share the result as they would a ``threading.Lock``. Each turn is a new grant with its own token.
+        Threads may share the result as they would a ``threading.Lock``. Each acquisition is a new grant with its own
+        fencing token.
         """
         return Lock(Terms.of(name, ttl, timeout, label), self._ask, on_lost, self._renewals, lambda: self._waits)
 
@@ -303,7 +304,7 @@ class Client(Configured):
 
         Entering sets the key. It is renewed in the background, set again if it is gone, and deleted at the end. If this
         process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
-        write the key is left alone, ``is_lost`` turns true, and ``on_lost`` is called from another thread.
+        write the key is left alone, ``is_lost`` becomes true, and ``on_lost`` is called from another thread.
         """
         return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost, self._renewals)
 
@@ -497,11 +498,11 @@ class Client(Configured):
             began_at, queue = clock(), session.queue(self._admission, call)
             operation = session.operation(call, only, began_at + timeout_s)
             if queue is not None and not queue.enter():
-                turn = threading.Lock()
-                turn.acquire()
-                queue.waiting.append(ticket := Ticket(began_at, timeout_s, turn.release))
+                admitted = threading.Lock()
+                admitted.acquire()
+                queue.waiting.append(ticket := Ticket(began_at, timeout_s, admitted.release))
         if queue is not None and ticket is not None:
-            began_at = self._wait_for_turn(queue, ticket, turn)
+            began_at = self._wait_for_admission(queue, ticket, admitted)
         try:
             with self._lock:
                 step = operation.start(began_at)
@@ -544,10 +545,10 @@ class Client(Configured):
             if ended is not None or timeout_s <= 0:
                 return ended
 
-    def _wait_for_turn(self, queue: Queue, ticket: Ticket, turn: threading.Lock) -> float:
+    def _wait_for_admission(self, queue: Queue, ticket: Ticket, admitted: threading.Lock) -> float:
         """Wait until the call is admitted, and return the clock's time at that moment. Raises ``Timeout``."""
         try:
-            if not (turn.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
+            if not (admitted.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
                 raise queue.refusal()
         except BaseException:
             with self._lock:

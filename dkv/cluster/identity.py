@@ -4,10 +4,10 @@ The *incarnation* is the random suffix in an identity such as ``n1.3f9a2c1b``. I
 empty data directory. A wiped node is thus a new voter, so no identity ever votes twice in a term.
 
 If a cluster began with another's data, its id shows that lineage. ``OWN`` below is the cluster's own unique id, and a
-*mark* is the last eight digits of another cluster's ``OWN``:
+*suffix* is the last eight digits of another cluster's ``OWN``:
 
-- ``OWN-from-MARK``: ``dkv restore`` copied the data of the marked cluster.
-- ``OWN-after-MARK-…``: ``dkv recover`` made this cluster, and it replaces the marked clusters.
+- ``OWN-from-SUFFIX``: ``dkv restore`` copied the data of the cluster with that suffix.
+- ``OWN-after-SUFFIX-…``: ``dkv recover`` made this cluster, and it replaces the clusters with those suffixes.
 
 Because the lineage is part of the id, every joiner learns it, and a handshake that proves the id proves it too.
 """
@@ -59,8 +59,8 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def origin(self) -> str:
-        """The mark of the cluster with whose data this one began. It is empty for one that began without data."""
-        return next(iter(_marks(self.cluster, _RESTORED) + _marks(self.cluster, _RECOVERED)), "")
+        """The suffix of the cluster with whose data this one began. It is empty for one that began without data."""
+        return next(iter(_suffixes(self.cluster, _RESTORED) + _suffixes(self.cluster, _RECOVERED)), "")
 
 
 def draw(name: str) -> str:
@@ -75,13 +75,13 @@ def founding(name: str, identity: str, wall_ms: int) -> Identity:
 
 def restoring(name: str, origin: str, wall_ms: int) -> Identity:
     """Return the identity of the first node of a cluster restored from ``origin``'s data. ``origin`` may still run."""
-    return _first_node(name, _draw_cluster(wall_ms) + _RESTORED + _mark(origin))
+    return _first_node(name, _draw_cluster(wall_ms) + _RESTORED + _suffix(origin))
 
 
 def recovering(name: str, former: str, wall_ms: int) -> Identity:
     """Return the identity of the first node of a cluster that replaces ``former`` and the clusters that it replaced."""
-    marks = [_mark(former), *_marks(former, _RECOVERED)][:REPLACED_MAX]
-    return _first_node(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(marks))
+    suffixes = [_suffix(former), *_suffixes(former, _RECOVERED)][:REPLACED_MAX]
+    return _first_node(name, _draw_cluster(wall_ms) + _RECOVERED + "-".join(suffixes))
 
 
 def _first_node(name: str, cluster: str) -> Identity:
@@ -102,7 +102,7 @@ def is_recovered(cluster: str) -> bool:
 
 def replaces(cluster: str, other: str) -> bool:
     """Whether ``cluster`` was recovered from ``other``, directly or indirectly. ``cluster`` may be any text."""
-    return is_recovered(cluster) and _mark(other) in _marks(cluster, _RECOVERED)
+    return is_recovered(cluster) and _suffix(other) in _suffixes(cluster, _RECOVERED)
 
 
 def own_part(cluster: str) -> str:
@@ -110,13 +110,13 @@ def own_part(cluster: str) -> str:
     return cluster.partition("-")[0]
 
 
-def _mark(cluster: str) -> str:
+def _suffix(cluster: str) -> str:
     return own_part(cluster)[-2 * _RANDOM_BYTES :]
 
 
-def _marks(cluster: str, kind: str) -> list[str]:
-    marks = cluster.partition(kind)[2]
-    return marks.split("-") if marks else []
+def _suffixes(cluster: str, kind: str) -> list[str]:
+    suffixes = cluster.partition(kind)[2]
+    return suffixes.split("-") if suffixes else []
 
 
 def is_older(cluster: str, other: str) -> bool:

@@ -91,13 +91,13 @@ class Membership:
         clock: Clock,
         call: Call,
         remember: Callable[[list[MemberInfo]], None],
-        mark_not_alone: Callable[[], None] | None = None,
+        record_not_alone: Callable[[], None] | None = None,
         value_bytes_max: int = 0,
     ) -> None:
         """``remember`` stores the members for the next start.
 
-        ``mark_not_alone`` is given if this node is alone in the cluster that it founded. It is called before the first
-        joiner is admitted, and records on disk that the node is no longer alone.
+        ``record_not_alone`` is given if this node is alone in the cluster that it founded. It is called before the
+        first joiner is admitted, and records on disk that the node is no longer alone.
         """
         self._host, self._replica, self._store = host, replica, store
         self._directory, self._links, self._gossip = directory, links, gossip
@@ -113,7 +113,7 @@ class Membership:
         self._removed: set[NodeId] = set()
         """The members that this node has removed, and that gossip does not yet count as left."""
         self._closed = False
-        self._mark_not_alone = mark_not_alone
+        self._record_not_alone = record_not_alone
         self._value_bytes_max = value_bytes_max
         self._gives_way = False
         self._reminders = Reminders()
@@ -214,7 +214,7 @@ class Membership:
         async with self._one_change(deadline) as progress:
             check_version(joiner.name, request.version, self._replica.machine.feature_level)
             self._refuse_copy(joiner)
-            self._mark_multi_node()
+            self._record_multi_node()
             # Write the founder's own row before another node can take the leadership from it.
             await self.write_me(deadline)
             for former in self._directory.named(joiner.name):
@@ -239,14 +239,14 @@ class Membership:
         """Whether this node founded the cluster, and no other node has ever been a member."""
         # An older version admits members without recording that, so the rows are checked as well.
         rows = {member.identity for member in members_in(self._rows)}
-        return self._mark_not_alone is not None and not rows - {self._directory.me.identity}
+        return self._record_not_alone is not None and not rows - {self._directory.me.identity}
 
-    def _mark_multi_node(self) -> None:
+    def _record_multi_node(self) -> None:
         if self._gives_way:
             raise NotReady("This node is about to join another cluster. Nothing was changed; ask again in a moment.")
-        if self._mark_not_alone is not None:
-            self._mark_not_alone()
-            self._mark_not_alone = None
+        if self._record_not_alone is not None:
+            self._record_not_alone()
+            self._record_not_alone = None
 
     def give_way(self) -> bool:
         """Stop admitting joiners, so that this node can abandon its cluster and join another.

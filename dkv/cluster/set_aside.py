@@ -22,7 +22,7 @@ import msgspec
 
 from dkv.cluster.damage import TRACES, VERDICT
 from dkv.errors import StartupError
-from dkv.raft.storage.closed_replicas import MARK
+from dkv.raft.storage.closed_replicas import CLOSED_PREFIX
 from dkv.raft.storage.data_directory import default_reserve_bytes
 from dkv.raft.storage.storage import LOG_NAMES
 from dkv.runtime.files import OS_FILES, Files, replace_file
@@ -33,7 +33,7 @@ RECORD: Final = "about.json"
 
 FOLDER: Final = "set-aside-"
 
-DATA: Final = (*LOG_NAMES, *TRACES, VERDICT, MARK)
+DATA: Final = (*LOG_NAMES, *TRACES, VERDICT, CLOSED_PREFIX)
 """The name prefixes of the files that are moved. Other files belong to no cluster, or not to dkv (``lost+found``).
 Gossip's file of known members is not moved either, so a node that is started on the subfolder for inspection does not
 contact the other nodes.

@@ -1,4 +1,4 @@
-"""Injected link faults: rules by peer and direction, and the *lanes* (delay queues) that apply them to traffic.
+"""Injected link faults: rules by peer and direction, and the *shapers* (delay queues) that apply them to traffic.
 
 A rule names a peer (``n2``, in any incarnation) and a direction, ``send`` or ``receive``. It applies to all traffic
 that goes that way: messages, keep-alives and handshakes. ``messages`` adds rules for single message types, as in
@@ -143,7 +143,7 @@ class Transport(Protocol):
     def abort(self) -> None: ...
 
 
-class Lane:
+class Shaper:
     """Applies the faults to one direction of one link. Its items are callbacks, which a timer calls when due."""
 
     def __init__(self, rng: random.Random, clock: Clock, course: Course) -> None:
@@ -152,7 +152,7 @@ class Lane:
         self._pipe: Sorter[Callable[[], object]] = Sorter(rng, course)
         self._timer: asyncio.TimerHandle | None = None
         self.is_straight = self._pipe.is_straight
-        """Whether the lane has no effect now, so that callers may bypass it. It is stored, as each message asks."""
+        """Whether the shaper has no effect now, so that callers may bypass it. It is stored, as each message asks."""
 
     @property
     def is_cut(self) -> bool:
@@ -197,7 +197,7 @@ class Lane:
 
 
 class LinkFaults:
-    """One node's link faults, and the lanes that apply them."""
+    """One node's link faults, and the shapers that apply them."""
 
     def __init__(
         self,
@@ -211,7 +211,7 @@ class LinkFaults:
         self.name_of, self._names = name_of, names
         self._rng, self._clock = rng, clock if clock is not None else MonotonicClock()
         self._rules: dict[str, _Rules] = {}
-        self._lanes: dict[Lane, tuple[str, Direction]] = {}
+        self._shapers: dict[Shaper, tuple[str, Direction]] = {}
         self._effects: dict[str, dict[str, int]] = {}
         self._held_open: deque[tuple[str, Transport]] = deque()
         self._watchers: dict[Callable[[], None], None] = {}
@@ -231,8 +231,8 @@ class LinkFaults:
                     known = ", ".join(self._names) or "none that can be told apart"
                     raise BadRequest(f"No message is called {message!r}; there are {known}. No fault was changed.")
         self._rules = rules
-        for lane, (name, direction) in list(self._lanes.items()):
-            lane.reshape(self.shape(name, direction))
+        for shaper, (name, direction) in list(self._shapers.items()):
+            shaper.reshape(self.shape(name, direction))
         for watcher in list(self._watchers):
             if watcher in self._watchers:  # An earlier watcher may have removed it.
                 watcher()
@@ -252,8 +252,8 @@ class LinkFaults:
     def effects(self) -> dict[str, dict[str, int]]:
         """Return, by peer, how often each effect (such as ``send lost``) has occurred since the node started."""
         total = {name: dict(counts) for name, counts in self._effects.items()}
-        for lane, (name, direction) in self._lanes.items():
-            _add(total.setdefault(name, {}), direction, lane)
+        for shaper, (name, direction) in self._shapers.items():
+            _add(total.setdefault(name, {}), direction, shaper)
         return {name: counts for name, counts in total.items() if counts}
 
     # ---- called by the links
@@ -276,17 +276,17 @@ class LinkFaults:
         while self.is_cut(name):
             await self._changed.wait()
 
-    def lane(self, name: str, direction: Direction) -> Lane:
-        """Create a lane. Release it with ``close_lane``."""
-        lane = Lane(self._rng, self._clock, self.shape(name, direction))
-        self._lanes[lane] = (name, direction)
-        return lane
+    def shaper(self, name: str, direction: Direction) -> Shaper:
+        """Create a shaper. Release it with ``close_shaper``."""
+        shaper = Shaper(self._rng, self._clock, self.shape(name, direction))
+        self._shapers[shaper] = (name, direction)
+        return shaper
 
-    def close_lane(self, lane: Lane) -> None:
-        """Release a lane, and drop what is in transit on it."""
-        name, direction = self._lanes.pop(lane)
-        _add(self._effects.setdefault(name, {}), direction, lane)
-        lane.clear()
+    def close_shaper(self, shaper: Shaper) -> None:
+        """Release a shaper, and drop what is in transit on it."""
+        name, direction = self._shapers.pop(shaper)
+        _add(self._effects.setdefault(name, {}), direction, shaper)
+        shaper.clear()
 
     def watch(self, watcher: Callable[[], None]) -> None:
         """``watcher`` is called after each change of the rules, until ``unwatch``."""
@@ -316,8 +316,8 @@ class LinkFaults:
                 transport.abort()
 
 
-def _add(counts: dict[str, int], direction: Direction, lane: Lane) -> None:
-    for effect, count in lane.effects.items():
+def _add(counts: dict[str, int], direction: Direction, shaper: Shaper) -> None:
+    for effect, count in shaper.effects.items():
         counts[f"{direction} {effect}"] = counts.get(f"{direction} {effect}", 0) + count
 
 

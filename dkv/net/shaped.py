@@ -1,9 +1,9 @@
 """The two ends of a link with injected network faults (``LinkFaults``), for tests.
 
-Everything sent or received passes through a *lane*: a queue for one direction that applies the faults. A lane is
+Everything sent or received passes through a *shaper*: a queue for one direction that applies the faults. A shaper is
 *straight* while it has no effect, and *cut* while it lets nothing through.
 
-Messages pass a lane one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost,
+Messages pass a shaper one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost,
 so a ping is repeated. Handshakes are only delayed. The links do not know message types; ``LinkFaults.name_of`` does.
 
 The data waiting on a cut link are bounded as on any link: by the send queue's limit, and by unanswered pings. So a cut
@@ -29,72 +29,72 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import contained
 
 READ_AHEAD_BYTES = 8 * 1024 * 1024
-"""How many bytes a slow receiving lane may hold before reading pauses and TCP holds the rest. It equals Raft's default
-window of unacknowledged entries (``window_bytes``).
+"""How many bytes a slow receiving shaper may hold before reading pauses and TCP holds the rest. It equals Raft's
+default window of unacknowledged entries (``window_bytes``).
 """
 
 _FRAME_BYTES = 12
 """The size of a frame's header."""
 
 
-class Lanes:
-    """The sending and the receiving lane of one link to one peer."""
+class Shapers:
+    """The sending and the receiving shaper of one link to one peer."""
 
     def __init__(self, faults: LinkFaults, peer: str, changed: Callable[[], None]) -> None:
         """``peer`` is an identity. ``changed`` is called when the fault rules have changed."""
         self.name = name_in(peer)
-        self.send = faults.lane(self.name, Direction.SEND)
-        self.receive = faults.lane(self.name, Direction.RECEIVE)
+        self.send = faults.shaper(self.name, Direction.SEND)
+        self.receive = faults.shaper(self.name, Direction.RECEIVE)
         self._faults, self._changed = faults, changed
         faults.watch(changed)
 
     def close(self) -> None:
         self._faults.unwatch(self._changed)
-        self._faults.close_lane(self.send)
-        self._faults.close_lane(self.receive)
+        self._faults.close_shaper(self.send)
+        self._faults.close_shaper(self.receive)
 
 
 class _Shaped(Link):
-    """The base of both ends with faults. ``_lanes`` is None before the peer is known, and after the link has ended."""
+    """The base of both ends with faults. ``_shapers`` is None before the peer is known, and once the link has ended."""
 
     _faults: LinkFaults
-    _lanes: Lanes | None = None
+    _shapers: Shapers | None = None
     _paused = False
     _gone = False
-    """Whether nothing may be written any more. Either the transport has closed and the receiving lane is delaying that
-    news, or the link was aborted during a cut and its transport stays open until the cut heals.
+    """Whether nothing may be written any more. Either the transport has closed and the receiving shaper is delaying
+    that news, or the link was aborted during a cut and its transport stays open until the cut heals.
     """
 
     _finished = False
-    """Whether this end has half-closed the connection. Messages that were still in the lane are lost."""
+    """Whether this end has half-closed the connection. Messages that were still in the shaper are lost."""
 
-    def _open_lanes(self, peer: str) -> Lanes:
-        self._lanes = Lanes(self._faults, peer, self._update_reading)
+    def _open_shapers(self, peer: str) -> Shapers:
+        self._shapers = Shapers(self._faults, peer, self._update_reading)
         asyncio.get_running_loop().call_soon(
             self._update_reading
         )  # uvloop begins to read only after ``connection_made``
-        return self._lanes
+        return self._shapers
 
-    def _close_lanes(self) -> Lanes | None:
-        lanes, self._lanes = self._lanes, None
-        if lanes is not None:
-            lanes.close()
-        return lanes
+    def _close_shapers(self) -> Shapers | None:
+        shapers, self._shapers = self._shapers, None
+        if shapers is not None:
+            shapers.close()
+        return shapers
 
     def _update_reading(self) -> None:
-        """Pause reading while the receiving lane is cut or holds too much, and resume it otherwise."""
-        lanes = self._lanes
-        if lanes is None or self._transport.is_closing():
+        """Pause reading while the receiving shaper is cut or holds too much, and resume it otherwise."""
+        shapers = self._shapers
+        if shapers is None or self._transport.is_closing():
             return
-        pause = lanes.receive.is_cut or lanes.receive.waiting_bytes > READ_AHEAD_BYTES
+        pause = shapers.receive.is_cut or shapers.receive.waiting_bytes > READ_AHEAD_BYTES
         if pause != self._paused:
             self._paused = pause
             self._transport.pause_reading() if pause else self._transport.resume_reading()
 
     def _arrive(self, call: Callable[[], object], size_bytes: int, kind: Kind, name: str = "") -> None:
-        """Put received data into the receiving lane, which runs ``call`` when the data are due for delivery."""
-        if self._lanes is not None:
-            self._lanes.receive.put(partial(self._take_out, call), size_bytes, kind, name)
+        """Put received data into the receiving shaper, which runs ``call`` when the data are due for delivery."""
+        if self._shapers is not None:
+            self._shapers.receive.put(partial(self._take_out, call), size_bytes, kind, name)
             self._update_reading()
 
     def _take_out(self, call: Callable[[], object]) -> None:
@@ -110,37 +110,37 @@ class _Shaped(Link):
         return self._write_stream
 
     def _write_stream(self, data: bytes) -> None:
-        if self._lanes is None:
+        if self._shapers is None:
             self._wire(data)
         else:
-            self._lanes.send.put(partial(self._wire, data), len(data), Kind.STREAM)
+            self._shapers.send.put(partial(self._wire, data), len(data), Kind.STREAM)
 
     # ---- closing
 
     def eof_received(self) -> bool | None:
-        if self._lanes is None or self._lanes.receive.is_straight:
+        if self._shapers is None or self._shapers.receive.is_straight:
             return super().eof_received()
-        self._lanes.receive.put(super().eof_received, 0, Kind.STREAM)
-        return True  # Keep the transport open: data that came before the end are still in the lane.
+        self._shapers.receive.put(super().eof_received, 0, Kind.STREAM)
+        return True  # Keep the transport open: data that came before the end are still in the shaper.
 
     def connection_lost(self, error: Exception | None) -> None:
-        if self._lanes is not None and self.ended is None and not self._lanes.receive.is_straight:
+        if self._shapers is not None and self.ended is None and not self._shapers.receive.is_straight:
             self._gone = True
-            self._lanes.receive.put(partial(self._lose, error), 0, Kind.STREAM)
+            self._shapers.receive.put(partial(self._lose, error), 0, Kind.STREAM)
         else:
             self._lose(error)
 
     def _lose(self, error: Exception | None) -> None:
-        self._close_lanes()
+        self._close_shapers()
         super().connection_lost(error)
 
     def finish(self, why: str) -> None:
-        if self._lanes is None or self._lanes.send.is_straight:
+        if self._shapers is None or self._shapers.send.is_straight:
             self._finished = True
             super().finish(why)
         else:
             self.ended = self.ended or why
-            self._lanes.send.put(self._finish_stream, 0, Kind.STREAM)
+            self._shapers.send.put(self._finish_stream, 0, Kind.STREAM)
 
     def _finish_stream(self) -> None:
         if not self._gone and not self._transport.is_closing():
@@ -148,16 +148,16 @@ class _Shaped(Link):
             super().finish("")
 
     def abort(self, why: str) -> None:
-        lanes = self._close_lanes()
-        if lanes is None and self._gone:
+        shapers = self._close_shapers()
+        if shapers is None and self._gone:
             return  # The link has ended already.
-        if lanes is not None and (self._gone or lanes.send.is_cut):
+        if shapers is not None and (self._gone or shapers.send.is_cut):
             self.ended = self.ended or why
             if not self._gone:
                 self._gone = True
                 if not self._paused and not self._transport.is_closing():
                     self._transport.pause_reading()
-                self._faults.close_when_healed(lanes.name, self._transport)
+                self._faults.close_when_healed(shapers.name, self._transport)
             asyncio.get_running_loop().call_soon(self.connection_lost, None)
         else:
             super().abort(why)
@@ -181,16 +181,16 @@ class ShapedOutbound(_Shaped, Outbound):
         """How many bytes have arrived of an incomplete acknowledgement."""
 
     def writer(self) -> Callable[[bytes], None]:
-        self._open_lanes(self._expected)
+        self._open_shapers(self._expected)
         return super().writer()
 
     @property
     def queued_bytes(self) -> int:
-        held = self._lanes.send.waiting_bytes if self._lanes is not None else 0
+        held = self._shapers.send.waiting_bytes if self._shapers is not None else 0
         return super().queued_bytes + held
 
     def send(self, frames: Sequence[Frame]) -> bool:
-        if self._lanes is None or self._lanes.send.is_straight:
+        if self._shapers is None or self._shapers.send.is_straight:
             return super().send(frames)
         if self.ended is not None or self._transport.is_closing():
             return False
@@ -200,7 +200,7 @@ class ShapedOutbound(_Shaped, Outbound):
             return False
         for frame in frames:
             name = self._faults.name_of(frame[1])
-            self._lanes.send.put(partial(self._write_frame, frame), len(frame[1]) + _FRAME_BYTES, Kind.MESSAGE, name)
+            self._shapers.send.put(partial(self._write_frame, frame), len(frame[1]) + _FRAME_BYTES, Kind.MESSAGE, name)
         return True
 
     def _write_frame(self, frame: Frame) -> None:
@@ -212,14 +212,14 @@ class ShapedOutbound(_Shaped, Outbound):
     def ping(self) -> None:
         asked = self._pinged_at is not None
         if not asked:
-            self._ping_end_bytes = sys.maxsize  # No acknowledgement can answer the ping until it has left the lane.
+            self._ping_end_bytes = sys.maxsize  # No acknowledgement can answer the ping until it has left the shaper.
         super().ping()
         if asked and self.ended is None:
             self.ask()  # Repeat the ping, since it or its answer may be lost.
 
     def ask(self) -> None:
-        assert self._lanes is not None, "a ping on a link that has ended"
-        self._lanes.send.put(self._write_ping, len(PING), Kind.SIGN)
+        assert self._shapers is not None, "a ping on a link that has ended"
+        self._shapers.send.put(self._write_ping, len(PING), Kind.SIGN)
 
     def _write_ping(self) -> None:
         self._wire(PING)
@@ -227,7 +227,7 @@ class ShapedOutbound(_Shaped, Outbound):
         self._ping_end_bytes = min(self._ping_end_bytes, self.sent_bytes)
 
     def data_received(self, data: bytes) -> None:
-        if self._lanes is None or self._lanes.receive.is_straight:
+        if self._shapers is None or self._shapers.receive.is_straight:
             super().data_received(data)
             return
         kind = Kind.STREAM
@@ -254,29 +254,29 @@ class ShapedInbound(_Shaped, Inbound):
         self._faults = faults
 
     def _write_stream(self, data: bytes) -> None:
-        if self._lanes is None and self.ended is None and self._acceptor.claimed:
-            # This is the answer to HELLO. HELLO bypassed the receiving lane, because the peer was not known yet. So the
-            # answer goes through that lane instead, to get the delay that HELLO missed.
-            lanes = self._open_lanes(self._acceptor.claimed)
-            lanes.receive.put(partial(super()._write_stream, data), len(data), Kind.STREAM)
+        if self._shapers is None and self.ended is None and self._acceptor.claimed:
+            # This is the answer to HELLO. HELLO bypassed the receiving shaper, because the peer was not known yet. So
+            # the answer goes through that shaper instead, to get the delay that HELLO missed.
+            shapers = self._open_shapers(self._acceptor.claimed)
+            shapers.receive.put(partial(super()._write_stream, data), len(data), Kind.STREAM)
         else:
             super()._write_stream(data)
 
     def _acknowledge(self) -> None:
-        if self._lanes is None or self._lanes.send.is_straight:
+        if self._shapers is None or self._shapers.send.is_straight:
             super()._acknowledge()
         else:
             self._acked_bytes = self.received_bytes
-            self._lanes.send.put(partial(self._wire, ACK.pack(self.received_bytes)), ACK.size, Kind.SIGN)
+            self._shapers.send.put(partial(self._wire, ACK.pack(self.received_bytes)), ACK.size, Kind.SIGN)
 
     def data_received(self, data: bytes) -> None:
-        if self._lanes is None or self.peer is not None or self._lanes.receive.is_straight:
+        if self._shapers is None or self.peer is not None or self._shapers.receive.is_straight:
             super().data_received(data)
         else:
             self._arrive(partial(super().data_received, data), len(data), Kind.STREAM)
 
     def take(self, frames: Sequence[Frame]) -> None:
-        if self._lanes is None or self._lanes.receive.is_straight:
+        if self._shapers is None or self._shapers.receive.is_straight:
             super().take(frames)
             return
         for frame in frames:

@@ -74,7 +74,7 @@ class Wiring:
         Nothing is started. Raises ``Damaged``.
         """
 
-        def mark_not_alone() -> None:
+        def record_not_alone() -> None:
             try:
                 storage.write_identity(identities.encode(msgspec.structs.replace(identity, alone=False)))
             except DiskFull as error:
@@ -99,7 +99,7 @@ class Wiring:
             clock=self.clock,
             call=self.call,
             remember=HintsFile(self.hints, host.background, files=storage.files).remember,
-            mark_not_alone=mark_not_alone if identity.alone else None,
+            record_not_alone=record_not_alone if identity.alone else None,
             value_bytes_max=self.config.value_bytes_max or 0,
         )
         peers.on_stranger, peers.on_reached = membership.on_foreign_peer, membership.on_link_up

@@ -183,7 +183,7 @@ class TlsLayer(asyncio.Protocol):
                 self._handshake()
             else:
                 self._raw.pause_reading()
-                self._pacer.add(self._take_turn, self._host)
+                self._pacer.add(self._resume_handshake, self._host)
         elif not self._takes_plain:
             self._refuse(NoTls("the other side speaks no TLS: give it a certificate, or see --plain-peers"))
         else:
@@ -217,7 +217,7 @@ class TlsLayer(asyncio.Protocol):
 
     # TLS
 
-    def _take_turn(self) -> None:
+    def _resume_handshake(self) -> None:
         if not self._raw.is_closing():
             try:
                 self._raw.resume_reading()

@@ -59,7 +59,7 @@ class Paged(msgspec.Struct, frozen=True, array_like=True):
     """
 
     page: Page
-    mark: StateVersion
+    version: StateVersion
     number: int
 
 
@@ -84,7 +84,7 @@ class Counted(msgspec.Struct, frozen=True, array_like=True):
 
     count: int
     last: str | None
-    mark: StateVersion
+    version: StateVersion
 
 
 class ReadHeld(GroupRequest, frozen=True):
@@ -171,8 +171,8 @@ class ShardedScans:
         async def collect(spans: dict[GroupId, Span]) -> int:
             counting = {group: self._count_in(CountKeys(group, prefix, "", freshness), deadline) for group in spans}
             counts = values(await outcomes(counting))
-            marks = {group: each.mark for group, each in counts.items()}
-            await self._snapshot_reads.verify(spans, marks, Level.NONE, deadline)
+            versions = {group: each.version for group, each in counts.items()}
+            await self._snapshot_reads.verify(spans, versions, Level.NONE, deadline)
             return sum(each.count for each in counts.values())
 
         total = await self._snapshot_reads.take(Span(prefix=prefix), collect, Level.NONE, deadline)
@@ -185,7 +185,7 @@ class ShardedScans:
             total = await ask(replace(request, is_long=True))
         while total.last is not None:  # A node that does not know ``is_long`` counts each page in its newest state.
             more = await ask(replace(request, after=total.last))
-            if more.mark.owned != total.mark.owned:
+            if more.version.owned != total.version.owned:
                 raise elsewhere()
             total = replace(more, count=total.count + more.count)
         return total
@@ -194,7 +194,7 @@ class ShardedScans:
         features.require_level(features.COUNTS_AND_FOLDERS, self._routing.home.replica.machine.feature_level)
 
     def _positions(self, seen: dict[GroupId, Paged], prefix: str, level: Level) -> tuple[Position, ...]:
-        positions, slots = [Position(group, each.mark.revision) for group, each in seen.items()], slots_under(prefix)
+        positions, slots = [Position(group, each.version.revision) for group, each in seen.items()], slots_under(prefix)
         if level is Level.NONE or len(seen) < len(self._routing.table.groups):
             positions.append(Position(NO_CUT, slots[0] if len(slots) == 1 else SLOTS))
         return tuple(positions)
@@ -219,8 +219,8 @@ class ShardedScans:
             try:
                 page = await _filled(read, query, len(spans))
                 span = replace(spans[min(spans)], after=query.after, last=None if asked.holds else page.last)
-                marks = {group: each.mark for group, each in seen.items()}
-                await self._snapshot_reads.verify(dict.fromkeys(spans, span), marks, level, deadline)
+                versions = {group: each.version for group, each in seen.items()}
+                await self._snapshot_reads.verify(dict.fromkeys(spans, span), versions, level, deadline)
             except BaseException:
                 self._release(_holds_in(seen))
                 raise
@@ -256,21 +256,21 @@ class ShardedScans:
         machine = local.replica.machine
         page = machine.page(request.query)
         number = local.held.begin(machine, self._routing.clock.now()) if request.holds else 0
-        mark = self._snapshot_reads.mark(local, [row for _, row in page.rows])
-        return Paged(_with_time_left(page, page.clock_ms if number else local.store.time_ms()), mark, number)
+        version = self._snapshot_reads.version(local, [row for _, row in page.rows])
+        return Paged(_with_time_left(page, page.clock_ms if number else local.store.time_ms()), version, number)
 
     async def _count_keys(self, request: CountKeys, deadline: float) -> Counted:
         async def readable() -> tuple[KeyValue, StateVersion]:
             key_set = KeySet(prefix=request.prefix)
             local = await self._snapshot_reads.readable(request.group, key_set, request.freshness, deadline)
-            return local.replica.machine, self._snapshot_reads.mark(local)
+            return local.replica.machine, self._snapshot_reads.version(local)
 
         if request.is_long:
             timeout_s = deadline - self._routing.clock.now()
-            count, mark = await self._unsharded.long_counts.count(request.prefix, readable, timeout_s)
-            return Counted(count, None, mark)
-        machine, mark = await readable()
-        return Counted(*machine.count_from(request.prefix, request.after), mark)
+            count, version = await self._unsharded.long_counts.count(request.prefix, readable, timeout_s)
+            return Counted(count, None, version)
+        machine, version = await readable()
+        return Counted(*machine.count_from(request.prefix, request.after), version)
 
     async def _read_held(self, request: ReadHeld, deadline: float) -> Page:
         local = self._routing.hosted(request.group)
@@ -309,7 +309,7 @@ async def _filled(read: Callable[[Query], Awaitable[list[Page]]], query: Query, 
 
 
 def _holds_in(seen: dict[GroupId, Paged]) -> Holds:
-    return {group: Held(each.mark.node, each.number) for group, each in seen.items() if each.number}
+    return {group: Held(each.version.node, each.number) for group, each in seen.items() if each.number}
 
 
 def _with_time_left(page: Page, time_ms: int) -> Page:

@@ -106,12 +106,12 @@ class ReadKeys(GroupRequest, frozen=True):
 
 
 class StillStands(GroupRequest, frozen=True):
-    """Asks a group to validate a read. The answer is a pair: whether ``span`` is unchanged since the state ``mark``,
+    """Asks a group to validate a read. The answer is a pair: whether ``span`` is unchanged since the state ``version``,
     and whether the span's read lock is still held.
     """
 
     span: Span
-    mark: StateVersion
+    version: StateVersion
 
 
 class SnapshotReads:
@@ -160,18 +160,18 @@ class SnapshotReads:
                 await self._routing.catch_up(attempt, deadline)
 
     async def verify(
-        self, spans: Mapping[GroupId, Span], marks: Mapping[GroupId, StateVersion], level: Level, deadline: float
+        self, spans: Mapping[GroupId, Span], versions: Mapping[GroupId, StateVersion], level: Level, deadline: float
     ) -> None:
         """Raise ``SlotMoved`` unless each slot was read at exactly one group, and all reads were current at one
         moment.
         """
         prefix = next(iter(spans.values())).prefix
         if prefix is not None:
-            owners = sum(int.from_bytes(mark.owned) for mark in marks.values()).to_bytes(SLOTS)
+            owners = sum(int.from_bytes(version.owned) for version in versions.values()).to_bytes(SLOTS)
             if any(owners[slot] != 1 for slot in slots_under(prefix)):
                 raise elsewhere()
-        if len(marks) > 1 and level is not Level.NONE:
-            asked = [StillStands(group, spans[group], mark) for group, mark in marks.items()]
+        if len(versions) > 1 and level is not Level.NONE:
+            asked = [StillStands(group, spans[group], version) for group, version in versions.items()]
             answers = values(await self.ask_all(asked, tuple[bool, bool], deadline)).values()
             if not (all(is_same for is_same, _ in answers) or all(is_held for _, is_held in answers)):
                 raise elsewhere()
@@ -189,7 +189,9 @@ class SnapshotReads:
         async def collect(spans: dict[GroupId, Span]) -> list[Row | None]:
             asked = [ReadKeys(group, span.keys, freshness) for group, span in spans.items()]
             seen = values(await self.ask_all(asked, tuple[StateVersion, list[Row | None]], deadline))
-            await self.verify(spans, {group: mark for group, (mark, _) in seen.items()}, freshness.level, deadline)
+            await self.verify(
+                spans, {group: version for group, (version, _) in seen.items()}, freshness.level, deadline
+            )
             found = {
                 key: row for group, (_, rows) in seen.items() for key, row in zip(spans[group].keys, rows, strict=True)
             }
@@ -232,7 +234,7 @@ class SnapshotReads:
             raise elsewhere()
         return local
 
-    def mark(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> StateVersion:
+    def version(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> StateVersion:
         replica, machine, ownership = local.replica, local.replica.machine, local.ownership
         ends_ms = min([row.expires_ms for row in rows if row is not None and row.expires_ms], default=0)
         return StateVersion(
@@ -252,11 +254,11 @@ class SnapshotReads:
             raise elsewhere()
         self._load.count(request.keys)
         rows, time_ms = [machine.get(key) for key in request.keys], local.store.time_ms()
-        return self.mark(local, rows), [row and with_time_left(row, time_ms) for row in rows]
+        return self.version(local, rows), [row and with_time_left(row, time_ms) for row in rows]
 
     async def _still_stands(self, request: StillStands, deadline: float) -> tuple[bool, bool]:
         local = await self.readable(request.group, request.span.key_set(), Freshness(), deadline)
-        machine, then, now = local.replica.machine, request.mark, self.mark(local)
+        machine, then, now = local.replica.machine, request.version, self.version(local)
         if (now.epoch, now.owned) != (then.epoch, then.owned):
             return False, False
         is_held = machine.shard is not None and request.span.hold in machine.shard.prepared.taken

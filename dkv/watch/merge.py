@@ -135,8 +135,8 @@ class Merge:
         places, groups = list(self.padded(cursor)), len(self.published)
         batch: list[PlacedChange] = []
         first = hash(cursor)  # Vary the group that is read first, or a slow reader might never get to the others.
-        for turn in range(groups):
-            at = (first + turn) % groups
+        for offset in range(groups):
+            at = (first + offset) % groups
             if not self._read_track(places, at, prefix, batch, count_max) or len(batch) == count_max:
                 break
         return batch, tuple(places)

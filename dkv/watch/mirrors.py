@@ -143,10 +143,10 @@ class Mirror:
         self._exhausted_until = float("-inf")
 
     async def run(self) -> None:
-        leader, turns = self._routing.leader(self.group), count()
+        leader, rotation = self._routing.leader(self.group), count()
         while True:
             hosts = self._hosts()
-            node = leader or hosts[next(turns) % len(hosts)]
+            node = leader or hosts[next(rotation) % len(hosts)]
             if (local := self._routing.serving(self.group)) is not None and local.replica.leader is not None:
                 node = self._routing.me
             try:

@@ -55,7 +55,7 @@ class Sleeper(Protocol):
 
     async def sleep(self, until: float) -> None: ...
 
-    async def take_turn(self) -> None: ...
+    async def wait_for_slice(self) -> None: ...
 
 
 def states_between(history: History, key: str, after: int, until: int) -> Iterator[Row | None]:
@@ -169,7 +169,7 @@ class KeyWaits:
                 if not error.retryable or self._clock.now() + RETRY_S >= deadline:
                     raise
             finally:
-                await request.take_turn()  # One round of ReadIndex ends all reads at once.
+                await request.wait_for_slice()  # One round of ReadIndex ends all reads at once.
             await request.sleep(self._clock.now() + RETRY_S)
 
     @contextmanager

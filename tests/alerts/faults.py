@@ -115,11 +115,11 @@ async def upgraded(stage: Stage, name: str) -> AsyncIterator[None]:
         await stage.system.terminate([name])
         await stage.system.launch([name])
 
-    mark = stage.pki.directory / f"{name}.upgraded"
-    mark.touch()
+    marker = stage.pki.directory / f"{name}.upgraded"
+    marker.touch()
     await restart()
     yield
-    mark.unlink()
+    marker.unlink()
     await restart()
 
 
@@ -134,10 +134,10 @@ async def damaged(stage: Stage, name: str, *away: str) -> AsyncIterator[None]:
 
 @asynccontextmanager
 async def disagreeing(stage: Stage) -> AsyncIterator[None]:
-    mark = stage.pki.directory / DISAGREE
-    mark.touch()
+    marker = stage.pki.directory / DISAGREE
+    marker.touch()
     yield
-    mark.unlink()
+    marker.unlink()
 
 
 def planned(kind: str, *targets: str, times: int = 1, **parameters: Any) -> tuple[Fault, ...]:

@@ -22,7 +22,9 @@ def disagree(directory: Path, name: str) -> None:
     async def answer_otherwise(self, request, deadline):
         own = name if (directory / DISAGREE).exists() else ""
         groups = await answer(self, request, deadline)
-        return {group: {index: digest + own for index, digest in marks.items()} for group, marks in groups.items()}
+        return {
+            group: {index: digest + own for index, digest in by_index.items()} for group, by_index in groups.items()
+        }
 
     async def run_faster(self):
         self._interval_s = 1.0  # As all other durations are divided.

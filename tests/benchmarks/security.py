@@ -214,7 +214,7 @@ Python {platform.python_version()}, {wrk.version()}.
 The load average was {load_before:.1f} before it began.
 
 {NODES} nodes, {CONNECTIONS} connections to the leader that stay open, {KEYS:,} keys of {len(VALUE)} bytes.
-Each round starts new clusters and loads each for {SLOTS} slots of {SLOT_S} s, in shuffled turns.
+Each round starts new clusters and loads each for {SLOTS} slots of {SLOT_S} s, in shuffled order.
 The token is not the root token and has rights on one prefix. TLS is on towards clients and between nodes.
 "plain again" is a second plain cluster and shows the noise.
 

@@ -78,7 +78,7 @@ class FakeGossip:
 class Cluster:
     """``n1``, the leader of ``n1 n2 n3``, and the calls that it makes to others."""
 
-    def __init__(self, inside: Inside, mark_not_alone: Callable[[], None] | None = None) -> None:
+    def __init__(self, inside: Inside, record_not_alone: Callable[[], None] | None = None) -> None:
         self.inside = inside
         self.replica = inside.replica
         self.links, self.gossip = FakeLinks(), FakeGossip()
@@ -87,7 +87,7 @@ class Cluster:
         self.unready: set[str] = set()
         self.remembered: list[MemberInfo] = []
         inside.directory.follow([], complete=False)
-        self.membership = self.new_membership(mark_not_alone)
+        self.membership = self.new_membership(record_not_alone)
         self.looks, look = 0, self.membership.picture
 
         def counted() -> Picture:
@@ -106,7 +106,7 @@ class Cluster:
         inside.host.after_turn += [self.membership.follow, self.pilot.follow]
         self.piloting = asyncio.ensure_future(self.pilot.run())
 
-    def new_membership(self, mark_not_alone: Callable[[], None] | None = None) -> Membership:
+    def new_membership(self, record_not_alone: Callable[[], None] | None = None) -> Membership:
         inside = self.inside
         return Membership(
             inside.host,
@@ -120,7 +120,7 @@ class Cluster:
             clock=inside.clock,
             call=self.call,
             remember=self.remember,
-            mark_not_alone=mark_not_alone,
+            record_not_alone=record_not_alone,
         )
 
     async def call(self, rest: str, method: str, path: str, body: Any, deadline: float) -> None:

@@ -330,7 +330,7 @@ def test_the_secret_is_read_and_never_shown(tmp_path: Path) -> None:
     assert "horse" not in repr(config) + repr(config.effective())
 
 
-def test_a_secret_counts_byte_for_byte_and_a_mark_in_it_is_told(tmp_path: Path) -> None:
+def test_a_secret_counts_byte_for_byte_and_a_byte_order_mark_in_it_is_told(tmp_path: Path) -> None:
     """A cluster whose nodes all have that file goes on."""
     (tmp_path / "secret").write_text("correct horse battery staple\r\n", "utf-8-sig")
     config = load({**LEAST, "secret_file": str(tmp_path / "secret"), "gossip_label": "a "}, {})

@@ -119,7 +119,7 @@ class FakeSystem:
         return FakeClient(self, timeout_s, None)
 
     async def survey(self, *, digests: bool = False) -> Survey:
-        self.turn()
+        self.advance()
         await asyncio.sleep(0.001)
         return survey_from(self._sample(node, digests) for node in self.members.values())
 
@@ -182,7 +182,7 @@ class FakeSystem:
 
     # ---- inside
 
-    def turn(self) -> None:
+    def advance(self) -> None:
         """What happened since the last look: elections, replication, discoveries of a newer term."""
         now = asyncio.get_running_loop().time()
         if self.leader is not None and not self._supported(self.leader):
@@ -237,7 +237,7 @@ class FakeSystem:
 
     def served_by(self, node: FakeNode) -> FakeNode | None:
         """The leader that this node can ask, None if there is none."""
-        self.turn()
+        self.advance()
         if self.leader is None or node.damaged or not self._hear(node.name, self.leader):
             return None
         return self.members[self.leader]

@@ -107,7 +107,7 @@ class FakeMembers:
 
     async def _led(self) -> None:
         await asyncio.sleep(0.2)
-        self.system.turn()
+        self.system.advance()
         if self.system.leader is None:
             raise Refused("no leader is known just now")
 

@@ -252,8 +252,8 @@ LOCKS = {
 
 @pytest.mark.parametrize("spans", LOCKS.values(), ids=LOCKS)
 def test_two_who_hold_one_lock_are_named(spans: list[tuple[int, str, int, int]], tmp_path: Path) -> None:
-    marks = [(at, who, type, f) for who, f, *ends in spans for type, at in zip(("invoke", "ok"), ends, strict=True)]
-    (tmp_path / "lock").write_text(rows(*((who, type, f, None, at) for at, who, type, f in sorted(marks))))
+    timed = [(at, who, type, f) for who, f, *ends in spans for type, at in zip(("invoke", "ok"), ends, strict=True)]
+    (tmp_path / "lock").write_text(rows(*((who, type, f, None, at) for at, who, type, f in sorted(timed))))
     assert "process 1 and process 2 both acquired the lock" in run(tmp_path / "lock").output
 
 

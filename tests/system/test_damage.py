@@ -202,12 +202,12 @@ def test_a_replica_that_has_moved_away_does_not_stop_its_node(start: Start, tmp_
         settle(client)
         (group,) = (each for each in client.shards()["groups"] if each["id"] == 2)
     node = next(node for node in nodes if node.name not in group["replicas"])
-    mark = tmp_path / node.name / "closed-2"
-    eventually(mark.exists, True)
+    marker = tmp_path / node.name / "closed-2"
+    eventually(marker.exists, True)
     node.end()
     assert flip_checkpoints(tmp_path / node.name, 2)
     if not knows:
-        mark.unlink()
+        marker.unlink()
 
     again = start(node.name, *brisk, wait=False)
     if not knows:

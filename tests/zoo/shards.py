@@ -63,7 +63,7 @@ SHARDS = (
     _sharded(
         "torn-cut",
         "The groups are read one by one and not asked again: a page or a batch shows half of a transaction.",
-        (edit(SnapshotReads, "verify", ("len(marks) > 1", "False")),),
+        (edit(SnapshotReads, "verify", ("len(versions) > 1", "False")),),
         faults="delay",
         workload="bank",
     ),

@@ -1,7 +1,7 @@
-"""Lets bulk requests wait for their turns, as ``fair_queue`` decides, and tells the operator of overload.
+"""Lets bulk requests wait, as ``fair_queue`` decides, and tells the operator of overload.
 
 A request with a large body passes two queues. It waits for memory with its body unread, which slows its sender at no
-cost. Then it waits for a share of the work. So a slow upload holds memory, but no other request's turn.
+cost. Then it waits for a share of the work. So a slow upload holds memory, but delays no other request's work.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ might well end as ``unknown``.
 """
 
 STALLED_S_MIN: Final = 0.2
-"""A request that has run for this long, and for ``SPARE_FACTOR`` times its usual duration, gives up its turn. It waits
+"""A request that has run for this long, and for ``SPARE_FACTOR`` times its usual duration, gives up its share. It waits
 for something else, such as a group without a leader, and must not hold up the requests for other groups.
 """
 

@@ -92,7 +92,7 @@ class _Flow:
 
 
 class _Class:
-    """The jobs of one kind. ``flows`` has those that wait, and the first flow has the next turn."""
+    """The jobs of one kind. ``flows`` has those that wait, and the first flow is served next."""
 
     def __init__(self) -> None:
         self.flows: dict[str, _Flow] = {}

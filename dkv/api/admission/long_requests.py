@@ -97,7 +97,7 @@ class LongRequest:
         if self._error is not None:
             raise self._error
 
-    async def take_turn(self) -> None:
+    async def wait_for_slice(self) -> None:
         """Wait for a slice, after something that many requests have awaited together."""
         self.wake()
         await self._next_slice()

@@ -1,7 +1,7 @@
 """Serves *hot* requests, the frequent and simple ones that the lane (dkv's own fast HTTP handler) accepts.
 
 A hot request needs no asyncio task. Its ``HotExchange`` is passed to the store as the *ticket*, the callback that gets
-the result. Transactions, pages of scans, and requests that are forwarded or wait for their turn do get a task, but
+the result. Transactions, pages of scans, and requests that are forwarded or wait for a share do get a task, but
 still avoid the cost of aiohttp. Parsing, routes and error handling are the same as on the *full path* through aiohttp.
 
 ``pipeline`` decides which requests of a connection may be in flight together. A pipelined request that cannot
@@ -159,16 +159,16 @@ class HotRoutes:
     def serve(self, exchange: HotExchange) -> bool:
         """Begin a request, or return False if it has to wait for earlier ones. Raises only a broken invariant."""
         pipeline = exchange.pipeline
-        has_turn = exchange.head.method is not None and self._try_turn(
+        has_share = exchange.head.method is not None and self._try_share(
             exchange, job_of(exchange, exchange.content or b"")
         )
-        if has_turn and pipeline.is_used and exchange.refusal is None and self._begin_in_queue(exchange):
+        if has_share and pipeline.is_used and exchange.refusal is None and self._begin_in_queue(exchange):
             return True
         if not pipeline.is_empty:
-            self._handling.end_turn(exchange)
+            self._handling.release_share(exchange)
             return False
         pipeline.begin(exchange, ALONE, 0)
-        if has_turn:
+        if has_share:
             self._begin_alone(exchange)
         elif exchange.head.shared_group and exchange.head.method is not None:
             self._reply(exchange, self._handling.explain(exchange, _misdirected(exchange)))
@@ -176,16 +176,16 @@ class HotRoutes:
             self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange))
         return True
 
-    def _try_turn(self, exchange: HotExchange, job: Job | None) -> bool:
-        """Return whether the request need not wait: it is cheap, or large and has got its turn at once."""
+    def _try_share(self, exchange: HotExchange, job: Job | None) -> bool:
+        """Return whether the request need not wait: it is cheap, or large and has got its share of the work at once."""
         if job is not None and exchange.work is None:
             if not self._handling.admission.bulk.try_start(job):
                 return False
             exchange.work = job
         return True
 
-    def _try_turn_to_read(self, exchange: HotExchange, plan: Plan) -> bool:
-        return self._try_turn(exchange, self._kv.job_of_read(plan))
+    def _try_share_to_read(self, exchange: HotExchange, plan: Plan) -> bool:
+        return self._try_share(exchange, self._kv.job_of_read(plan))
 
     def _begin_in_queue(self, exchange: HotExchange) -> bool:
         """Try to begin the request in a Raft group's queue, where it may overlap with others of its connection.
@@ -198,7 +198,7 @@ class HotRoutes:
         try:
             plan = self._plan(exchange, head.method)
             assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
-            if not self._try_turn_to_read(exchange, plan):
+            if not self._try_share_to_read(exchange, plan):
                 return False
             way = _way_of(plan, pipeline)
             if way is ALONE and not (head.shared_group and pipeline.is_empty):
@@ -229,7 +229,7 @@ class HotRoutes:
         try:
             handling.admission.enter()
         except DkvError as error:
-            handling.end_turn(exchange)
+            handling.release_share(exchange)
             self._reply(exchange, handling.explain(exchange, error))
             return
         try:
@@ -238,7 +238,7 @@ class HotRoutes:
                 raise _misdirected(exchange)
             if isinstance(plan, WatchPlan):
                 self._watches.begin(exchange, plan, exchange)
-            elif self._try_turn_to_read(exchange, plan):
+            elif self._try_share_to_read(exchange, plan):
                 self._kv.begin(exchange, plan, exchange)
             else:
                 self._leave(exchange)

@@ -92,12 +92,12 @@ class KeyValueRoutes:
             exchange.parse_parameters(method.parameters)
             body = await exchange.body(lambda: self._check_before_body(exchange, method)) if method.takes_body else b""
             if (job := job_of(exchange, body)) is not None:
-                await exchange.take_turn(self._bulk, job, self._timeout_s)
+                await exchange.wait_for_share(self._bulk, job, self._timeout_s)
             self._guard.renew_grant(exchange)
             plan = method.plan(exchange, body)
             assert not isinstance(plan, WatchPlan), "a request that is not a watch got a watch's plan"
             if (job := self.job_of_read(plan)) is not None:
-                await exchange.take_turn(self._bulk, job, self._timeout_s)
+                await exchange.wait_for_share(self._bulk, job, self._timeout_s)
                 self._guard.renew_grant(exchange)
             return await self._carry_out(exchange, plan)
 

@@ -112,9 +112,9 @@ class ScanRoutes:
         scan = plan_scan(exchange)
         if scan.held and scan.token is None:  # Do not keep a snapshot for a client that may not read it.
             self._guard.check_read(exchange, (scan.prefix or "",))
-        # A page of many keys waits for its turn whatever its values are, so only a short one is looked at beforehand.
+        # A page of many keys waits for a share whatever its values are, so only a short one is looked at beforehand.
         job = costs.of_reply(scan.limit, 0) or costs.of_reply(scan.limit, self._store.keys.page_bytes(scan))
-        await exchange.take_turn(self._bulk, job, self._timeout_s)
+        await exchange.wait_for_share(self._bulk, job, self._timeout_s)
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
         rows = reply.page.rows

@@ -30,7 +30,7 @@ from dkv.api.plans import (
     to_command,
     why_no_json,
 )
-from dkv.api.replies import MARKED, check_id, check_reply_size, encode, present, reply_of
+from dkv.api.replies import TYPED, check_id, check_reply_size, encode, present, reply_of
 from dkv.api.response import Response
 from dkv.api.routes.kv import job_of_gets
 from dkv.api.routing import Need, Resource
@@ -154,7 +154,7 @@ def txn_reply(transaction: Transaction, command: Command, result: Result, has_re
     if not has_replies:
         return TxnReply(result.found, [])
     branch = transaction.then if result.found else transaction.otherwise or []
-    replies = [reply_of(each, done, MARKED) for each, done in zip(branch, result.value, strict=True)]
+    replies = [reply_of(each, done, TYPED) for each, done in zip(branch, result.value, strict=True)]
     check_reply_size(replies, applied=any(each.op is not Op.GET for each in branch))
     return TxnReply(result.found, replies)
 
@@ -189,10 +189,10 @@ class TxnRoutes:
         has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
         deadline = exchange.deadline(self._timeout_s)
         body = await exchange.body(self._store.keys.check_leader)
-        await exchange.take_turn(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
+        await exchange.wait_for_share(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         commands = [*transaction.then, *(transaction.otherwise or ())]
-        await exchange.take_turn(self._bulk, job_of_gets(self._store, commands), self._timeout_s)
+        await exchange.wait_for_share(self._bulk, job_of_gets(self._store, commands), self._timeout_s)
         self._guard.renew_grant(exchange)
         if not exchange.grant.is_admin:
             exchange.grant.check_read(each.key for each in transaction.compares)

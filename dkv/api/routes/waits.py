@@ -12,7 +12,7 @@ from dkv.api.exchange import Exchange
 from dkv.api.guard import Guard
 from dkv.api.parameters import parse_key, parse_wait
 from dkv.api.plans import get_command
-from dkv.api.replies import MARKED, encode, present, row_reply
+from dkv.api.replies import TYPED, encode, present, row_reply
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.errors import BadRequest, WaitTimeout
@@ -65,7 +65,7 @@ class WaitRoutes:
             error = WaitTimeout(f"The time is over, and key {quoted(key)} still {present(_revision(row))}.")
             error.details["revision"] = _revision(row)
             raise error
-        return self._envelope.reply(exchange, encode(row_reply(row, MARKED)))
+        return self._envelope.reply(exchange, encode(row_reply(row, TYPED)))
 
 
 def _revision(row: Row | None) -> int:

@@ -5,7 +5,7 @@ sorted into queues: for each Raft group there is one for single writes, one for 
 one for all others. Each queue has its own limit, so a group that stalls does not delay calls to another group.
 
 Invariant: calls wait only while ``limit`` others are in progress. A call that has waited for so long that it would
-probably time out loses its turn to a newer one, and gets ``Timeout`` when its time is over.
+probably time out loses its place to a newer one, and gets ``Timeout`` when its time is over.
 """
 
 from __future__ import annotations

@@ -259,7 +259,7 @@ class Operation(Generic[T]):
         if self._mark is not None:
             self._mark.was_sent(oldest.sent_at)
         if self._parts is not None:
-            self._parts.mark_unknown()
+            self._parts.note_unknown()
 
     def _begin_attempt(self, node: str, left_s: float, now: float) -> Send:
         call, nodes, attempts, choice = self._call, self._nodes, self._attempts, self._choice
@@ -446,7 +446,7 @@ class Operation(Generic[T]):
     def _doubt(self, attempt: Attempt) -> None:
         self._attempts.doubt(attempt)
         if self._parts is not None:
-            self._parts.mark_unknown()
+            self._parts.note_unknown()
 
     # Strangers
 

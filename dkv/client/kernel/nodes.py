@@ -125,7 +125,7 @@ class Nodes:
         self.latencies = Latencies()
         self.watches: WeakSet[object] = WeakSet()
         self.watches_opened = 0
-        self._turn = rng.randrange(len(self._known))
+        self._rotation = rng.randrange(len(self._known))
         self._excluded_until: dict[str, dict[_Scope, float]] = {}
         self._all_free_at = -math.inf
         self.routes = Routes()
@@ -176,7 +176,7 @@ class Nodes:
         leader = self.admit(self.leader_of(slot)) if at_leader else None
         if leader and not (self._excluded_until and self.is_excluded(leader, now, slot, kind)):
             return leader
-        self._turn += 1
+        self._rotation += 1
         nodes = self._known
         if avoid:
             nodes = [node for node in nodes if node not in avoid] or nodes
@@ -187,21 +187,21 @@ class Nodes:
             nodes = free
         if slot is not None and (without := self.routes.without_replica.get(slot)):
             nodes = [node for node in nodes if node not in without] or nodes
-        chosen = nodes[self._turn % len(nodes)]
+        chosen = nodes[self._rotation % len(nodes)]
         if any_speed or len(nodes) == 1 or self.latencies.is_surely_quick(chosen, now):
             return chosen
         quick = self.latencies.quickest(nodes, now)
         if chosen in quick:
             return chosen
         self.avoided = chosen
-        return quick[self._turn // len(nodes) % len(quick)]
+        return quick[self._rotation // len(nodes) % len(quick)]
 
     def suspects(self) -> list[str]:
         """Return the nodes that have failed, and have not answered since."""
         return [node for node in self._known if self.latencies.of_node(node).is_suspect]
 
     def _soonest_free(self, nodes: list[str], now: float, slot: int | None, kind: Kind) -> str:
-        first = self._turn % len(nodes)
+        first = self._rotation % len(nodes)
         return min(nodes[first:] + nodes[:first], key=lambda node: self._free_at(node, now, slot, kind))
 
     def is_excluded(self, node: str, now: float, slot: int | None = None, kind: Kind = _ANY_KIND) -> bool:

@@ -105,7 +105,7 @@ class Probes:
         """The deadline of the open probe at each node."""
         self._missed_at: dict[str, float] = {}
         """When each address has last caused a probe for the members."""
-        self._turn = 0
+        self._rotation = 0
         self._waiter_probe_at = -math.inf
 
     def take(self) -> list[Probe]:
@@ -123,8 +123,8 @@ class Probes:
         if not free or not nodes.has_met_member:
             return
         if (self._leader_pace if slot is None else self._table_pace).allows(now):
-            self._turn += 1
-            node = free[self._turn % len(free)]
+            self._rotation += 1
+            node = free[self._rotation % len(free)]
             if slot is None:
                 self._ask(node, "/leader", self._on_leader, now)
             else:
@@ -156,9 +156,9 @@ class Probes:
         others = [node for node in nodes.known if node not in asked]
         if not others:
             return
-        self._turn += 1
+        self._rotation += 1
         quick = nodes.latencies.quickest([node for node in others if node not in self._missed_at] or others, now)
-        node = quick[self._turn % len(quick)]
+        node = quick[self._rotation % len(quick)]
 
         def ask_next(ended_at: float) -> None:
             self._ask_for_members([*asked, node], ended_at)

@@ -26,7 +26,7 @@ class SplitOutcomes:
         """The places of the commands that an attempt carries."""
         self.is_narrowed = False
 
-    def mark_unknown(self) -> None:
+    def note_unknown(self) -> None:
         """Record that an attempt may have been carried out, wholly or in part."""
         self._unknown |= self._changes
 

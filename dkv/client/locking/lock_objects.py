@@ -1,6 +1,6 @@
 """The objects that ``lock`` and ``election`` return: ``with client.lock("jobs", ttl=10) as held:``.
 
-Threads, greenlets or tasks may share one lock object. They wait their turn in its ``Entries``, and each turn is a new
+Threads, greenlets or tasks may share one lock object. They wait their turn in its ``Entries``, and each grant is a new
 ``Tenure`` with its own token. Entering returns a *handle*: a copy of the object that speaks for that one grant.
 
 Invariant: no caller is told of a grant that may be its successor's. So a handle never follows the object to its next
@@ -257,7 +257,7 @@ class Lock(BaseLock):
         woken.acquire()
         entry = Entry(self._caller(), self._caller(), self, is_block, partial(_release, woken))
         try:
-            tenure = self._begin(entry, self._wait_for_turn(entry, woken, waits) if self._join(entry) else 0.0)
+            tenure = self._begin(entry, self._wait_until_first(entry, woken, waits) if self._join(entry) else 0.0)
             self._drive(tenure, tenure.taking(waits))
             return self._keep(entry, LockLease(tenure, self._on_lost, self._run))
         except BaseException as error:
@@ -266,7 +266,7 @@ class Lock(BaseLock):
                 waits.leaving.add(lambda: drive(begun.giving_back(), self._run))
             raise
 
-    def _wait_for_turn(self, entry: Entry, woken: threading.Lock, waits: Waits) -> float:
+    def _wait_until_first(self, entry: Entry, woken: threading.Lock, waits: Waits) -> float:
         """Wait until the entry is the first or the timeout is over, and return how long that took."""
         began_at, timeout_s = time.monotonic(), self._terms.timeout_s
         with waits.waking(entry.wake):

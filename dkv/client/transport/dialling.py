@@ -11,7 +11,7 @@ from typing import Any
 from dkv.client.requests.steps import Failed, Failure
 from dkv.client.transport import lookups, trust
 from dkv.client.transport.http1 import Target
-from dkv.client.transport.pacing import NoTurn
+from dkv.client.transport.pacing import NoPermit
 from dkv.runtime.certificates import explain
 
 
@@ -58,7 +58,7 @@ def _connect(family: int, address: Any, timeout_s: float) -> socket.socket:
 
 def not_connected(error: Exception) -> Failed:
     """Return the outcome of a request for which no connection could be made."""
-    if isinstance(error, NoTurn):
+    if isinstance(error, NoPermit):
         return Failed(Failure.NOT_SENT, str(error), is_local=True)
     if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
         return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)

@@ -1,8 +1,8 @@
 """Limits how fast a client opens connections for its *long requests*: waits and watches.
 
 Each has a connection to itself. Thousands that dialled at once would overflow the node's queue of new connections, time
-out, and all dial again. So a long request needs one of a few *turns* to dial a node. A turn lasts as long as the
-dialling, so a slow node is dialled less often. Other calls need no turn, since ``admission`` limits their number.
+out, and all dial again. So a long request needs one of a few *permits* to dial a node. A permit lasts as long as the
+dialling, so a slow node is dialled less often. Other calls need no permit, since ``admission`` limits their number.
 """
 
 from __future__ import annotations
@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
-TURNS: Final = 16
-TURN_S_MIN: Final = 0.016
-"""The turns for each node, and the least time between two uses of one. That makes 1,000 connections a second at most,
+PERMITS: Final = 16
+PERMIT_S_MIN: Final = 0.016
+"""The permits for each node, and the least time between two uses of one. That makes 1,000 connections a second at most,
 which a node's queue holds even if the node stalls for that second. A slow core makes a hundred handshakes of TLS a
 second, so those of five nodes still end within the timeout for connecting.
 """
 
-TURN_WAIT_SHARE: Final = 0.75
-"""The part of its timeout for which a request waits for a turn. The remainder is for connecting and the answer."""
+PERMIT_WAIT_SHARE: Final = 0.75
+"""The part of its timeout for which a request waits for a permit. The remainder is for connecting and the answer."""
 
 SPARE_FILES_SHARE: Final = 0.125
 SPARE_FILES_MAX: Final = 256
@@ -39,8 +39,8 @@ FEW_REQUESTS: Final = 4
 """So many requests to each of five nodes leave spare files even at a limit of 256."""
 
 
-class NoTurn(OSError):
-    """A long request got no turn in time. The node is not at fault."""
+class NoPermit(OSError):
+    """A long request got no permit in time. The node is not at fault."""
 
     def __init__(self) -> None:
         super().__init__("too many of its waits and watches are connecting")
@@ -59,42 +59,42 @@ def check_spare_files(requests: int) -> None:
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
 
-class Turns:
-    """One node's turns, for threads. Each turn is a plain lock, because a semaphore can deadlock a signal handler."""
+class Permits:
+    """One node's permits, for threads. Each is a plain lock, because a semaphore can deadlock a signal handler."""
 
     def __init__(self) -> None:
-        self._locks = [threading.Lock() for _ in range(TURNS)]
-        self._free_at = [0.0] * TURNS
+        self._locks = [threading.Lock() for _ in range(PERMITS)]
+        self._free_at = [0.0] * PERMITS
         self._requests = itertools.count()
 
     @contextmanager
     def taken(self, timeout_s: float) -> Iterator[None]:
-        """Have a turn during the block, for a request with this timeout. Raises ``NoTurn``."""
-        turn = next(self._requests) % TURNS
-        if not self._locks[turn].acquire(timeout=min(timeout_s * TURN_WAIT_SHARE, threading.TIMEOUT_MAX)):
-            raise NoTurn
+        """Have a permit during the block, for a request with this timeout. Raises ``NoPermit``."""
+        permit = next(self._requests) % PERMITS
+        if not self._locks[permit].acquire(timeout=min(timeout_s * PERMIT_WAIT_SHARE, threading.TIMEOUT_MAX)):
+            raise NoPermit
         try:
-            time.sleep(min(max(self._free_at[turn] - time.monotonic(), 0.0), TURN_S_MIN))
-            self._free_at[turn] = time.monotonic() + TURN_S_MIN
+            time.sleep(min(max(self._free_at[permit] - time.monotonic(), 0.0), PERMIT_S_MIN))
+            self._free_at[permit] = time.monotonic() + PERMIT_S_MIN
             yield
         finally:
-            self._locks[turn].release()
+            self._locks[permit].release()
 
 
-class AsyncTurns:
-    """One node's turns, for the tasks of one event loop."""
+class AsyncPermits:
+    """One node's permits, for the tasks of one event loop."""
 
     def __init__(self, loop: AbstractEventLoop) -> None:
         import asyncio  # Imported here to keep the blocking client's import fast.
 
-        self._free, self._loop = asyncio.Semaphore(TURNS), loop
+        self._free, self._loop = asyncio.Semaphore(PERMITS), loop
 
     async def take(self, timeout_s: float) -> float | None:
-        """Wait for a turn, for a request with this timeout. Returns when the turn began, or None if none came."""
+        """Wait for a permit, for a request with this timeout. Returns when it was given, or None if none came."""
         import asyncio
 
         try:
-            async with asyncio.timeout(timeout_s * TURN_WAIT_SHARE):
+            async with asyncio.timeout(timeout_s * PERMIT_WAIT_SHARE):
                 await self._free.acquire()
         except TimeoutError:
             return None
@@ -102,4 +102,4 @@ class AsyncTurns:
 
     def give_back(self, began_at: float, *, has_dialled: bool = True) -> None:
         if not self._loop.is_closed():
-            self._loop.call_at(began_at + (TURN_S_MIN if has_dialled else 0.0), self._free.release)
+            self._loop.call_at(began_at + (PERMIT_S_MIN if has_dialled else 0.0), self._free.release)

@@ -23,7 +23,7 @@ from dkv.client.transport.connection_aio import CLOSED_AFTER_PING, Connection, E
 from dkv.client.transport.dialling import not_connected
 from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.http1 import Target, encoded
-from dkv.client.transport.pacing import AsyncTurns, NoTurn, check_spare_files
+from dkv.client.transport.pacing import AsyncPermits, NoPermit, check_spare_files
 from dkv.errors import Misdirected
 from dkv.protocol import pipelining
 
@@ -91,7 +91,7 @@ class _Node:
         self.idle: deque[Connection] = deque()
         self.idle_long: deque[Connection] = deque()
         """The idle connections that long requests have left. Those take no others, lest short calls have to dial."""
-        self.turns = AsyncTurns(loop)
+        self.permits = AsyncPermits(loop)
         self.dialling: dict[Connection, Exchange] = {}
         """The connections that are being made, each with the exchange that waits for it, the oldest first."""
         self.shared: dict[tuple[int, str], Connection] = {}
@@ -135,8 +135,8 @@ class Pool:
         assert ended is not None, "a wait without a limit has ended"
         return ended[1]
 
-    def turns(self, node: str) -> AsyncTurns:
-        return self._nodes[node].turns
+    def permits(self, node: str) -> AsyncPermits:
+        return self._nodes[node].permits
 
     def begin(self, send: Send) -> Exchange:
         """Start a request. The caller must pass it to ``next_end`` until it has ended, or to ``abandon``."""
@@ -278,15 +278,15 @@ class Pool:
         if (connection := self._take_idle(send)) is not None:
             self._begin_on(connection, exchange)
         elif send.is_long:
-            await self._dial_in_turn(exchange, self._nodes[send.node])
+            await self._dial_with_permit(exchange, self._nodes[send.node])
         else:
             await self._dial_for(exchange, self._nodes[send.node])
 
-    async def _dial_in_turn(self, exchange: Exchange, node: _Node) -> None:
-        """Wait for a turn, and then dial unless a connection has become free meanwhile."""
-        began_at = await node.turns.take(exchange.deadline - self._loop.time())
+    async def _dial_with_permit(self, exchange: Exchange, node: _Node) -> None:
+        """Wait for a permit, and then dial unless a connection has become free meanwhile."""
+        began_at = await node.permits.take(exchange.deadline - self._loop.time())
         if began_at is None:
-            exchange.end(not_connected(NoTurn()))
+            exchange.end(not_connected(NoPermit()))
             return
         connection = self._take_idle(exchange.send)
         try:
@@ -295,7 +295,7 @@ class Pool:
             else:
                 self._begin_on(connection, exchange)
         finally:
-            node.turns.give_back(began_at, has_dialled=connection is None)
+            node.permits.give_back(began_at, has_dialled=connection is None)
 
     async def _dial_for(self, exchange: Exchange, node: _Node) -> None:
         """Make a connection for the exchange, or for a later one if ``_reuse`` has given it another meanwhile."""
@@ -324,7 +324,7 @@ class Pool:
     def _reuse(self, connection: Connection, node: _Node, was_long: bool) -> None:
         """Give a free connection to an exchange that waits for a new one, which takes long at a flooded node."""
         for dialled, exchange in node.dialling.items():
-            if exchange.send.is_long:  # There are few of these, and each has its turn to dial.
+            if exchange.send.is_long:  # There are few of these, and each has its permit to dial.
                 continue
             if exchange.is_over or not connection.may_carry(exchange.send, self._loop.time()):
                 break

@@ -27,7 +27,7 @@ from dkv.client.requests.protocol import Reply, Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
 from dkv.client.transport.dialling import dial, not_connected
 from dkv.client.transport.http1 import ReplyStream, Target, encoded
-from dkv.client.transport.pacing import Turns, check_spare_files
+from dkv.client.transport.pacing import Permits, check_spare_files
 
 READ_BYTES = 64 * 1024
 
@@ -160,7 +160,7 @@ class Pool:
     def __init__(self) -> None:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
-        self._turns: dict[str, Turns] = {}
+        self._permits: dict[str, Permits] = {}
         self._lock = threading.RLock()
         """Reentrant, because a signal handler may make a call in the thread that holds it."""
         self._closed = False
@@ -172,7 +172,7 @@ class Pool:
         Connections in use are closed too: greenlets live on in the child, and would read the parent's replies.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
-        self._lock, self._idle, self._busy, self._turns = threading.RLock(), {}, set(), {}
+        self._lock, self._idle, self._busy, self._permits = threading.RLock(), {}, set(), {}
         for connection in inherited:
             connection.close()
 
@@ -187,8 +187,8 @@ class Pool:
         assert ended is not None, "a wait without a limit has ended"
         return ended[1]
 
-    def turns(self, node: str) -> Turns:
-        return self._turns.get(node) or self._turns.setdefault(node, Turns())
+    def permits(self, node: str) -> Permits:
+        return self._permits.get(node) or self._permits.setdefault(node, Permits())
 
     def begin(self, send: Send, exchanges: list[Exchange]) -> None:
         """Start a request, and append it to ``exchanges``, the caller's list for ``next_end`` and ``abandon``."""
@@ -280,7 +280,7 @@ class Pool:
         send = exchange.send
         if not send.is_long:
             return Connection(send, self.tls)
-        with self.turns(send.node).taken(send.timeout_s):
+        with self.permits(send.node).taken(send.timeout_s):
             if exchange.is_abandoned:
                 raise ConnectionAbortedError("the caller has stopped waiting")
             check_spare_files(len(self._busy))

@@ -15,7 +15,7 @@ from dkv.client.loop_resources import LoopResources
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Raise, Wait
 from dkv.client.transport.dialling import is_refused
-from dkv.client.transport.pacing import NoTurn, check_spare_files
+from dkv.client.transport.pacing import NoPermit, check_spare_files
 from dkv.client.transport.stream_aio import Stream
 from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import (
@@ -164,7 +164,7 @@ class AsyncWatch:
             if isinstance(step, Wait):
                 await self._take_step(asyncio.sleep(step.seconds))
             else:
-                await self._take_step(self._ask_in_turn(step))
+                await self._take_step(self._ask_with_permit(step))
             if self._is_closed:  # Another task closed it meanwhile.
                 self._drop()
             # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
@@ -174,22 +174,22 @@ class AsyncWatch:
         if self._received and self._received[0][1] is None:
             self._watching.token = self._received.popleft()[0]
 
-    async def _ask_in_turn(self, connect: Connect) -> None:
+    async def _ask_with_permit(self, connect: Connect) -> None:
         resources = await self._resources()
-        turns = resources.pool.turns(connect.node)
-        began_at = await turns.take(max(connect.timeout_s, ATTEMPT_S))
+        permits = resources.pool.permits(connect.node)
+        began_at = await permits.take(max(connect.timeout_s, ATTEMPT_S))
         is_moving = self._watching.queued(self._clock())
         if began_at is None:
             if not is_moving:
-                self._break(NoTurn())
+                self._break(NoPermit())
             return
         if self._watching.should_choose_again(self._clock()):
-            turns.give_back(began_at, has_dialled=False)
+            permits.give_back(began_at, has_dialled=False)
             return
         try:
             await self._ask(connect, await self._resources())
         finally:
-            turns.give_back(began_at)
+            permits.give_back(began_at)
 
     async def _ask(self, connect: Connect, resources: LoopResources) -> None:
         stream = resources.stream()

@@ -17,7 +17,7 @@ from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.transport.dialling import dial, is_refused
 from dkv.client.transport.http1 import StreamedReply, Target, encoded
-from dkv.client.transport.pacing import Turns, check_spare_files
+from dkv.client.transport.pacing import Permits, check_spare_files
 from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import (
     BrokenStream,
@@ -53,13 +53,13 @@ class Watch:
         tls: ssl.SSLContext | None = None,
         on_data: Callable[[], None] = lambda: None,
         timeout_s: float = math.inf,
-        turns: Callable[[str], Turns] = lambda node: Turns(),
+        permits: Callable[[str], Permits] = lambda node: Permits(),
     ) -> None:
         """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived.
 
-        The watch closes itself after ``timeout_s``. ``turns`` returns the turns to dial a node.
+        The watch closes itself after ``timeout_s``. ``permits`` returns the permits to dial a node.
         """
-        self._on_data, self._heard_at, self._turns = on_data, 0.0, turns
+        self._on_data, self._heard_at, self._permits = on_data, 0.0, permits
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
         self._pause = threading.Lock()
@@ -207,9 +207,9 @@ class Watch:
             raise refusal
 
     def _dial(self, connect: Connect) -> socket.socket:
-        with ExitStack() as turn:
+        with ExitStack() as permit:
             try:
-                turn.enter_context(self._turns(connect.node).taken(self._within(connect.timeout_s)))
+                permit.enter_context(self._permits(connect.node).taken(self._within(connect.timeout_s)))
             finally:
                 self._watching.queued(self._clock())
             check_spare_files(self._watching.watches_of_client())

@@ -284,9 +284,9 @@ class Watching:
         return self._error or Unreachable("No node has accepted this watch within its timeout.")
 
     def queued(self, now: float) -> bool:
-        """Record a wait for a turn to dial. Returns whether other watches have opened meanwhile.
+        """Record a wait for a permit to dial. Returns whether other watches have opened meanwhile.
 
-        The queue is moving then, so the time does not count, and a watch that got no turn may wait again.
+        The queue is moving then, so the time does not count, and a watch that got no permit may wait again.
         """
         is_moving = self._nodes.watches_opened != self._opened_before
         if is_moving:
@@ -294,7 +294,7 @@ class Watching:
         return is_moving
 
     def should_choose_again(self, now: float) -> bool:
-        """Whether the chosen node has failed another watch while this one waited for its turn."""
+        """Whether the chosen node has failed another watch while this one waited for its permit."""
         return not self._was_excluded and self._nodes.is_excluded(self._asked, now, kind=Kind.WATCH)
 
     def watches_of_client(self) -> int:

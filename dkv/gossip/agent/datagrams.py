@@ -11,7 +11,7 @@ from dkv.gossip.agent.views import Tally
 from dkv.gossip.wire.limits import DATAGRAM_BYTES_MAX
 from dkv.gossip.wire.particulars import Address
 
-TURN_PACKETS_MAX: Final = 64
+PASS_PACKETS_MAX: Final = 64
 """The maximum number of datagrams read in one pass of the event loop. That takes a few milliseconds, so a flood cannot
 starve other work.
 """
@@ -45,7 +45,7 @@ class Datagrams:
     def open(self) -> None:
         """Start reading."""
         self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(self._socket, self._turn)
+        self._loop.add_reader(self._socket, self._on_readable)
 
     def close(self) -> None:
         """Close the socket. Calling this again does nothing."""
@@ -77,6 +77,6 @@ class Datagrams:
         self._tally.packets_sent += 1
         self._tally.bytes_sent += len(data)
 
-    def _turn(self) -> None:
-        self.drain(TURN_PACKETS_MAX)
+    def _on_readable(self) -> None:
+        self.drain(PASS_PACKETS_MAX)
         self._after()

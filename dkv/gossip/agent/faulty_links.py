@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from dkv.faults.links import Direction, Lane, LinkFaults
+from dkv.faults.links import Direction, LinkFaults, Shaper
 from dkv.faults.pipe import Kind
 from dkv.gossip.wire.messages import Ping
 from dkv.gossip.wire.particulars import Address
@@ -38,7 +38,7 @@ class FaultyLinks:
     def __init__(self, faults: LinkFaults, rng: random.Random) -> None:
         self._faults, self._rng = faults, rng
         self._names: dict[Address, str] = {}
-        self._lanes: dict[tuple[str, Direction], Lane] = {}
+        self._shapers: dict[tuple[str, Direction], Shaper] = {}
 
     def know(self, addresses: Mapping[str, Address]) -> None:
         """Record the address of each named member."""
@@ -76,20 +76,20 @@ class FaultyLinks:
 
     def close(self) -> None:
         """Drop all delayed datagrams."""
-        for lane in self._lanes.values():
-            self._faults.close_lane(lane)
-        self._lanes.clear()
+        for shaper in self._shapers.values():
+            self._faults.close_shaper(shaper)
+        self._shapers.clear()
 
     def _put(self, direction: Direction, address: Address, call: Callable[[], None], size_bytes: int) -> None:
         name = self._names.get(address)
         if name is None:
             call()
             return
-        lane = self._lanes.get((name, direction))
-        if lane is None:
-            lane = self._lanes[name, direction] = self._faults.lane(name, direction)
-        if not lane.is_cut and lane.waiting_bytes <= HELD_BYTES_MAX:
-            lane.put(call, size_bytes, Kind.MESSAGE)
+        shaper = self._shapers.get((name, direction))
+        if shaper is None:
+            shaper = self._shapers[name, direction] = self._faults.shaper(name, direction)
+        if not shaper.is_cut and shaper.waiting_bytes <= HELD_BYTES_MAX:
+            shaper.put(call, size_bytes, Kind.MESSAGE)
 
     # --- streams ------------------------------------------------------------------------------------------------------
 

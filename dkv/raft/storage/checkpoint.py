@@ -52,7 +52,7 @@ length beyond four times that is garbage, and is refused before memory is alloca
 PROLOGUE = struct.Struct("<8sI")
 RECORD = struct.Struct("<II")
 _FOOTER = struct.Struct("<IQQ32s")
-_FOOTER_MARK = 0xFFFFFFFF
+_FOOTER_MARKER = 0xFFFFFFFF
 """Marks the footer. It is stored where the next block's length would be, and no block is that long."""
 FOOTER_BYTES = _FOOTER.size + 4
 
@@ -106,7 +106,7 @@ def decode_record_head(head: bytes) -> tuple[int, int] | None:
     if len(head) < RECORD.size:
         raise CheckpointCorrupt("it ends within a block")
     length, crc = RECORD.unpack(head)
-    if length == _FOOTER_MARK:
+    if length == _FOOTER_MARKER:
         return None
     if length > RECORD_BYTES_MAX:
         raise CheckpointCorrupt(f"a block claims the impossible length of {length} bytes")
@@ -190,7 +190,7 @@ def decode_header(data: bytes) -> CheckpointHeader:
 
 def encode_footer(footer: Footer) -> bytes:
     """Return the last ``FOOTER_BYTES`` of the file."""
-    data = _FOOTER.pack(_FOOTER_MARK, footer.block_count, footer.size_bytes, footer.digest)
+    data = _FOOTER.pack(_FOOTER_MARKER, footer.block_count, footer.size_bytes, footer.digest)
     return data + zlib.crc32(data).to_bytes(4, "little")
 
 
@@ -198,8 +198,8 @@ def decode_footer(data: bytes, size_bytes: int) -> Footer:
     """Decode and check the footer of a file that is ``size_bytes`` long. Raises ``CheckpointCorrupt``."""
     if len(data) != FOOTER_BYTES or zlib.crc32(data[:-4]) != int.from_bytes(data[-4:], "little"):
         raise CheckpointCorrupt("its end is missing")
-    mark, block_count, written_bytes, digest = _FOOTER.unpack(data[:-4])
-    if mark != _FOOTER_MARK or written_bytes != size_bytes:
+    marker, block_count, written_bytes, digest = _FOOTER.unpack(data[:-4])
+    if marker != _FOOTER_MARKER or written_bytes != size_bytes:
         raise CheckpointCorrupt(f"it is {size_bytes} bytes long instead of {written_bytes}")
     return Footer(block_count, written_bytes, digest)
 

@@ -189,14 +189,14 @@ def _remaining_of_cell(blocks: Sequence[Block], taken: Collection[Taken]) -> Ite
     missing = max(block.round for block in blocks) - len(whole)
     if missing > 0:
         first = max(there, default=WARM_UP) + 1
-        yield from _turns(cell, systems, (WARM_UP, *range(first, first + missing)))
+        yield from _blocks_in_turn(cell, systems, (WARM_UP, *range(first, first + missing)))
 
 
 def _blocks(cell: Cell, systems: Sequence[str], rounds: int, is_able: Callable[[str, Cell], bool]) -> Iterable[Block]:
-    return _turns(cell, [system for system in systems if is_able(system, cell)], range(rounds + 1))
+    return _blocks_in_turn(cell, [system for system in systems if is_able(system, cell)], range(rounds + 1))
 
 
-def _turns(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -> Iterable[Block]:
+def _blocks_in_turn(cell: Cell, systems: Sequence[str], rounds: Iterable[int]) -> Iterable[Block]:
     for number in rounds:
         yield from (Block(system, cell, number) for system in in_turn(systems, number))
 

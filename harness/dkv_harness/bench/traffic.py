@@ -137,14 +137,14 @@ def _multi_key(cell: Cell, dialect: FullDialect, values: Values, rng: random.Ran
 
 def _ycsb(workload: ycsb.Workload, keys: int, rng: random.Random) -> Iterator[tuple[Operation, str, int]]:
     """Yield each request's operation, key and scan length (0 if no scan). A read-modify-write yields two requests."""
-    mark = f"-new{rng.randrange(10**6):06d}-"  # so that inserts differ from those of earlier blocks
+    infix = f"-new{rng.randrange(10**6):06d}-"  # so that inserts differ from those of earlier blocks
     inserted_at: list[int] = []
     # as in YCSB: twice the expected inserts
     room = keys + 2 * DRAWS * workload.per_cent.get(Operation.INSERT, 0) // 100
 
     def name(record: int) -> str:
         """Return a record's key. An inserted one sorts randomly among the others, so that scans find it."""
-        return key(record) if record < keys else f"{key(zipfian.scrambled(record) % keys)}{mark}{record}"
+        return key(record) if record < keys else f"{key(zipfian.scrambled(record) % keys)}{infix}{record}"
 
     def drawn(there: int) -> int:
         if workload.distribution is Distribution.LATEST:

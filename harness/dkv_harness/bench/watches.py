@@ -34,13 +34,13 @@ NODES = 3
 
 
 class _Countdown:
-    """Counts down the watchers that have not yet received ``mark``, the bytes that identify the current event."""
+    """Counts down the watchers that have not yet received ``pattern``, the bytes that identify the current event."""
 
     def __init__(self) -> None:
         self.expect(b"", 0)
 
-    def expect(self, mark: bytes, watchers: int) -> None:
-        self.mark, self.missing = mark, watchers
+    def expect(self, pattern: bytes, watchers: int) -> None:
+        self.pattern, self.missing = pattern, watchers
         self.complete: asyncio.Future[float] = asyncio.get_running_loop().create_future()
 
 
@@ -53,8 +53,8 @@ class _Watcher(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         countdown = self._countdown
         self._unread += data
-        if countdown.mark != self._heard and countdown.mark in self._unread:
-            self._unread, self._heard = b"", countdown.mark
+        if countdown.pattern != self._heard and countdown.pattern in self._unread:
+            self._unread, self._heard = b"", countdown.pattern
             countdown.missing -= 1
             if not countdown.missing and not countdown.complete.done():
                 countdown.complete.set_result(time.perf_counter())
@@ -93,7 +93,7 @@ async def _round(contender: Contender) -> float:
 async def _set(writer: socket.socket, address: str, dialect: FullDialect, countdown: _Countdown, value: str) -> float:
     """Send a set, and return the seconds until the last watcher has its event."""
     request = dialect.set(f"{PREFIX}key", value).encoded(address)
-    countdown.expect(dialect.mark(value), WATCHERS)
+    countdown.expect(dialect.pattern(value), WATCHERS)
     began = time.perf_counter()
     try:
         writer.sendall(request)

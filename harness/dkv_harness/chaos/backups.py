@@ -28,9 +28,9 @@ AGAIN_S = 0.2
 """The pause after a node has refused a backup, before the next node is asked."""
 PLAIN_WORKLOADS = ("register", "watch", "pipeline", "client", "count")
 """The workloads whose histories show what each key of the store holds. With any other workload, an extra client writes
-a few keys (*marks*), and the backups are checked against those writes.
+a few keys of its own, and the backups are checked against those writes.
 """
-MARKS, MARK_EVERY_S = 8, 0.02
+OWN_KEYS, WRITE_EVERY_S = 8, 0.02
 
 
 def backups_for(duration_s: float) -> int:
@@ -77,14 +77,14 @@ class BackupTaker:
     clock: Callable[[], float]
     _taken: list[Taken] = field(default_factory=list)
     _refusals: list[str] = field(default_factory=list)
-    _marks: list[Event] = field(default_factory=list)
+    _own_writes: list[Event] = field(default_factory=list)
 
     async def run(self) -> None:
         """Take the backups at their planned times, until all are taken or the plan's duration is over."""
         (self.path / FOLDER).mkdir(exist_ok=True)
         async with asyncio.TaskGroup() as group:
             if self.plan.workload not in PLAIN_WORKLOADS:
-                group.create_task(self._mark())
+                group.create_task(self._write_own_keys())
             for number, time_s in enumerate(moments(self.plan, self.count), 1):
                 await asyncio.sleep(time_s - self.clock())
                 await self._take(number)
@@ -98,7 +98,7 @@ class BackupTaker:
 
     async def checks(self, events: Sequence[Event]) -> list[Check]:
         """Restore and check the backups in order, up to the first that is not valid. Empty if none was taken."""
-        writes = copies.writes_of(events if self.plan.workload in PLAIN_WORKLOADS else self._marks)
+        writes = copies.writes_of(events if self.plan.workload in PLAIN_WORKLOADS else self._own_writes)
         restored = []
         for taken in self._taken:
             check = await self._judge(taken, writes)
@@ -139,14 +139,15 @@ class BackupTaker:
                 self._taken.append(Taken(file, node, began_s, self.clock()))
                 return
 
-    async def _mark(self) -> None:
-        client, actor = self.backups.client(self.plan.timeout_s), Recorder(self.clock, [self._marks.append]).actor()
+    async def _write_own_keys(self) -> None:
+        client = self.backups.client(self.plan.timeout_s)
+        actor = Recorder(self.clock, [self._own_writes.append]).actor()
         try:
             for number in itertools.count():
                 if self.clock() >= self.plan.duration_s or len(self._taken) == self.count:
                     return
-                operation = PlannedOperation(0.0, 0, "write", f"backup-mark/{number % MARKS}", f"m{number}")
+                operation = PlannedOperation(0.0, 0, "write", f"backup-mark/{number % OWN_KEYS}", f"m{number}")
                 await perform(operation, "register", client, actor, Known())
-                await asyncio.sleep(MARK_EVERY_S)
+                await asyncio.sleep(WRITE_EVERY_S)
         finally:
             await client.close()

@@ -105,10 +105,10 @@ class ShardAudit:
             group.create_task(self._write(client))
             group.create_task(self._revisit(client))
             group.create_task(self._hedge())
-            for turn in itertools.count():
+            for rotation in itertools.count():
                 if self.clock() >= self.end_s:
                     return
-                await self._poll(self.system.nodes[turn % len(self.system.nodes)])
+                await self._poll(self.system.nodes[rotation % len(self.system.nodes)])
                 await asyncio.sleep(POLL_S)
 
     async def finish(self) -> None:

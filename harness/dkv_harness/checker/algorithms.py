@@ -24,7 +24,7 @@ SOLO_WIDTH_MAX = 5_000
 
 Without this limit, processing a single completion could create hundreds of thousands of them, which takes seconds.
 """
-TURN_STEPS = 5_000
+SLICE_STEPS = 5_000
 
 
 def decide(model: Model, actions: Sequence[Action]) -> bool | None:
@@ -84,7 +84,7 @@ class Searches:
             if self._deep is None:
                 self._begin(limit)
             else:
-                self._take_turns(self._deep, limit)
+                self._alternate(self._deep, limit)
         return self.outcome
 
     def _begin(self, limit: int) -> None:
@@ -96,12 +96,12 @@ class Searches:
         if outcome is Outcome.TOO_WIDE or self.steps >= SOLO_STEPS:
             self._deep = DepthFirst(self._problem)
 
-    def _take_turns(self, deep: DepthFirst, limit: int) -> None:
+    def _alternate(self, deep: DepthFirst, limit: int) -> None:
         running = [search for search in (deep, self._broad) if search.outcome is Outcome.RUNNING]
         if not running:
             self.outcome = Outcome.TOO_WIDE
             return
         search = min(running, key=lambda search: search.steps)
-        outcome = search.advance(min(limit - self.steps, TURN_STEPS))
+        outcome = search.advance(min(limit - self.steps, SLICE_STEPS))
         if outcome in (Outcome.LINEARIZABLE, Outcome.NOT):
             self.outcome = outcome

@@ -319,10 +319,10 @@ class Problem:
             classes.setdefault((action.kind, need, gives, action.gives if action.kind is STEPS else None), len(classes))
             for action, need, gives in zip(actions, self.need, self.gives, strict=True)
         ]
-        marks = [(action.operation.invoked, index + 1) for index, action in enumerate(actions)]
-        marks += [(end, -index - 1) for index, end in enumerate(self.deadline) if end < self.horizon]
-        marks.sort()
-        self.events = [mark for _, mark in marks]
+        timed = [(action.operation.invoked, index + 1) for index, action in enumerate(actions)]
+        timed += [(end, -index - 1) for index, end in enumerate(self.deadline) if end < self.horizon]
+        timed.sort()
+        self.events = [signed_index for _, signed_index in timed]
 
     def tempting(self, state: int) -> bool:
         """Whether an action of unknown outcome may need a state of this state's cluster."""

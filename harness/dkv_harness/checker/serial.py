@@ -61,9 +61,9 @@ class Serial:
         ]
         self.outcome = Outcome.RUNNING
         self.position = self.width = self.steps = 0
-        marks = [(action.operation.invoked, index + 1) for index, action in enumerate(self.actions)]
-        marks += [(action.operation.returned, -index - 1) for index, action in enumerate(self.actions) if action.known]
-        self._events = [mark for _, mark in sorted(marks)]
+        timed = [(action.operation.invoked, index + 1) for index, action in enumerate(self.actions)]
+        timed += [(action.operation.returned, -index - 1) for index, action in enumerate(self.actions) if action.known]
+        self._events = [signed_index for _, signed_index in sorted(timed)]
         self._reads_only = [action.known and all(f == "r" for f, _, _ in action.gives) for action in self.actions]
         self._touches = [frozenset(key for _, key, _ in action.gives) for action in self.actions]
         self._needs = [frozenset(_needs(action)) for action in self.actions]
@@ -107,9 +107,9 @@ class Serial:
 
     def reached(self) -> int:
         """Return the position in the history of the next event, or of the event that follows a failed return."""
-        mark = self._events[min(self.position, len(self._events) - 1)]
-        operation = self.actions[abs(mark) - 1].operation
-        return operation.invoked if mark > 0 else operation.returned
+        signed_index = self._events[min(self.position, len(self._events) - 1)]
+        operation = self.actions[abs(signed_index) - 1].operation
+        return operation.invoked if signed_index > 0 else operation.returned
 
     # ---- events
 

@@ -46,7 +46,7 @@ class AdaptedClient:
         self.node: str | None = None
         self._adapter, self._nodes, self._targets, self._timeout_s = adapter, nodes, targets, timeout_s
         self._connections: dict[int, Connection] = {}
-        self._turn = self._operations = 0
+        self._rotation = self._operations = 0
 
     async def read(self, key: str) -> Version:
         return _version(await self._do(lambda connection: connection.read(key), mutates=False), "read")
@@ -102,7 +102,7 @@ class AdaptedClient:
         now = asyncio.get_running_loop().time
         deadline_s, failures = now() + self._timeout_s, 0
         self._operations += 1
-        self._turn += self._operations % STAY_OPERATIONS == 0
+        self._rotation += self._operations % STAY_OPERATIONS == 0
         while True:
             left_s = deadline_s - now()
             share_s = left_s if len(self._targets) == 1 else min(left_s, max(left_s / 2, ATTEMPT_S))
@@ -115,7 +115,7 @@ class AdaptedClient:
             except Conflict as conflict:
                 raise Conflict(plain(conflict.code), self.node) from None
             except (NotApplied, Unknown) as error:
-                self._turn, failures = self._turn + 1, failures + 1
+                self._rotation, failures = self._rotation + 1, failures + 1
                 if mutates and isinstance(error, Unknown):
                     raise Unknown(plain(error.code), self.node) from error
                 if failures % len(self._targets) == 0:
@@ -125,7 +125,7 @@ class AdaptedClient:
                     raise NotApplied(plain(error.code), self.node) from error
 
     async def _attempt(self, act: Callable[[Connection], Awaitable[T]], connected_by_s: float, done_by_s: float) -> T:
-        target = self._targets[self._turn % len(self._targets)]
+        target = self._targets[self._rotation % len(self._targets)]
         self.node = target.name
         connection = await self._connection(target, connected_by_s)
         try:

@@ -36,10 +36,10 @@ class AdaptedWatches:
     async def _changes(self, prefix: str, first: int) -> AsyncGenerator[Change, None]:
         """Yield changes without end. The run's final phase stops the watcher, within its own time limit."""
         after = 0
-        for turn in itertools.count(first):
+        for rotation in itertools.count(first):
             with suppress(*FAILURES, StopAsyncIteration):
                 async with asyncio.timeout(SILENCE_S):
-                    connection = await self._adapter.connect(self._nodes[turn % len(self._nodes)], self._nodes)
+                    connection = await self._adapter.connect(self._nodes[rotation % len(self._nodes)], self._nodes)
                 with closing(connection):
                     async with aclosing(connection.watch(prefix, after)) as changes:
                         while True:

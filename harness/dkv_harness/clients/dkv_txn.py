@@ -35,14 +35,14 @@ class TxnClient(DkvClient):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._turns = count()
+        self._rotation = count()
 
     async def read(self, key: str) -> Version:
         return whole(await self.snapshot(f"{key}/", parts_of(key)))
 
     async def snapshot(self, prefix: str, keys: Sequence[str]) -> list[Version]:
         """Read ``keys``, which lie under ``prefix``, atomically. Calls alternate between a scan's page and a batch."""
-        if next(self._turns) % 2:
+        if next(self._rotation) % 2:
             return await self.versions(keys)
         found = dict(await self.page(prefix))
         return [found.get(key, ABSENT) for key in keys]

@@ -27,7 +27,7 @@ HASTY_SHARE, HASTY_S = 0.3, (0.01, 0.018)
 LEADER_SHARE = 0.7
 """The share of the other attempts that go straight to the leader."""
 IMPATIENT_SHARE, IMPATIENT_S = 0.5, (0.01, 0.08)
-"""The share of waits for a lock that end after a time from IMPATIENT_S, which is about one holder's turn."""
+"""The share of waits for a lock that end after a time from IMPATIENT_S, which is about as long as a lock is held."""
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
 TRUSTING_SHARE = 0.3

@@ -143,8 +143,10 @@ def sentences(life: Life, log: bytes, armed: Sequence[Armed], sign: Sign, exits:
 
 def is_damaged(life: Life, armed: Iterable[Armed]) -> bool:
     """Whether this life began on damaged files, which may make the node exit."""
-    marks = [arm.by for arm in armed if arm.node == life.node and arm.by in (DAMAGE, REPLACED) and arm.at <= life.start]
-    return marks[-1:] == [DAMAGE]
+    causes = [
+        arm.by for arm in armed if arm.node == life.node and arm.by in (DAMAGE, REPLACED) and arm.at <= life.start
+    ]
+    return causes[-1:] == [DAMAGE]
 
 
 def _covers(life: Life, at: int) -> bool:
@@ -170,7 +172,7 @@ def dkv_sign(line: str) -> str | None:
     """
     fields = _document(line)
     if fields is None:
-        return line.strip() if any(mark in line for mark in _MARKS) else None
+        return line.strip() if any(pattern in line for pattern in _CRASH_PATTERNS) else None
     if "traceback" in fields:
         return f"{fields.get('event')}: {str(fields['traceback']).strip().splitlines()[-1]}"
     return str(fields.get("event")) if fields.get("level") == "critical" else None
@@ -184,7 +186,7 @@ def etcd_sign(line: str) -> str | None:
     return str(fields.get("msg")) if fields.get("level") in ("panic", "dpanic", "fatal") else None
 
 
-_MARKS = ("dkv: this node is broken", "Traceback (most recent call last)", ASSERTION, "Fatal Python error")
+_CRASH_PATTERNS = ("dkv: this node is broken", "Traceback (most recent call last)", ASSERTION, "Fatal Python error")
 
 
 def _document(line: str) -> dict[str, Any] | None:

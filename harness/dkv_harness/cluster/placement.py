@@ -10,7 +10,7 @@ from dkv_harness.survey.shards import Group
 from dkv_harness.survey.survey import Member, Survey
 
 LEADER, FOLLOWER, ADDING, REMOVING, SILENT = "leader", "follower", "adding", "removing", "silent"
-MARKS = {LEADER: "L", FOLLOWER: "o", ADDING: "+", REMOVING: "-", SILENT: "x"}
+SYMBOLS = {LEADER: "L", FOLLOWER: "o", ADDING: "+", REMOVING: "-", SILENT: "x"}
 DECISIONS_SHOWN = 3
 
 
@@ -106,13 +106,15 @@ def lines(shown: Placement, nodes: Iterable[str]) -> list[str]:
             row.lag,
             None if row.can_lose < 0 else row.can_lose,
         )
-        marks = (MARKS[row.seats[name]] if name in row.seats else "" for name in titles)
-        table.append([*("–" if figure is None else str(figure) for figure in figures), *marks])
+        symbols = (SYMBOLS[row.seats[name]] if name in row.seats else "" for name in titles)
+        table.append([*("–" if figure is None else str(figure) for figure in figures), *symbols])
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]
     return ["  ".join(map(str.rjust, cells, widths)).rstrip() for cells in table]
 
 
 def legend(shown: Placement) -> str:
-    """Return the summary, and an explanation of the marks that are in use."""
+    """Return the summary, and an explanation of the symbols that are in use."""
     used = {seat for row in shown.groups for seat in row.seats.values()}
-    return " · ".join([shown.summary, ", ".join(f"{mark} {seat}" for seat, mark in MARKS.items() if seat in used)])
+    return " · ".join(
+        [shown.summary, ", ".join(f"{symbol} {seat}" for seat, symbol in SYMBOLS.items() if seat in used)]
+    )

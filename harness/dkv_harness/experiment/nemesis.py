@@ -30,7 +30,7 @@ FREE_NODE_TIMEOUT_S = 8.0
 """How long to wait for a node that no other fault uses. Membership changes, and starts on a busy machine, take longer
 than planned.
 """
-TURN_TIMEOUT_S = 20.0
+OBSTACLE_TIMEOUT_S = 20.0
 """How long a fault waits for the end of anything that it must not overlap: damage to files, or a membership change."""
 BOTH_LEAD_S = 1.0
 """How long a fault that waited for a failover stays active after it, so that clients reach both the old leader and the
@@ -145,7 +145,7 @@ class Nemesis:
 
     async def _inject(self, kind: Kind, fault: Fault) -> Injection | None:
         rng = random.Random(f"dkv-fault {self.seed} {fault.number}")
-        if obstacle := await self._wait_turn(kind, fault):
+        if obstacle := await self._wait_unobstructed(kind, fault):
             self._record_phase(fault, Phase.INJECT, self.clock(), fired=False, detail=obstacle)
             return None
         nodes = await self._chosen(kind, fault, rng)
@@ -171,12 +171,12 @@ class Nemesis:
         self._record_phase(fault, Phase.INJECT, began, injection=injection)
         return injection
 
-    async def _wait_turn(self, kind: Kind, fault: Fault) -> str:
+    async def _wait_unobstructed(self, kind: Kind, fault: Fault) -> str:
         """Wait until the fault can start without overlapping damage to files or a change of voters, if it must not.
 
-        Returns "" once it can start. After ``TURN_TIMEOUT_S``, returns a description of what is still in the way.
+        Returns "" once it can start. After ``OBSTACLE_TIMEOUT_S``, returns a description of what is still in the way.
         """
-        give_up = self.clock() + TURN_TIMEOUT_S
+        give_up = self.clock() + OBSTACLE_TIMEOUT_S
         while (obstacle := self._obstacle(kind, fault)) and self.clock() < give_up:
             await self.world.sleep(POLL_S)
         return obstacle

@@ -63,7 +63,7 @@ class FullDialect(Dialect, Protocol):
         """Build a watch of all future changes under ``prefix``. The reply is a stream of lines."""
         ...
 
-    def mark(self, value: str) -> bytes:
+    def pattern(self, value: str) -> bytes:
         """Return the bytes that identify, in a watch's stream, the event of a set to ``value``."""
         ...
 
@@ -92,7 +92,7 @@ class DkvDialect:
     def watch(self, prefix: str) -> Request:
         return Request(f"/v1/watch?prefix={prefix}", b"", method="GET")
 
-    def mark(self, value: str) -> bytes:
+    def pattern(self, value: str) -> bytes:
         return value.encode()
 
 
@@ -125,7 +125,7 @@ class EtcdDialect:
         end = prefix[:-1] + chr(ord(prefix[-1]) + 1)
         return Request("/v3/watch", _json({"create_request": {"key": _base64(prefix), "range_end": _base64(end)}}))
 
-    def mark(self, value: str) -> bytes:
+    def pattern(self, value: str) -> bytes:
         return _base64(value).encode()
 
 

@@ -34,7 +34,7 @@ BEGINNING_CHARACTERS = 4096
 """How many characters of the first line are used to recognise the format. Its process, type and function need only a
 few dozen.
 """
-LOGGED = re.compile(rf"(?P<before>.*?\bjepsen\.(?:util|print)\b\s*(?P<mark>[-:]+)\s*)(?:\[ ?\d+ ?\]\s*)?{WORDS}")
+LOGGED = re.compile(rf"(?P<before>.*?\bjepsen\.(?:util|print)\b\s*(?P<separator>[-:]+)\s*)(?:\[ ?\d+ ?\]\s*)?{WORDS}")
 MOMENT = re.compile(r"\d{4}-\d\d-\d\d[ T]\d\d:\d\d:\d\d[.,]\d{3}")
 LOG = re.compile(r"^[^\S\n]*+INFO\b|\[[^\[\]\n]*+\]\s++jepsen\.\w", re.MULTILINE)
 """Matches any line that Jepsen has logged."""
@@ -71,7 +71,7 @@ def rows(text: str) -> Iterator[Map]:
             except EdnError as error:
                 raise HistoryError(f"line {number}: {error}") from error
         logged = pattern is LOGGED
-        row = _row(found["process"], found["type"], known[rest], fail_is_mismatch=logged and found["mark"] == "-")
+        row = _row(found["process"], found["type"], known[rest], fail_is_mismatch=logged and found["separator"] == "-")
         row.line = row["index"] = number
         moment = MOMENT.match(line) if logged else None
         if moment is not None:

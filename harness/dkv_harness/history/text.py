@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import codecs
 
-MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # This must come before UTF-16's mark, which is a prefix of it.
+BOMS = (
+    (codecs.BOM_UTF32_LE, "utf-32"),  # This must come before UTF-16's BOM, which is a prefix of it.
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -27,7 +27,7 @@ def decoded(content: bytes) -> str:
 
     An incomplete last character is dropped, because the file may have been truncated or may still be being written.
     """
-    encoding = next((name for mark, name in MARKS if content.startswith(mark)), None) or _unmarked(content)
+    encoding = next((name for bom, name in BOMS if content.startswith(bom)), None) or _without_bom(content)
     try:
         text = content.decode(encoding)
     except UnicodeDecodeError as error:
@@ -43,7 +43,7 @@ def clean(content: bytes) -> bytes:
     return decoded(content).encode()
 
 
-def _unmarked(content: bytes) -> str:
+def _without_bom(content: bytes) -> str:
     """Guess the encoding of a file without a byte order mark. It begins with ASCII, so zero bytes reveal UTF-16."""
     if content[1:2] == content[3:4] == b"\0" and content[:1] != b"\0":
         return "utf-16-le"

@@ -42,11 +42,11 @@ TERM_STYLES = ("cyan", "blue", "green", "bright_blue")
 Red and yellow are reserved for a node's condition.
 """
 CONDITION_STYLE = {Condition.IMPAIRED: "yellow", Condition.FAILING: "red"}
-MARKS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
+SYMBOLS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "running": "▲", "members": "+"}
 """The symbol that marks each kind of event in a node's row of the timeline."""
 WIDE = 96
 """The least width of the terminal, in columns, at which there is room to draw each node's log."""
-LOG, LANE_MIN = 14, 12
+LOG, TIMELINE_MIN = 14, 12
 _NARROW = ("name", "state", "role", "gossip", "term", "lag")
 _COLUMNS = (*_NARROW, "applied", "cpu")
 _TITLES = {"name": "node"}
@@ -65,7 +65,7 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
     cells = {_TITLES.get(name, name): [visible(CELLS[name](card)) for card in shown] for name in columns}
     sizes = {title: max(map(cell_len, (title, *column))) for title, column in cells.items()}
     log = LOG if width >= WIDE else 0
-    lane = max(LANE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
+    timeline = max(TIMELINE_MIN, width - sum(sizes.values()) - 2 * len(sizes) - (log + 2 if log else 0))
     whose = "group 1" if dashboard.placement else "leader"
     head = ["  ".join(_padded(title, title, sizes) for title in cells), f"{whose}, {KEPT_S / 60:g} minutes"]
     lines = [Text("  ".join([head[0], *([f"{'log':<{log}}"] if log else []), head[1]]), "dim")]
@@ -75,7 +75,7 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
         if card.leads:
             line.stylize("bold reverse")
         drawn = [_log(dashboard, card, log)] if log else []
-        lines.append(Text("  ").join([line, *drawn, _lane(dashboard, card, lane)]))
+        lines.append(Text("  ").join([line, *drawn, _timeline(dashboard, card, timeline)]))
     if hidden:
         conditions = ", ".join(f"{count} {each}" for each, count in Counter(card.standing for card in hidden).items())
         lines.append(Text(f"… and {counted(len(hidden), 'node')} more: {conditions}", "dim"))
@@ -116,18 +116,18 @@ def _log(dashboard: Dashboard, card: Card, size: int) -> Text:
     return Text("".join(cells), term_style(card.term))
 
 
-def _lane(dashboard: Dashboard, card: Card, size: int) -> Text:
+def _timeline(dashboard: Dashboard, card: Card, size: int) -> Text:
     step_s, begin_s = KEPT_S / size, dashboard.at_s - KEPT_S
-    lane = [("·" if begin_s + (number + 1) * step_s > dashboard.since_s else " ", "dim") for number in range(size)]
+    cells = [("·" if begin_s + (number + 1) * step_s > dashboard.since_s else " ", "dim") for number in range(size)]
     for reign in dashboard.reigns:
         if reign.leader == card.name:
             first, last = (int((at_s - begin_s) / step_s) for at_s in (reign.since_s, reign.until_s))
             for number in range(max(0, first), min(size - 1, last) + 1):
-                lane[number] = ("━", term_style(reign.term))
+                cells[number] = ("━", term_style(reign.term))
     for happening in dashboard.happenings:
-        if happening.node == card.name and happening.kind in MARKS and happening.at_s >= begin_s:
-            lane[min(size - 1, int((happening.at_s - begin_s) / step_s))] = (MARKS[happening.kind], "bold")
-    return Text.assemble(*lane)
+        if happening.node == card.name and happening.kind in SYMBOLS and happening.at_s >= begin_s:
+            cells[min(size - 1, int((happening.at_s - begin_s) / step_s))] = (SYMBOLS[happening.kind], "bold")
+    return Text.assemble(*cells)
 
 
 def _gaps(dashboard: Dashboard) -> list[Text]:

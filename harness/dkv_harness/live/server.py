@@ -57,7 +57,7 @@ def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
 # ---- the page
 
 
-SCRIPTS = ("document.js", "nodes.js", "links.js", "groups.js", "lanes.js", "news.js", "page.js")
+SCRIPTS = ("document.js", "nodes.js", "links.js", "groups.js", "timeline.js", "news.js", "page.js")
 """The page's scripts, in the order in which they are joined. The last one starts the page."""
 ASSETS = ("page.html", "page.css", *SCRIPTS)
 LOGO = "logo.svg"

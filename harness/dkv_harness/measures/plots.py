@@ -218,7 +218,7 @@ def _line(axes: Axes, line: Line) -> None:
     path = line.curve or tuple(zip(xs, ys, strict=True))
     axes.plot([x for x, _ in path], [y for _, y in path], linewidth=2.4 if ours else 1.5, **common)
     axes.errorbar(
-        xs, ys, yerr=whiskers, fmt=style.mark, markersize=8 if ours else 7.5, markeredgecolor=PAPER,
+        xs, ys, yerr=whiskers, fmt=style.marker, markersize=8 if ours else 7.5, markeredgecolor=PAPER,
         markeredgewidth=0.7, elinewidth=1.2, capsize=2.5, label=style.label, **common,
     )  # fmt: skip
 
@@ -226,10 +226,10 @@ def _line(axes: Axes, line: Line) -> None:
 def _legend(figure: Figure, axes: Axes) -> None:
     handles: Any
     handles, labels = axes.get_legend_handles_labels()
-    marks = [handle[0] if isinstance(handle, tuple) else handle for handle in handles]  # without whiskers
+    markers = [handle[0] if isinstance(handle, tuple) else handle for handle in handles]  # without whiskers
     height_in = float(figure.get_size_inches()[1])
     figure.legend(
-        marks, labels, loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in), ncols=LEGEND_COLUMNS,
+        markers, labels, loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in), ncols=LEGEND_COLUMNS,
         handletextpad=0.2, columnspacing=1.4, borderpad=0.4,
     )  # fmt: skip
 
@@ -243,7 +243,7 @@ def _forest(chart: Forest) -> Figure:
         axes.plot([row.interval.low, row.interval.high], [place, place], color=style.light, linewidth=2.2, zorder=3)
         fill = style.light if clear else PAPER
         axes.plot(
-            [row.ratio.median], [place], style.mark, color=fill, markeredgecolor=style.light, markersize=7, zorder=4,
+            [row.ratio.median], [place], style.marker, color=fill, markeredgecolor=style.light, markersize=7, zorder=4,
             markeredgewidth=1.4,
         )  # fmt: skip
     axes.axvline(1, color=MUTED, linewidth=1.2, zorder=2)
@@ -312,7 +312,7 @@ def _dots(chart: Dots) -> Figure:
         points = [(value, row + offset) for row, value in enumerate(values) if value is not None]
         finite = [(x, y) for x, y in points if math.isfinite(x)]
         axes.plot(
-            [x for x, _ in finite], [y for _, y in finite], style.mark, color=style.light, markersize=6.5,
+            [x for x, _ in finite], [y for _, y in finite], style.marker, color=style.light, markersize=6.5,
             markeredgecolor=PAPER, markeredgewidth=0.5, label=style.label, zorder=3, clip_on=False,
         )  # fmt: skip
         for y in (y for x, y in points if math.isinf(x)):

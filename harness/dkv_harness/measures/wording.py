@@ -145,7 +145,7 @@ class Style:
     label: str
     light: str
     dark: str
-    mark: str
+    marker: str
 
 
 SYSTEMS: dict[str, Style] = {
@@ -179,7 +179,7 @@ def style(system: str) -> Style:
     if known:
         return known
     other = OTHER_STYLES[sum(system.encode()) % len(OTHER_STYLES)]
-    return Style(system, other.light, other.dark, other.mark)
+    return Style(system, other.light, other.dark, other.marker)
 
 
 def order(system: str) -> tuple[int, str]:

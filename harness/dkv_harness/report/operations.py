@@ -39,11 +39,11 @@ def mismatched(operation: Operation) -> bool:
     return operation.type is EventType.FAIL and operation.error == MISMATCH
 
 
-def lanes(operations: Sequence[Operation]) -> Mapping[int, int]:
-    """Map each process to a lane (a row of the timeline).
+def client_rows(operations: Sequence[Operation]) -> Mapping[int, int]:
+    """Map each process to a row of the timeline.
 
     After an operation with an unknown outcome, a client continues under a new process number. The new process gets the
-    lane that was freed last, which normally keeps the client in its lane.
+    row that was freed last, which normally keeps the client in its row.
     """
     first: dict[int, float] = {}
     last: dict[int, float] = {}
@@ -52,15 +52,15 @@ def lanes(operations: Sequence[Operation]) -> Mapping[int, int]:
         end_s = float("inf") if operation.return_s is None else operation.return_s
         last[operation.process] = max(last.get(operation.process, 0.0), end_s)
     free_at: list[float] = []
-    lane_of: dict[int, int] = {}
+    row_of: dict[int, int] = {}
     for process in sorted(first):
-        free = [lane for lane, at_s in enumerate(free_at) if at_s <= first[process]]
-        lane = max(free, key=lambda lane: free_at[lane]) if free else len(free_at)
-        if lane == len(free_at):
+        free = [row for row, at_s in enumerate(free_at) if at_s <= first[process]]
+        row = max(free, key=lambda row: free_at[row]) if free else len(free_at)
+        if row == len(free_at):
             free_at.append(0.0)
-        free_at[lane] = last[process]
-        lane_of[process] = lane
-    return lane_of
+        free_at[row] = last[process]
+        row_of[process] = row
+    return row_of
 
 
 def describe(operation: Operation) -> str:

@@ -21,7 +21,7 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.report import fields, statistics, summary, theme
 from dkv_harness.report.logs import Excerpt
-from dkv_harness.report.operations import describe, lanes
+from dkv_harness.report.operations import client_rows, describe
 from dkv_harness.report.recording import Recording
 from dkv_harness.report.statistics import Band
 from dkv_harness.terminal import clean
@@ -116,7 +116,7 @@ def _common_ends(before: Sequence[Any], value: Sequence[Any]) -> tuple[int, int]
 def operations(these: Sequence[Operation], names: Table, *, unordered: bool) -> Columns:
     """Encode operations, which must be ordered by start time. f, key, node and error share the table ``names``."""
     values = Values(unordered=unordered)
-    number, process_lanes = Table(), lanes(these)
+    number, process_rows = Table(), client_rows(these)
     columns: Columns = {
         name: [] for name in ("process", "type", "f", "key", "value", "result", "began", "took", "node", "error")
     }
@@ -146,7 +146,7 @@ def operations(these: Sequence[Operation], names: Table, *, unordered: bool) -> 
         **columns,
         "values": values.table.rows,
         "processes": [None, *processes],
-        "lanes": [None, *(process_lanes[process] for process in processes)],
+        "rows": [None, *(process_rows[process] for process in processes)],
     }
 
 
@@ -232,7 +232,7 @@ def _microseconds(time_s: float) -> int:
 
 SCRIPTS = (
     "data.js",
-    "marks.js",
+    "appearance.js",
     "view.js",
     "charts.js",
     "cluster.js",

@@ -64,8 +64,8 @@ def agenda(points: Sequence[str], fsyncs: int, roles: Sequence[str], hows: Seque
     named = [
         Crash(point, 1, role, how) for point in points for role, how in ways if role == FOLLOWER or point not in INSTALL
     ]
-    turns = ways + [(role, TORN) for role in roles if POWER in hows]
-    return named + [Crash(FSYNC, k, *turns[(k - 1) % len(turns)]) for k in range(1, fsyncs + 1)]
+    variants = ways + [(role, TORN) for role in roles if POWER in hows]
+    return named + [Crash(FSYNC, k, *variants[(k - 1) % len(variants)]) for k in range(1, fsyncs + 1)]
 
 
 def left_out(points: Sequence[str], crashes: Sequence[Crash]) -> list[str]:

@@ -140,7 +140,7 @@ class ZooKeeper(Adapter):
         return f"{len(keys)} znodes with hash {hashlib.sha256(repr(rows).encode()).hexdigest()[:12]}"
 
     def crash(self, line: str) -> str | None:
-        return line.strip() if any(mark in line for mark in CRASHES) else None
+        return line.strip() if any(pattern in line for pattern in CRASHES) else None
 
     def setting_names(self) -> set[str] | None:
         """Collect the names of settings from ZooKeeper's jar, since no list of them is published.

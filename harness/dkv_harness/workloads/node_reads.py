@@ -98,14 +98,14 @@ class NodeReads:
         last_write: LastWrite,
     ) -> None:
         client, actor = self.client_at(node), self.recorder.actor()
-        turn = 0
+        rotation = 0
         try:
             while self.recorder.clock() < end_s and node in nodes():
                 await asyncio.sleep(NODE_READ_EVERY_S)
                 await last_write.wait(NODE_READ_WAIT_S)
                 if recent := keys()[-NODE_READ_KEYS:]:
-                    turn += 1
-                    key = last_write.key if turn % 2 and last_write.key else recent[turn % len(recent)]
+                    rotation += 1
+                    key = last_write.key if rotation % 2 and last_write.key else recent[rotation % len(recent)]
                     await self._read(key, client, actor)
         finally:
             await client.close()

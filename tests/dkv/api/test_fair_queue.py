@@ -44,7 +44,7 @@ def test_costs_follow_commands_and_bytes():
 
 
 @pytest.mark.parametrize("other", [{"caller": "other"}, {"timeout_s": 2.5}])
-def test_another_flow_waits_one_turn_and_has_room_in_a_full_queue(other):
+def test_another_flow_waits_for_one_job_and_has_room_in_a_full_queue(other):
     queue = FairQueue(1000, 50)
     assert [bool(offer(queue, 1000).retry_after_s) for _ in range(52)] == [False] * 51 + [True]
     job = offer(queue, 1000, **other)
@@ -162,7 +162,7 @@ async def test_a_queued_write_whose_connection_was_reset_is_not_served(start_edg
 
 
 @pytest.mark.asyncio
-async def test_stalled_requests_give_up_their_turns(start_edge):
+async def test_stalled_requests_give_up_their_shares(start_edge):
     async with start_edge() as edge:
         gate = edge.store.gate = asyncio.Event()
         stalled = asyncio.gather(*(edge.ask("POST", "/", batch(1000)) for _ in range(2)))

@@ -17,7 +17,7 @@ from dkv.client import AsyncClient
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
 
-# Both lanes stand side by side here: no need to run each test with either.
+# Both servers stand side by side here: no need to run each test with either.
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["both"])]
 
 GENEROUS_S = 60.0
@@ -226,12 +226,12 @@ async def test_the_same_bytes(start_edge: Any, seed: int) -> None:
         start_edge(stores[1], fast_lane=False) as full,
     ):
         with_ids_of_one_length(lane, full)
-        for turn in range(40):
+        for number in range(40):
             said = conversation(rng)
             pauses = rng.randrange(2**32)
             fast = await answers(lane, said, random.Random(pauses))
             slow = await answers(full, said, random.Random(pauses))
-            assert fast == slow, f"seed {seed}, conversation {turn}: {said}"
+            assert fast == slow, f"seed {seed}, conversation {number}: {said}"
             assert stores[0].writes == stores[1].writes
         assert lane.server._admission.in_flight == full.server._admission.in_flight == 0
 

@@ -157,10 +157,10 @@ async def test_gets_share_a_round_and_a_set_behind_them_waits_for_it(start_edge)
     [("-xx", ["1", "2", "3"]), ("x-x", ["SLOT_MOVED", "2", "3"]), ("xx-", ["SLOT_MOVED", "SLOT_MOVED", "3"])],
 )
 async def test_a_refused_set_is_served_again_unless_it_was_overtaken(start_edge, refusals, wanted):
-    store, marks = Groups(), iter(refusals)
+    store, signs = Groups(), iter(refusals)
     async with start_edge(store) as edge, sent(edge, put("a", 1), put("a", 2), put("a", 3)) as replies:
         await until(lambda: len(store.groups["a"].log) == 3)
-        store.groups["a"].commit(lambda: next(marks) == "x" and elsewhere())
+        store.groups["a"].commit(lambda: next(signs) == "x" and elsewhere())
         await until(lambda: len(replies) == 3)
         assert told(replies) == wanted
         assert [commands[0].value for commands in store.writes] == [each for each in wanted if each.isdigit()]

@@ -85,11 +85,11 @@ def test_each_pair_of_moments_gives_the_newest_copy_or_says_that_there_is_none(g
     ]
     for first, second in product(range(len(home.past)), range(len(other.past))):
         replicas = [home.at(first), other.at(second)]
-        mark = "" if unshard.holder(replicas, SLOT) else "!"
+        sign = "" if unshard.holder(replicas, SLOT) else "!"
         is_cut = unshard.has_each_slot_once({each.group: each.ownership for each in replicas})
         assert is_cut == (first <= 4 if second < 3 else first >= 4), (first, second)
         machine = merged(*replicas)
-        assert values(machine, "{m}a", "{m}b") + mark == wanted[first].split()[second], (first, second)
+        assert values(machine, "{m}a", "{m}b") + sign == wanted[first].split()[second], (first, second)
         assert values(machine, "stays") == "x"
 
 

@@ -187,15 +187,15 @@ TWO_LINES = '{"key":"é","val":"\u0a0a 😀\u2028"}\r\n{"key":"b","val":"\ufeff2
 TWO_KEYS = [("é", "\u0a0a 😀\u2028"), ("b", "\ufeff2")]
 
 
-@pytest.mark.parametrize("mark", ["", "\ufeff"], ids=["bare", "marked"])
+@pytest.mark.parametrize("bom", ["", "\ufeff"], ids=["bare", "marked"])
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le"])
-def test_a_file_is_read_as_windows_saves_it(node: Any, encoding: str, mark: str) -> None:
+def test_a_file_is_read_as_windows_saves_it(node: Any, encoding: str, bom: str) -> None:
     node.script = [stored(node, 2), stored(node, 1)]
-    data = (mark + TWO_LINES).encode(encoding)
+    data = (bom + TWO_LINES).encode(encoding)
     result, sent = imported(node, data)
     assert (result.exit_code, sent) == (0, TWO_KEYS)
     assert imported(node, data, "--from-line", "2")[1] == [*TWO_KEYS, TWO_KEYS[1]]
-    assert imported(node, mark.encode(encoding))[0].stdout == "ok, 0 keys\n"
+    assert imported(node, bom.encode(encoding))[0].stdout == "ok, 0 keys\n"
 
 
 def test_files_with_byte_order_marks_can_be_joined(node: Any) -> None:

@@ -68,7 +68,7 @@ def test_after_a_stall_the_youngest_call_goes_first_and_the_others_keep_their_pl
     assert (youngest.is_admitted, list(queue.waiting)) == (True, [oldest, middle])
 
 
-def test_a_turn_that_is_not_taken_passes_on():
+def test_an_admission_that_is_not_taken_passes_on():
     queue = Queue(1)
     assert [queue.enter(), queue.enter()] == [True, False]
     gone, cancelled, last = tickets = [Ticket(0.0, 5.0, lambda: None) for _ in range(3)]

@@ -82,7 +82,7 @@ def test_addresses_are_asked_until_a_member_answers(gone, order):
     for _ in range(3):
         cluster.replace_oldest()
     run.nodes.admit(cluster.members[0])
-    run.nodes.leader, run.probes._turn = cluster.members[0], order
+    run.nodes.leader, run.probes._rotation = cluster.members[0], order
     run.after(MEMBERS_INTERVAL_S, partial(run.call, SET))
     run.finish()
     assert set(run.nodes.known) == {A, B, C, *cluster.members}

@@ -87,24 +87,24 @@ async def in_tasks(work, seed):
     return await asyncio.gather(*(work(random.Random(seed * 6 + number)) for number in range(6)))
 
 
-def judge_turns(store, lock, turns):
-    tokens = [token for token, _ in turns]
-    assert tokens == sorted(set(tokens)), "each turn has a greater token"
-    assert not any(held.is_held for _, held in turns)
+def judge_grants(store, lock, grants):
+    tokens = [token for token, _ in grants]
+    assert tokens == sorted(set(tokens)), "each grant has a greater token"
+    assert not any(held.is_held for _, held in grants)
     assert len(lock._entries) == 0
     eventually(lambda: store.holders, set())
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_threads_take_turns(store, client, seed):
-    lock, inside, turns = client.election("a").campaign(ttl=600), [], []
+    lock, inside, grants = client.election("a").campaign(ttl=600), [], []
 
     def use(held, rng):
         inside.append(held)
         time.sleep(rng.random() / 1000)
         assert (inside, lock.token) == ([held], held.token)
-        assert not any(earlier.is_held for _, earlier in turns)
-        turns.append((held.token, inside.pop()))
+        assert not any(earlier.is_held for _, earlier in grants)
+        grants.append((held.token, inside.pop()))
 
     def work(rng):
         for _ in range(8):
@@ -116,34 +116,34 @@ def test_threads_take_turns(store, client, seed):
                 rng.choice([lock, held]).release()
 
     in_threads(work, seed)
-    assert (len(turns), store.most) == (48, 1)
-    judge_turns(store, lock, turns)
+    assert (len(grants), store.most) == (48, 1)
+    judge_grants(store, lock, grants)
 
 
 @pytest.mark.parametrize("seed", range(2))
 def test_tasks_of_several_loops_take_turns_and_may_be_cancelled(store, seed):
-    client, inside, turns = AsyncClient(store.address, PATIENCE_S), [], []
+    client, inside, grants = AsyncClient(store.address, PATIENCE_S), [], []
     lock = client.lock("a")
 
-    async def turn(rng):
+    async def hold(rng):
         async with lock as held:
             inside.append(held)
             try:
                 await asyncio.sleep(rng.random() / 1000)
                 assert (inside, lock.token) == ([held], held.token)
-                turns.append((held.token, held))
+                grants.append((held.token, held))
             finally:
                 inside.pop()
 
     async def work(rng):
         with suppress(TimeoutError):
-            await asyncio.wait_for(turn(rng), rng.random() / 50)
-        await turn(rng)
+            await asyncio.wait_for(hold(rng), rng.random() / 50)
+        await hold(rng)
 
     in_threads(lambda rng: asyncio.run(in_tasks(work, rng.randrange(99))), seed)
-    assert len(turns) >= 36
+    assert len(grants) >= 36
     store.holders.clear()  # This store may grant a cancelled request after its release. A node does not.
-    judge_turns(store, lock, turns)
+    judge_grants(store, lock, grants)
 
 
 def test_with_one_user_the_object_answers_any_thread_and_with_several_only_the_holder(client):
@@ -167,7 +167,7 @@ def test_a_handle_can_be_entered_again_and_still_shows_workers_no_later_token(cl
 
 
 @pytest.mark.parametrize("timeout", [0, 0.02])
-def test_the_timeout_covers_the_wait_for_a_turn(store, client, timeout):
+def test_the_timeout_covers_the_wait_in_the_queue(store, client, timeout):
     lock = client.lock("a", timeout=timeout, label="me")
 
     async def in_loop():
@@ -254,7 +254,7 @@ def test_greenlets_take_turns(store):
     assert (run_python(GREENLETS, store.address), store.most) == ("[1, 2, 3, 4, 5]\n", 1)
 
 
-def test_closing_the_client_ends_the_wait_for_a_turn(store, client):
+def test_closing_the_client_ends_the_wait_in_the_queue(store, client):
     async def in_loop():
         aio = AsyncClient(store.address, PATIENCE_S)
         async with aio.lock("a") as held:
@@ -272,7 +272,7 @@ def test_closing_the_client_ends_the_wait_for_a_turn(store, client):
     asyncio.run(in_loop())
 
 
-def test_a_forked_child_inherits_no_turn(store, client, monkeypatch):
+def test_a_forked_child_inherits_no_place_in_the_queue(store, client, monkeypatch):
     lock, pid = client.lock("a", timeout=0), os.getpid()
     with lock as parents:
         with monkeypatch.context() as child:

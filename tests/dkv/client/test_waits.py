@@ -234,7 +234,7 @@ def test_a_queued_watch_chooses_again_once_its_node_has_failed_another():
 @pytest.mark.parametrize("flavour", [Client, AsyncClient])
 @pytest.mark.asyncio
 async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node, flavour, monkeypatch):
-    monkeypatch.setattr(pacing, "TURNS", 3)
+    monkeypatch.setattr(pacing, "PERMITS", 3)
     monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", PATIENCE_S)
     dials, accepts, dial, start_connection = [], threading.Event(), pool_sync.dial, dialling_aio.start_connection
 
@@ -266,13 +266,13 @@ async def test_slow_connects_are_few_and_other_calls_keep_their_connection(node,
 
 @pytest.mark.asyncio
 async def test_quick_connects_keep_to_the_pace():
-    blocking, turns, began = pacing.Turns(), pacing.AsyncTurns(asyncio.get_running_loop()), time.monotonic()
-    for _ in range(3 * pacing.TURNS):
+    blocking, permits, began = pacing.Permits(), pacing.AsyncPermits(asyncio.get_running_loop()), time.monotonic()
+    for _ in range(3 * pacing.PERMITS):
         with blocking.taken(PATIENCE_S):
             halfway = time.monotonic()
-    for _ in range(3 * pacing.TURNS):
-        turns.give_back(await turns.take(PATIENCE_S))
-    assert min(halfway - began, time.monotonic() - halfway) > 1.9 * pacing.TURN_S_MIN
+    for _ in range(3 * pacing.PERMITS):
+        permits.give_back(await permits.take(PATIENCE_S))
+    assert min(halfway - began, time.monotonic() - halfway) > 1.9 * pacing.PERMIT_S_MIN
 
 
 def test_a_program_that_has_used_up_its_files_itself_can_still_wait(connect, node, monkeypatch):

@@ -252,7 +252,7 @@ async def test_who_has_failed_in_gossip_is_called_when_its_link_comes_up(
 @pytest.mark.asyncio
 async def test_a_founder_is_alone_until_it_lets_somebody_in(inside: Any) -> None:
     written: list[bool] = []
-    cluster = Cluster(inside, mark_not_alone=lambda: written.append(cluster.membership.is_alone))
+    cluster = Cluster(inside, record_not_alone=lambda: written.append(cluster.membership.is_alone))
     await cluster.membership.write_me(inside.soon())
     assert cluster.membership.is_alone
     await cluster.join(N2)
@@ -265,7 +265,7 @@ async def test_a_founder_is_alone_until_it_lets_somebody_in(inside: Any) -> None
 
 @pytest.mark.asyncio
 async def test_who_gives_way_lets_nobody_in(inside: Any) -> None:
-    cluster = Cluster(inside, mark_not_alone=lambda: None)
+    cluster = Cluster(inside, record_not_alone=lambda: None)
     assert cluster.membership.give_way()
     with pytest.raises(NotReady, match="about to join another cluster"):
         await cluster.join(N2)

@@ -84,9 +84,9 @@ def test_names(identity, name):
 
 
 @pytest.mark.asyncio
-async def test_lanes_follow_the_rules_of_their_peer_and_direction():
+async def test_shapers_follow_the_rules_of_their_peer_and_direction():
     faults = links()
-    out, back = faults.lane("n2", Direction.SEND), faults.lane("n2", Direction.RECEIVE)
+    out, back = faults.shaper("n2", Direction.SEND), faults.shaper("n2", Direction.RECEIVE)
     notes = []
     out.put(lambda: notes.append("direct"), 1, Kind.MESSAGE)
     assert notes == ["direct"]
@@ -98,23 +98,23 @@ async def test_lanes_follow_the_rules_of_their_peer_and_direction():
     faults.heal()
     assert notes == ["direct", "back", "held"]
     assert faults.effects() == {"n2": {"send held": 1}}
-    faults.close_lane(out)
-    faults.close_lane(back)
+    faults.close_shaper(out)
+    faults.close_shaper(back)
     assert faults.effects() == {"n2": {"send held": 1}}, "what was done is remembered when the link is gone"
 
 
 @pytest.mark.asyncio
-async def test_a_lane_lets_out_when_its_time_comes():
+async def test_a_shaper_lets_out_when_its_time_comes():
     faults = LinkFaults(random.Random(0))
     faults.set({"n2": {"send": {"delay_s": 0.02}}})
-    lane, came = faults.lane("n2", Direction.SEND), asyncio.Event()
-    lane.put(came.set, 1, Kind.MESSAGE)
+    shaper, came = faults.shaper("n2", Direction.SEND), asyncio.Event()
+    shaper.put(came.set, 1, Kind.MESSAGE)
     assert not came.is_set()
     async with asyncio.timeout(30):
         await came.wait()
-    lane.put(came.clear, 1, Kind.MESSAGE)
-    faults.close_lane(lane)
-    assert lane.waiting_bytes == 0
+    shaper.put(came.clear, 1, Kind.MESSAGE)
+    faults.close_shaper(shaper)
+    assert shaper.waiting_bytes == 0
 
 
 @pytest.mark.asyncio

@@ -253,7 +253,7 @@ async def test_a_slow_receiver_holds_a_bounded_amount(pair, monkeypatch) -> None
     pair.other.peers.send(N1, [(1, bytes(50_000))] * 60)
     link = pair.one.peers._listener.inbound[N2]
     await pair.net.until(lambda: len(pair.one.frames) > 3)
-    assert 0 < link._lanes.receive.waiting_bytes < 1_000_000
+    assert 0 < link._shapers.receive.waiting_bytes < 1_000_000
     await pair.net.until(lambda: len(pair.one.frames) == 60)
     pair.other.peers.send(N1, [(1, bytes(50_000))] * 60)
     pair.faults.heal()
@@ -307,7 +307,7 @@ async def test_closing_under_a_cut_leaves_nothing_behind(pair) -> None:
     await pair.net.until(lambda: pair.one.events[1:])
     pair.one.peers.send(N2, numbered(3))
     await pair.one.peers.close()
-    assert pair.faults._lanes == {}
+    assert pair.faults._shapers == {}
     assert pair.faults._watchers == {}
     assert not pair.faults._held_open
 

@@ -31,16 +31,16 @@ def test_only_a_majority_that_agrees_contradicts(others, voters, agreeing, disse
     assert compare(MINE, others, list(voters)) == (set(agreeing), set(dissenting), contradicted_at)
 
 
-def test_replicas_at_different_entries_have_marks_in_common():
+def test_replicas_at_different_entries_have_indexes_in_common():
     def applied_to(last_index):
         machine = KeyValue()
         for index in range(2, last_index + 1):
             machine.apply(index, encode_batch(Batch(index, [Command(Op.SET, f"k{index % 7}", str(index))])))
         return machine
 
-    last_mark = (DIGESTS_KEPT + 2) * DIGEST_INTERVAL_ENTRIES
-    ahead, behind = digests_of(applied_to(last_mark + 9)), digests_of(applied_to(last_mark - 3))
+    last_digested = (DIGESTS_KEPT + 2) * DIGEST_INTERVAL_ENTRIES
+    ahead, behind = digests_of(applied_to(last_digested + 9)), digests_of(applied_to(last_digested - 3))
     assert len(ahead) == DIGESTS_KEPT + 1
-    assert ahead[last_mark] == applied_to(last_mark).digest()
+    assert ahead[last_digested] == applied_to(last_digested).digest()
     assert compare(ahead, {"b": behind}, ["a", "b"]).agreeing == {"b"}
     assert digests_of(KeyValue()) == {}

@@ -179,7 +179,7 @@ def test_text_is_legible_on_both_pages() -> None:
 
 def test_no_two_systems_look_alike() -> None:
     styles = [*wording.SYSTEMS.values(), *wording.OTHER_STYLES]
-    for kind in ("light", "dark", "mark"):
+    for kind in ("light", "dark", "marker"):
         assert len({getattr(style, kind) for style in styles}) == len(styles), kind
     assert wording.style("consul").light not in {style.light for style in wording.SYSTEMS.values()}
     assert wording.style("consul").label == "consul"

@@ -174,12 +174,12 @@ def _other_answer(rng: random.Random, model: str, victim: Operation, operations:
 def events(operations: list[Operation], vanish: bool = False) -> list[Event]:
     """As a recorder would have written them; a process of unknown outcome is never heard of again, and of those that
     ``vanish`` no end is told."""
-    marks: list[tuple[float, Event]] = []
+    timed: list[tuple[float, Event]] = []
     number: dict[int, int] = {}
     last = 1000
     for o in operations:
         process = number.setdefault(o.process, o.process)
-        marks.append(
+        timed.append(
             (
                 o.invoked,
                 Event(process=process, type=EventType.INVOKE, f=o.f, key=o.key, value=o.value, time_s=o.invoke_s),
@@ -189,9 +189,9 @@ def events(operations: list[Operation], vanish: bool = False) -> list[Event]:
             last += 1
             number[o.process] = last
             info = Event(process=process, type=o.type, f=o.f, key=o.key, value=o.value, time_s=o.invoke_s)
-            marks += [] if vanish else [(o.invoked + 0.5, info)]
+            timed += [] if vanish else [(o.invoked + 0.5, info)]
             continue
-        marks.append(
+        timed.append(
             (
                 o.returned,
                 Event(
@@ -200,4 +200,4 @@ def events(operations: list[Operation], vanish: bool = False) -> list[Event]:
                 ),
             )
         )  # fmt: skip
-    return [event for _, event in sorted(marks, key=lambda mark: mark[0])]
+    return [event for _, event in sorted(timed, key=lambda pair: pair[0])]

@@ -9,8 +9,8 @@ import pytest
 from dkv_harness.checker.meaning import Meaning, judge
 from dkv_harness.checker.promises import drawing
 from dkv_harness.checker.promises.assessment import assess
+from dkv_harness.checker.promises.footprints import BadRead, footprints_of
 from dkv_harness.checker.promises.ladder import Promise
-from dkv_harness.checker.promises.ledger import BadRead, ledger_of
 from dkv_harness.checker.promises.solver import Solver
 from dkv_harness.history.records import Validity
 
@@ -64,11 +64,11 @@ def test_verdicts_agree_with_the_definitions(kind, seeds):
         if kind in ("unique", "lists"):
             assert all(each.anomaly.name for each in standings.values() if each.anomaly), seed
         try:
-            ledger = ledger_of(checker.model, checker.operations)
+            footprints = footprints_of(checker.model, checker.operations)
         except BadRead:
             assert not expected, seed
         else:
-            assert {promise: Solver(ledger, promise).solve(STEPS) for promise in Promise} == right, seed
+            assert {promise: Solver(footprints, promise).solve(STEPS) for promise in Promise} == right, seed
     assert len(outcomes) >= 4
 
 
@@ -78,12 +78,12 @@ def test_the_solver_agrees_with_the_search_on_longer_histories_of_a_store():
         events = simulated(random.Random(seed), test_store.run, {}, test_store.draw, 14, faulty=0.1)
         checker, judgement = judge(events, Meaning("store"), STEPS)
         try:
-            ledger = ledger_of(checker.model, checker.operations)
-            found = Solver(ledger, Promise.LINEARIZABLE).solve(STEPS)
+            footprints = footprints_of(checker.model, checker.operations)
+            found = Solver(footprints, Promise.LINEARIZABLE).solve(STEPS)
         except BadRead:
             found = Validity.INVALID
         refuted += found is Validity.INVALID
-        assert found is judgement.validity or (found is Validity.VALID and not ledger.exact), seed
+        assert found is judgement.validity or (found is Validity.VALID and not footprints.exact), seed
     assert refuted > 5
 
 

@@ -1,4 +1,4 @@
-"""What becomes of looks: lanes, gaps, the feed, disagreements."""
+"""What becomes of looks: timelines, gaps, the feed, disagreements."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity, Verdict
 from dkv_harness.report import files
 from dkv_harness.report import page as page_module
-from dkv_harness.report.operations import lanes
+from dkv_harness.report.operations import client_rows
 from dkv_harness.report.recording import FILES, Recording, parse
 
 from tests.harness.report import synthetic, unpacking
@@ -68,7 +68,7 @@ def test_the_page_asks_nothing_of_a_network(runs: Path, kind: str) -> None:
     assert set(re.findall(r'href="([^"]*)"', markup)) == {"data:,"}
 
 
-def test_the_lane_of_a_removed_node_ends(tmp_path: Path) -> None:
+def test_the_row_of_a_removed_node_ends(tmp_path: Path) -> None:
     synthetic.write(tmp_path / "run")
     nodes = tmp_path / "run" / "nodes.jsonl"
     samples = [msgspec.json.decode(line, type=NodeSample) for line in nodes.read_bytes().splitlines()]
@@ -149,7 +149,7 @@ def test_what_comes_out_of_a_run_is_never_markup(tmp_path: Path) -> None:
 
 
 def test_a_key_turns_no_line_round(tmp_path: Path) -> None:
-    """Neither where scripts run nor where they do not: there ``marks.js`` is the one place through which text comes."""
+    """Neither where scripts run nor where they do not: there all text comes through ``appearance.js``."""
     key = "k\u202eelbaziraenil"
     check = Check(name="linearizable", validity=Validity.INVALID, sentence=f"n1 returned 1 for key {key}", key=key)
     verdict = Verdict(
@@ -170,7 +170,7 @@ def operation(process: int, invoke_s: float, return_s: float | None, type: Event
     return Operation(process, "read", "k", None, 0, invoke_s, type, return_s=return_s)
 
 
-def test_a_client_keeps_its_lane_when_it_goes_on_under_a_new_number() -> None:
+def test_a_client_keeps_its_row_when_it_goes_on_under_a_new_number() -> None:
     told = [
         operation(0, 0.0, 1.0),
         operation(1, 0.1, 2.0, EventType.INFO),
@@ -179,11 +179,11 @@ def test_a_client_keeps_its_lane_when_it_goes_on_under_a_new_number() -> None:
         operation(3, 2.2, None, EventType.INFO),
         operation(4, 3.1, 4.0),
     ]
-    assert lanes(told) == {0: 0, 1: 1, 2: 1, 3: 2, 4: 1}
+    assert client_rows(told) == {0: 0, 1: 1, 2: 1, 3: 2, 4: 1}
 
 
-def test_lanes_are_as_many_as_the_clients(runs: Path) -> None:
-    assert set(lanes(recording(runs / "large").operations).values()) == set(range(16))
+def test_rows_are_as_many_as_the_clients(runs: Path) -> None:
+    assert set(client_rows(recording(runs / "large").operations).values()) == set(range(16))
 
 
 def test_lists_that_grow_cost_what_was_added() -> None:

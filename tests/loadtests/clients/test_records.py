@@ -28,10 +28,10 @@ def drawn(records: Records, draws: int = 10_000) -> Counter[str]:
 def grown(workload: str, loaded: int, inserts: int, zipf: Zipf | None = None) -> tuple[Records, list[str]]:
     """The records, and the keys that are there, oldest first. Every fourth insert has failed."""
     records, there = Records(WORKLOADS[workload], loaded, "x", zipf), [key(number) for number in range(loaded)]
-    for turn in range(inserts):
+    for insert in range(inserts):
         number = records.new()
         assert records.name(number) not in there
-        if turn % 4:
+        if insert % 4:
             records.inserted(number)
             there.append(records.name(number))
     return records, there

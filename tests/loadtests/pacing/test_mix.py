@@ -43,7 +43,7 @@ def test_a_long_stall_is_made_up_for_only_in_part() -> None:
     assert send(mix, "ab", 1_000)["b"] == 500 + OWED_MAX
 
 
-def test_the_pacer_gives_turns_by_class_and_not_to_whichever_user_was_last(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_pacer_gives_requests_by_class_and_not_to_whichever_user_was_last(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.pacing.pacer import Pacer
 
@@ -53,7 +53,7 @@ def test_the_pacer_gives_turns_by_class_and_not_to_whichever_user_was_last(monke
 
     def user(name: str) -> None:
         while sent.total() < 40 or sent["a"] != 3 * sent["b"]:
-            pacer.turn(name)
+            pacer.wait_until_due(name)
             sent[name] += 1
 
     gevent.get_hub().loop.update_now()  # Else the timeout counts from the last test that ran the hub.

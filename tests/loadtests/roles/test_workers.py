@@ -46,10 +46,10 @@ def test_users_are_dealt_out_anew_when_a_worker_goes_and_when_it_returns(monkeyp
     clients, dealt = SimpleNamespace(ready=[], spawning=[], running=[]), list[int]()
     runner = SimpleNamespace(clients=clients, state="running", target_user_count=6, spawn_rate=6)
     runner.register_message, runner.start = lambda *_: None, lambda *_: dealt.append(len(clients.running))
-    turns = iter(["ab", "ab", "a", "a", "ab", ""])
+    looks = iter(["ab", "ab", "a", "a", "ab", ""])
 
     def sleep(_: float) -> None:
-        clients.running = [SimpleNamespace(id=name) for name in next(turns)]
+        clients.running = [SimpleNamespace(id=name) for name in next(looks)]
 
     sleep(0)
     monkeypatch.setattr(workers, "gevent", SimpleNamespace(sleep=sleep))

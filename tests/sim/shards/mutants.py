@@ -107,7 +107,7 @@ MUTANTS = (
     Mutant(Rule.ATOMIC, "a group that was resolved may vote again",
            Shard.take, "self.prepared.add(against)", "against.vote", "batch", orphaned_s=0.0),
     Mutant(Rule.CUT, "groups are read once",
-           SnapshotReads.verify, "len(marks) > 1", "False", "single batch audit"),
+           SnapshotReads.verify, "len(versions) > 1", "False", "single batch audit"),
     Mutant(Rule.CUT, "readers pass the locks of a transaction",
            SnapshotReads.readable, "queued(key_set)", "queued(KeySet())", "transaction audit", harm=0.04),
     Mutant(Rule.CUT, "a page leaves out slots that are between groups",

@@ -150,7 +150,7 @@ async def test_a_key_that_a_renewal_has_ended_no_longer_stands(world: World, nod
         snapshot_reads, store = at.sharding.snapshot_reads, at.sharding.routing.local[2].store
         spans = snapshot_reads.spans(Span([FIRST, SECOND]))
         asked = [ReadKeys(group, span.keys, Freshness()) for group, span in spans.items()]
-        marks = {
+        versions = {
             group: end[0]
             for group, end in (await snapshot_reads.ask_all(asked, tuple[StateVersion, Any], deadline)).items()
         }
@@ -161,7 +161,7 @@ async def test_a_key_that_a_renewal_has_ended_no_longer_stands(world: World, nod
         await asyncio.sleep(0.003)
         await store.write([Command(Op.CLOCK)], deadline=deadline)
         with pytest.raises(SlotMoved):
-            await snapshot_reads.verify(spans, marks, Level.LINEARIZABLE, deadline)
+            await snapshot_reads.verify(spans, versions, Level.LINEARIZABLE, deadline)
 
     await world.call(world.leader(2).me, read_around_it, 2)
 

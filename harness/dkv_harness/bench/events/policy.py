@@ -49,7 +49,7 @@ class CommonPolicy:
     def __init__(self, nodes: Sequence[Node], connect: Callable[[Node], Awaitable[Connection]]) -> None:
         self._connect = connect
         self._healthy = list(nodes)
-        self._turns = Counter[bool]()
+        self._rotations = Counter[bool]()
         self._has_healthy = asyncio.Event()
         self._idle = {node: deque[Connection]() for node in nodes}
         self._slots = defaultdict[Node, asyncio.Semaphore](lambda: asyncio.Semaphore(ATTEMPTS_MAX))
@@ -103,8 +103,8 @@ class CommonPolicy:
         while not self._healthy:
             self._has_healthy.clear()
             await self._has_healthy.wait()
-        self._turns[is_write] += 1
-        return self._healthy[(self._turns[is_write] - 1) % len(self._healthy)]
+        self._rotations[is_write] += 1
+        return self._healthy[(self._rotations[is_write] - 1) % len(self._healthy)]
 
     async def _attempt(self, node: Node, operation: Operation) -> str:
         """Try the operation once, for up to ATTEMPT_S. Return its error code, or "" for success.

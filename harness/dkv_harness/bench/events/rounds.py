@@ -111,11 +111,11 @@ class EventRounds:
         has_fuse = uses_fuse(self.events)
         commands = tuple(map(str, self.events))
         listed = EventList(self.title, commands, self.window_s, self.has_kernel, has_fuse)
-        turns = [(system, number) for number in range(1, rounds + 1) for system in in_turn(systems, number - 1)]
-        left = [turn for turn in turns if (listed, *turn) not in runner.files.taken_events]
-        if len(left) < len(turns):
+        planned = [(system, number) for number in range(1, rounds + 1) for system in in_turn(systems, number - 1)]
+        left = [each for each in planned if (listed, *each) not in runner.files.taken_events]
+        if len(left) < len(planned):
             runner.progress.say(
-                f"the run has {len(turns) - len(left)} of {len(turns)} rounds: they are not taken again"
+                f"the run has {len(planned) - len(left)} of {len(planned)} rounds: they are not taken again"
             )
         with ExitStack() as stack:
             kernel = KernelNetwork() if self.has_kernel else None

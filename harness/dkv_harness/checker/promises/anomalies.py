@@ -17,8 +17,8 @@ from itertools import combinations, permutations
 from typing import Any, NamedTuple
 
 from dkv_harness.checker.delta_debugging import minimize
+from dkv_harness.checker.promises.footprints import Footprints, Transaction
 from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
-from dkv_harness.checker.promises.ledger import Ledger, Transaction
 from dkv_harness.checker.promises.solver import Solver
 from dkv_harness.checker.words import described, shown
 from dkv_harness.history.operations import Operation
@@ -70,31 +70,31 @@ class Anomaly:
         )
 
 
-def anomaly_of(ledger: Ledger, promise: Promise, steps_max: int) -> Anomaly:
-    """Explain why the transactions in ``ledger`` violate the promise. The caller must have found that they do."""
+def anomaly_of(footprints: Footprints, promise: Promise, steps_max: int) -> Anomaly:
+    """Explain why the transactions in ``footprints`` violate the promise. The caller must have found that they do."""
     left, ambiguous = steps_max, False
 
     def refuted(transactions: Sequence[Transaction]) -> bool:
         nonlocal left
         if left <= 0:
             return False
-        solver = Solver(replace(ledger, transactions=transactions), promise, ambiguous=ambiguous)
+        solver = Solver(replace(footprints, transactions=transactions), promise, ambiguous=ambiguous)
         validity = solver.solve(steps_max // 5)
         left -= solver.graph.steps
         return validity is Validity.INVALID
 
-    ambiguous = not refuted(ledger.transactions)
-    found, rest = list[Anomaly](), ledger.transactions
+    ambiguous = not refuted(footprints.transactions)
+    found, rest = list[Anomaly](), footprints.transactions
     for _ in range(CORES_MAX):
         core = minimize(rest, refuted)
-        found.append(_anomaly(replace(ledger, transactions=core), promise, ambiguous))
+        found.append(_anomaly(replace(footprints, transactions=core), promise, ambiguous))
         rest = [each for each in rest if each is not core[-1]]
         if len(found[-1].cycle) <= 2 or not refuted(rest):
             break
     return min(found, key=lambda anomaly: len(anomaly.cycle) or CORE_MAX)
 
 
-def _anomaly(core: Ledger, promise: Promise, ambiguous: bool) -> Anomaly:
+def _anomaly(core: Footprints, promise: Promise, ambiguous: bool) -> Anomaly:
     cycle = None if ambiguous or len(core.transactions) > CORE_MAX else _cycle(core, promise)
     operations = [each.operation for each in core.transactions]
     if cycle is None:
@@ -120,7 +120,7 @@ def clauses(cycle: Sequence[Dependency]) -> Iterator[str]:
         }[each.kind]
 
 
-def _cycle(core: Ledger, promise: Promise) -> list[Dependency] | None:
+def _cycle(core: Footprints, promise: Promise) -> list[Dependency] | None:
     seen, solver = list(_seen(core, promise)), Solver(core, promise, ambiguous=False)
     if not solver.graph.acyclic:
         return _shortest(seen, seen, adjacent=True)
@@ -144,7 +144,7 @@ def _cycle(core: Ledger, promise: Promise) -> list[Dependency] | None:
     return None
 
 
-def _seen(core: Ledger, promise: Promise) -> Iterator[Dependency]:
+def _seen(core: Footprints, promise: Promise) -> Iterator[Dependency]:
     """Yield the dependencies that the history shows without any assumption about the order of writes."""
     yield from (Dependency(first, second, WW, key) for first, second, key in core.versions())
     for reader, reads in core.reads(ambiguous=False).items():
@@ -161,7 +161,7 @@ def _seen(core: Ledger, promise: Promise) -> Iterator[Dependency]:
                 yield Dependency(first, second, PROCESS)
 
 
-def _inferred(core: Ledger, order: Sequence[Transaction], seen: Sequence[Dependency]) -> Iterator[Dependency]:
+def _inferred(core: Footprints, order: Sequence[Transaction], seen: Sequence[Dependency]) -> Iterator[Dependency]:
     """Yield the dependencies that follow if the writes took effect in this order."""
     later: dict[Transaction | None, set[Transaction]] = {None: set(order)}
     for each in reversed(order):

@@ -13,8 +13,8 @@ from dkv_harness.checker.actions import Model
 from dkv_harness.checker.bank import BANK, Bank
 from dkv_harness.checker.checker import Checker, doubt, explanations, partition
 from dkv_harness.checker.promises.anomalies import Anomaly, anomaly_of, clauses
+from dkv_harness.checker.promises.footprints import BadRead, Footprints, footprints_of
 from dkv_harness.checker.promises.ladder import OF_SESSIONS, Promise
-from dkv_harness.checker.promises.ledger import BadRead, Ledger, ledger_of
 from dkv_harness.checker.promises.solver import Solver
 from dkv_harness.checker.verdicts import Judgement
 from dkv_harness.history.operations import HistoryError, Operation
@@ -101,12 +101,12 @@ def assess(
     which client sent which operation.
     """
     found = Assessment(asked, dict.fromkeys(Promise, PromiseVerdict(Validity.UNKNOWN, doubt=UNASKED)))
-    ledger = None
+    footprints = None
     # Even with unreliable times, a linearization keeps each process's order, and so proves sequential consistency.
     if judgement.validity is Validity.VALID:
         found.note(Promise.SEQUENTIAL if time_doubt else Promise.LINEARIZABLE, PromiseVerdict(Validity.VALID))
     else:
-        ledger = _judge_weaker(found, checker.model, checker.operations, steps_max, sessions)
+        footprints = _judge_weaker(found, checker.model, checker.operations, steps_max, sessions)
     if not found.is_open(Promise.LINEARIZABLE):
         return found
     if time_doubt or not judgement.refuted:
@@ -114,7 +114,7 @@ def assess(
         found.note(Promise.LINEARIZABLE, PromiseVerdict(Validity.UNKNOWN, doubt=why))
         return found
     wanted = found.standing.validity is not Validity.VALID
-    anomaly = anomaly_of(ledger, Promise.LINEARIZABLE, steps_max) if ledger and wanted else None
+    anomaly = anomaly_of(footprints, Promise.LINEARIZABLE, steps_max) if footprints and wanted else None
     if anomaly is None or not anomaly.cycle:
         explanation = explanations(checker, judgement)[0]
         anomaly = Anomaly("", explanation.sentence, explanation.operations)
@@ -132,10 +132,10 @@ def standing_of(asked: Promise, model: Model, operations: Sequence[Operation], s
 
 def _judge_weaker(
     found: Assessment, model: Model, operations: Sequence[Operation], steps_max: int, sessions: bool
-) -> Ledger | None:
+) -> Footprints | None:
     """Record the results for the promises below linearizability in ``found``.
 
-    Return the history's ``Ledger`` of transactions, or None if none can be made. The weakest promise is judged first,
+    Return the history's ``Footprints``, or None if none can be made. The weakest promise is judged first,
     so that each is reported with the most serious anomaly that violates it.
     """
     weaker = [promise for promise in reversed(Promise) if promise is not Promise.LINEARIZABLE]
@@ -144,7 +144,7 @@ def _judge_weaker(
             if wrong := Bank(model, history).wrong_total():
                 found.note(Promise.SNAPSHOT_ISOLATION, PromiseVerdict(Validity.INVALID, Anomaly("wrong total", *wrong)))
     try:
-        ledger = ledger_of(model, operations)
+        footprints = footprints_of(model, operations)
     except BadRead as bad:
         anomaly = Anomaly(bad.name, f"{bad.name}: {bad}", bad.operations)
         found.note(Promise.READ_COMMITTED, PromiseVerdict(Validity.INVALID, anomaly))
@@ -158,17 +158,17 @@ def _judge_weaker(
             if promise in OF_SESSIONS and not sessions:
                 found.note(promise, PromiseVerdict(Validity.UNKNOWN, doubt=NO_SESSIONS))
             else:
-                found.note(promise, _standing(ledger, promise, steps_max))
-    return ledger
+                found.note(promise, _standing(footprints, promise, steps_max))
+    return footprints
 
 
-def _standing(ledger: Ledger, promise: Promise, steps_max: int) -> PromiseVerdict:
-    validity = Solver(ledger, promise, ambiguous=False).solve(steps_max)
-    ambiguous = any(len(read.sources) != 1 for each in ledger.transactions for read in each.reads)
+def _standing(footprints: Footprints, promise: Promise, steps_max: int) -> PromiseVerdict:
+    validity = Solver(footprints, promise, ambiguous=False).solve(steps_max)
+    ambiguous = any(len(read.sources) != 1 for each in footprints.transactions for read in each.reads)
     if validity is not Validity.INVALID and ambiguous:
-        validity = Solver(ledger, promise).solve(steps_max)
+        validity = Solver(footprints, promise).solve(steps_max)
     if validity is Validity.INVALID:
-        return PromiseVerdict(validity, anomaly_of(ledger, promise, steps_max))
-    if validity is Validity.VALID and ledger.exact:
+        return PromiseVerdict(validity, anomaly_of(footprints, promise, steps_max))
+    if validity is Validity.VALID and footprints.exact:
         return PromiseVerdict(validity)
     return PromiseVerdict(Validity.UNKNOWN, doubt=INEXACT if validity is Validity.VALID else UNDECIDED)

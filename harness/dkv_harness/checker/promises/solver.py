@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Any, NamedTuple
 
+from dkv_harness.checker.promises.footprints import Footprints, Read, Transaction
 from dkv_harness.checker.promises.graph import Edge, Graph
 from dkv_harness.checker.promises.ladder import BY_KEY, OF_SESSIONS, Promise
-from dkv_harness.checker.promises.ledger import Ledger, Read, Transaction
 from dkv_harness.history.records import Validity
 
 CAUSAL_TRANSACTIONS_MAX = 50_000
@@ -60,8 +60,9 @@ class _Demand:
 class Solver:
     """The search for one promise. Without ``ambiguous``, reads with several possible sources are left out."""
 
-    def __init__(self, ledger: Ledger, promise: Promise, *, ambiguous: bool = True) -> None:
-        self._promise, self._transactions, self._reads = promise, ledger.transactions, ledger.reads(ambiguous=ambiguous)
+    def __init__(self, footprints: Footprints, promise: Promise, *, ambiguous: bool = True) -> None:
+        self._promise, self._transactions = promise, footprints.transactions
+        self._reads = footprints.reads(ambiguous=ambiguous)
         self._nodes = 2 if promise is Promise.SNAPSHOT_ISOLATION else 1
         self._start = {each: number * self._nodes for number, each in enumerate(self._transactions)}
         self._commit = {each: start + self._nodes - 1 for each, start in self._start.items()}
@@ -69,7 +70,7 @@ class Solver:
         self._choices: list[_Demand] = []
         self._undone = self._made = 0
         self._previous: dict[Transaction, Transaction] = {}
-        pairs = [(first, second) for first, second, _ in ledger.versions()]
+        pairs = [(first, second) for first, second, _ in footprints.versions()]
         pairs += _real_time(self._transactions) if promise is Promise.LINEARIZABLE else self._sessions()
         for each, reads in self._reads.items():
             for read in reads:

@@ -3,7 +3,7 @@
 const byId = (id) => document.getElementById(id);
 const TERM_COLOURS = 4;
 
-/** Names and reasons come from whoever gossips: what turns or hides the text around it is shown as a mark. */
+/** Names and reasons come from whoever gossips: what turns or hides the text around it is shown as a symbol. */
 const visible = (text) => String(text).replace(/[\p{Cc}\p{Zl}\p{Zp}\p{Bidi_Control}]/gu, '\ufffd');
 
 /** An element; ``about``: its properties, and ``children``. */

@@ -30,9 +30,9 @@ let newest = null;
 
 function showFeed(dashboard) {
   const last = dashboard.happenings.at(-1);
-  const mark = last && `${last.at_s} ${last.text}`;
-  if (mark === newest) return;
-  newest = mark;
+  const lastNews = last && `${last.at_s} ${last.text}`;
+  if (lastNews === newest) return;
+  newest = lastNews;
   byId('feed').replaceChildren(...dashboard.happenings.toReversed().map((one) => make('li', {
     className: one.kind,
     children: [make('time', { textContent: clock(one.at_s) }), make('bdi', { textContent: one.text })],

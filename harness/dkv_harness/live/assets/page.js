@@ -7,7 +7,7 @@ function show(dashboard) {
   latest = dashboard;
   document.body.classList.toggle('empty', !dashboard.cards.length);
   document.body.classList.toggle('adapted', dashboard.adapted);
-  for (const part of [showAnswer, showCards, showGroups, showLogs, showLinks, showLanes, showClients, showFeed]) part(dashboard);
+  for (const part of [showAnswer, showCards, showGroups, showLogs, showLinks, showTimeline, showClients, showFeed]) part(dashboard);
 }
 
 /** What a person would type for it. */

@@ -44,14 +44,14 @@ class Records:
     A draw picks a position in a list: first the ``loaded`` (preloaded) records, then this process's inserts in the
     order of their acknowledgement. An insert's key is made of a separate number, which ``new`` gives out.
 
-    Remembering an insert takes eight bytes. ``mark`` is a unique string in the keys of the inserts, so
+    Remembering an insert takes eight bytes. ``infix`` is a unique string in the keys of the inserts, so
     that they do not collide with those of other workers or earlier tests.
 
     If ``zipf`` is given, it replaces YCSB's own skew, and draws among as many records as were preloaded.
     """
 
-    def __init__(self, workload: Workload, loaded: int, mark: str, zipf: Zipf | None = None) -> None:
-        self.workload, self._loaded, self._mark, self._zipf = workload, loaded, mark, zipf
+    def __init__(self, workload: Workload, loaded: int, infix: str, zipf: Zipf | None = None) -> None:
+        self.workload, self._loaded, self._infix, self._zipf = workload, loaded, infix, zipf
         self._numbers = count(loaded)
         self._inserted = array("Q")
 
@@ -80,7 +80,7 @@ class Records:
 
     def name(self, number: int) -> str:
         """Return an inserted record's key. As in YCSB, it sorts randomly among the others, so that scans find it."""
-        return f"{key(zipfian.scrambled(number) % self._loaded)}-{self._mark}{number}"
+        return f"{key(zipfian.scrambled(number) % self._loaded)}-{self._infix}{number}"
 
     def inserted(self, number: int) -> None:
         """Record that the insert of record ``number`` was acknowledged."""

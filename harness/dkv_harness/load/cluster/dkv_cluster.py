@@ -133,9 +133,9 @@ class DkvCluster(UnderLoad):
             self.health.watch(self.access)
 
     def follow_members(self) -> None:
-        for turn in count() if self._target.follows else ():
+        for rotation in count() if self._target.follows else ():
             gevent.sleep(FOLLOW_S)
-            self._ask_for_members(self.nodes.leader or self.nodes.known[turn % len(self.nodes)])
+            self._ask_for_members(self.nodes.leader or self.nodes.known[rotation % len(self.nodes)])
 
     def _ask_for_members(self, asked: str) -> None:
         """Adopt the members that the node at ``asked`` names, unless it is silent or no member itself."""

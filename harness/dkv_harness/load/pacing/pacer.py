@@ -71,7 +71,7 @@ class Pacer:
         """The gevent waiters of the users that are waiting to send, by class name."""
         self._added = Group()
         self._starting: dict[Any, str] = {}
-        """Maps the greenlet of each added user that has not yet called ``turn`` to its class name."""
+        """Maps the greenlet of each added user that has not yet called ``wait_until_due`` to its class name."""
         self._connecting = 0
         self._handshakes_from_s = self._adds_from_s = 0.0
         self._was_ready = self._has_spare_users = False
@@ -112,7 +112,7 @@ class Pacer:
             self._connecting -= 1
             self._adds_from_s = perf_counter() + min(3 * (perf_counter() - began_s), ADDS_PAUSE_S_MAX)
 
-    def turn(self, user_class: str) -> float:
+    def wait_until_due(self, user_class: str) -> float:
         """Wait until the calling user may send. Return the request's scheduled time, by ``perf_counter``."""
         if self._is_stopped:
             return perf_counter()  # Do not delay requests that a user sends while it stops.
@@ -261,17 +261,17 @@ class Pacer:
 
     def _add(self, name: str) -> None:
         if self._has_room():
-            self._await_first_turn(self._added.spawn(RAISED.noting(USER, lambda: self._start_user(name))), name)
+            self._await_first_request(self._added.spawn(RAISED.noting(USER, lambda: self._start_user(name))), name)
 
     def _start_user(self, name: str) -> None:
         if self._is_stopped:
             return
         self._window().counts["added"] += 1
         user = self._environment.user_classes_by_name[name](self._environment)
-        self._await_first_turn(user.start(self._added), name)
+        self._await_first_request(user.start(self._added), name)
         self._added.discard(gevent.getcurrent())  # This greenlet was a placeholder for the user.
 
-    def _await_first_turn(self, greenlet: Any, name: str) -> None:
+    def _await_first_request(self, greenlet: Any, name: str) -> None:
         self._starting[greenlet] = name
         greenlet.rawlink(lambda ended: self._starting.pop(ended, None))
 
@@ -284,12 +284,12 @@ class PacedEvent:
 
     WAITED = "dkv_waited_ms"
 
-    def __init__(self, client: Any, turn: Callable[[], float]) -> None:
-        self._event, self._request, self._turn = client.request_event, client.request, turn
+    def __init__(self, client: Any, wait_until_due: Callable[[], float]) -> None:
+        self._event, self._request, self._wait_until_due = client.request_event, client.request, wait_until_due
         client.request_event, client.request = self, self._paced
 
     def _paced(self, *arguments: Any, context: Mapping[str, Any] | None = None, **options: Any) -> Any:
-        intended_s = self._turn()
+        intended_s = self._wait_until_due()
         waited = {self.WAITED: (perf_counter() - intended_s) * 1e3}
         return self._request(*arguments, context={**(context or {}), **waited}, **options)
 

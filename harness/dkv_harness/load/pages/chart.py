@@ -77,24 +77,24 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
     axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
     panels = _panels(timeline, axis)
     events = [_cost_span(number, row) for number, row in enumerate(rows) if number and row.window.at_s]
-    lanes_top = UPPER_PANELS * (PANEL + GAP) + BAR
-    lanes, lanes_bottom = _lanes(axis, lanes_top, events, timeline.spans)
-    lanes_height = lanes_bottom - lanes_top + 2 * TEXT
-    bottom = len(panels) * (PANEL + GAP) + lanes_height
+    bars_top = UPPER_PANELS * (PANEL + GAP) + BAR
+    bars, bars_bottom = _bar_rows(axis, bars_top, events, timeline.spans)
+    bars_height = bars_bottom - bars_top + 2 * TEXT
+    bottom = len(panels) * (PANEL + GAP) + bars_height
     # The opacity is set on the SVG group, so that overlapping faults are no darker than a single one.
     shades = "".join(_bar(axis, span, GAP, bottom - GAP) for span in timeline.spans if span.condition.is_fault)
     parts = [f'<g opacity=".08">{shades}</g>', *_ticks(axis, bottom)]
-    parts += _ticks(axis, lanes_bottom + BAR)  # the bottom axis is a screen away from the events
+    parts += _ticks(axis, bars_bottom + BAR)  # the bottom axis is a screen away from the events
     for number, (title, lines) in enumerate(panels.items()):
-        parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * lanes_height, title, lines)
+        parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * bars_height, title, lines)
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 28}" font-size="13" role="img" '
         'fill="var(--ink)" style="background:var(--panel);font-family:var(--sans)" '
-        f'aria-label="Load and faults over time">{"".join(parts)}{lanes}</svg>'
+        f'aria-label="Load and faults over time">{"".join(parts)}{bars}</svg>'
     )
 
 
-def _lanes(axis: Axis, top: int, events: Sequence[Span], conditions: Sequence[Span]) -> tuple[str, int]:
+def _bar_rows(axis: Axis, top: int, events: Sequence[Span], conditions: Sequence[Span]) -> tuple[str, int]:
     """Draw a row for each event and condition, with its whole label above its first bar. Also return where they end."""
     parts = []
     for colour, spans in [*((AMBER, [event]) for event in events), *(("", each) for each in _alike(conditions))]:
@@ -165,14 +165,14 @@ def _means(axis: Axis, values: Mapping[int, float], factor: float = 1) -> dict[i
 
 
 def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]:
-    marks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], title == LATENCY)
+    ticks, share_of = _scale([value for _, _, values in lines for value in values.values() if value], title == LATENCY)
     named = [(name, colour) for name, colour, _ in lines if colour != FAINT]
     named += [(counted(others, "other"), GREY)] if (others := len(lines) - len(named)) else []
     legend = "".join(f'<tspan dx="16" fill="{colour}">— {escape(name)}</tspan>' for name, colour in named)
     yield f'<text x="{LEFT}" y="{top - 10}"><tspan font-weight="bold">{title}</tspan>{legend}</text>'
-    for mark in marks:
-        y = top + PANEL * (1 - share_of(mark))
-        yield f'<path d="M{LEFT} {y:.1f}H{RIGHT}" stroke="{GRID}"/>' + _text(LEFT - 8, y + 4, wording.short(mark))
+    for tick in ticks:
+        y = top + PANEL * (1 - share_of(tick))
+        yield f'<path d="M{LEFT} {y:.1f}H{RIGHT}" stroke="{GRID}"/>' + _text(LEFT - 8, y + 4, wording.short(tick))
     for name, colour, values in reversed(lines):  # The first lies on top, so "longest" never hides p99.
         steps, pen = [], "M"
         for at, value in values.items():
@@ -188,8 +188,8 @@ def _scale(values: Sequence[float], is_logarithmic: bool) -> tuple[list[float], 
     """Choose a y axis for positive ``values``. Return its ticks, and a function from a value to its height, 0 to 1."""
     if is_logarithmic and values:
         low, high = math.floor(math.log10(min(values))), math.floor(math.log10(max(values))) + 1
-        marks = [10.0**power for power in range(low, high + 1)]
-        return marks, lambda value: (math.log10(max(value, marks[0])) - low) / (high - low)
+        ticks = [10.0**power for power in range(low, high + 1)]
+        return ticks, lambda value: (math.log10(max(value, ticks[0])) - low) / (high - low)
     most = _round_up(max(values, default=0))
     return [0, most / 2, most], lambda value: value / most
 

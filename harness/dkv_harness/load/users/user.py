@@ -81,7 +81,7 @@ class KvUser(FastHttpUser):
         super().__init__(environment)
         self._unpaced_request = self.client.request
         if run.pacer:
-            PacedEvent(self.client, self._turn)
+            PacedEvent(self.client, self._wait_until_due)
 
     def start(self, group: Any) -> Any:
         """Start the user, and close its connections when it ends, even if a subclass overrides ``on_stop``."""
@@ -110,9 +110,9 @@ class KvUser(FastHttpUser):
     def take_turn(self) -> None:
         """At a given rate, wait until the next operation is due. Optional: operations otherwise wait by themselves."""
         if self.run_of.pacer and self._intended_s is None:
-            self._intended_s = self._turn()
+            self._intended_s = self._wait_until_due()
 
-    def _turn(self) -> float:
+    def _wait_until_due(self) -> float:
         pacer = self.run_of.pacer
         if pacer is None:
             return time.perf_counter()
@@ -120,7 +120,7 @@ class KvUser(FastHttpUser):
             self._needs_handshakes = False
             with pacer.handshakes():
                 self._connect_to_all()
-        return pacer.turn(type(self).__name__)
+        return pacer.wait_until_due(type(self).__name__)
 
     def _connect_to_all(self) -> None:
         """Open the TLS connections in advance, so that no request's latency includes a handshake.
@@ -215,7 +215,7 @@ class KvUser(FastHttpUser):
         if self._rmw_began_s is not None:
             return self._rmw_began_s
         intended_s, self._intended_s = self._intended_s, None
-        return self._turn() if intended_s is None else intended_s
+        return self._wait_until_due() if intended_s is None else intended_s
 
     def _do(self, command: dict[str, Any], *, at_leader: bool) -> bool:
         if self.run_of.foreign or self.run_of.python_client:

@@ -1,6 +1,6 @@
-/* Lanes of the clients: an operation is a box from its invoke to its end. */
+/* Rows of the clients: an operation is a box from its invoke to its end. */
 
-const CLIENT_ROW = [[12, 20], [24, 17], [48, 12]].find(([lanes]) => ops.lanes.length <= lanes)?.[1] ?? 8;
+const CLIENT_ROW = [[12, 20], [24, 17], [48, 12]].find(([rows]) => ops.rows.length <= rows)?.[1] ?? 8;
 const WORDS_MIN = 9; // of height, for a word in a box
 const OPEN_TAIL = 8;
 const starred = new Map(); // operation → its number in a sub-history
@@ -13,10 +13,10 @@ function box(i) {
 
 function drawClients(pen, width, height) {
   within(pen, height, () => gridLines(pen, height));
-  ops.lanes.forEach((indexes, lane) => {
-    const y = lane * CLIENT_ROW;
-    if (CLIENT_ROW >= 12 || lane % 5 === 0) gutter(pen, laneName(indexes), y + CLIENT_ROW / 2);
-    within(pen, height, () => drawLane(pen, indexes, y));
+  ops.rows.forEach((indexes, row) => {
+    const y = row * CLIENT_ROW;
+    if (CLIENT_ROW >= 12 || row % 5 === 0) gutter(pen, clientRowName(indexes), y + CLIENT_ROW / 2);
+    within(pen, height, () => drawClientRow(pen, indexes, y));
   });
   within(pen, height, () => {
     for (const [i, number] of starred) drawStar(pen, i, number);
@@ -25,7 +25,7 @@ function drawClients(pen, width, height) {
 }
 
 /** By the history's processes that are in the window: after an unknown outcome a client goes on under a new number. */
-function laneName(indexes) {
+function clientRowName(indexes) {
   const first = Math.min(lowerBoundBy(indexes, (i) => ops.ended[i], view.begin), indexes.length - 1);
   const last = Math.max(first, lowerBoundBy(indexes, (i) => ops.began[i], view.end) - 1);
   const [from, to] = [ops.process(indexes[first]), ops.process(indexes[last])];
@@ -33,8 +33,8 @@ function laneName(indexes) {
 }
 
 /** Right answers first, then the rest over them, so that what went wrong is never hidden. */
-function drawLane(pen, indexes, y) {
-  // In a lane one thing is done at a time, so ends ascend as beginnings do.
+function drawClientRow(pen, indexes, y) {
+  // In a row one thing is done at a time, so ends ascend as beginnings do.
   let from = lowerBoundBy(indexes, (i) => ops.ended[i], view.begin);
   const seen = [];
   for (; from < indexes.length && ops.began[indexes[from]] <= view.end; from++) seen.push(indexes[from]);
@@ -129,13 +129,13 @@ function outline(pen, i, ink, wide) {
   const at = box(i);
   pen.strokeStyle = ink;
   pen.lineWidth = wide;
-  pen.strokeRect(at.x - 1.5, ops.lane[i] * CLIENT_ROW + 0.5, at.wide + 3, CLIENT_ROW - 1);
+  pen.strokeRect(at.x - 1.5, ops.row[i] * CLIENT_ROW + 0.5, at.wide + 3, CLIENT_ROW - 1);
 }
 
 function drawStar(pen, i, number) {
   outline(pen, i, colour.bad, 2);
   const { x } = box(i);
-  const y = ops.lane[i] * CLIENT_ROW + CLIENT_ROW / 2;
+  const y = ops.row[i] * CLIENT_ROW + CLIENT_ROW / 2;
   pen.fillStyle = colour.bad;
   pen.beginPath();
   pen.arc(x - 10, y, 7.5, 0, 7);

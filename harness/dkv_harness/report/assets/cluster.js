@@ -1,4 +1,4 @@
-/* Lanes of the cluster: faults, who leads, and each node's process, role, term and commit index. */
+/* Rows of the cluster: faults, who leads, and each node's process, role, term and commit index. */
 
 /* ---- faults, packed into as few rows as keep them apart */
 
@@ -148,7 +148,7 @@ function drawNode(pen, y, node) {
   });
 }
 
-/** Where a lane ends before the run does, it says why. */
+/** Where a row ends before the run does, it says why. */
 function drawRemoval(pen, node, y) {
   const x = xOf(told.removed[node] ?? Infinity);
   if (x > view.left + view.width) return;
@@ -217,7 +217,7 @@ function drawCommit(pen, node, y, tall) {
   pen.stroke();
 }
 
-/** Under the lane: the times in which a fault was on this node; dashed if it was on its links. */
+/** Under the row: the times in which a fault was on this node; dashed if it was on its links. */
 function drawStrips(pen, node, y) {
   pen.strokeStyle = colour.fault;
   pen.lineWidth = 3;

@@ -18,15 +18,15 @@ const ops = (() => {
   const count = packed.f.length;
   const began = running(packed.began, 1e-6);
   const ended = Float64Array.from(packed.took, (took, i) => (took < 0 ? Infinity : began[i] + took * 1e-6));
-  const lane = Int32Array.from(packed.process, (process) => packed.lanes[process]);
+  const row = Int32Array.from(packed.process, (process) => packed.rows[process]);
   const outcomes = Array.from(packed.type, (type, i) => (
     name(type) === 'fail' && name(packed.error[i]) === 'CAS_MISMATCH' ? 'mismatch' : name(type)));
-  const lanes = [];
-  for (let i = 0; i < count; i++) (lanes[lane[i]] ||= []).push(i);
+  const rows = [];
+  for (let i = 0; i < count; i++) (rows[row[i]] ||= []).push(i);
   const byEnd = Array.from({ length: count }, (_, i) => i).filter((i) => ended[i] < Infinity);
   byEnd.sort((a, b) => ended[a] - ended[b]);
   return {
-    count, began, ended, lane, lanes, byEnd,
+    count, began, ended, row, rows, byEnd,
     endTimes: Float64Array.from(byEnd, (i) => ended[i]),
     process: (i) => packed.processes[packed.process[i]],
     type: (i) => name(packed.type[i]),

@@ -1,4 +1,4 @@
-/* The nodes' log lines and messages: a mark for each on the time axis, and a list that follows the axis. */
+/* The nodes' log lines and messages: a marker for each on the time axis, and a list that follows the axis. */
 
 const LOG_ROW = 14;
 const LISTED_EACH_WAY = 150; // rows before and after the place of the list; a browser is slow with thousands
@@ -36,7 +36,7 @@ function filterLogs() {
   listing.rows = [...listing.lines, ...landmarks].sort((a, b) => a.time - b.time);
 }
 
-/* ---- the marks */
+/* ---- the markers */
 
 function drawLogs(pen, width, height) {
   logNodes.forEach((node, k) => gutter(pen, clipped(node, 10), (k + 0.5) * LOG_ROW));

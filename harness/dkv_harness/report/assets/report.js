@@ -96,7 +96,7 @@ if (told.samples.time.length) {
   () => LEADER_ROW + 2 + seenNodes.length * NODE_ROW, drawNodes, 'Roles and terms of the nodes'), nodeAt]);
 }
 const clientTrack = track('Clients', ['by the history’s process numbers ', legend('write', 'write'), legend('read', 'read'), legend('fail', 'failed ×'), legend('unknown', 'unknown, open to the right')],
-  () => Math.max(1, ops.lanes.length) * CLIENT_ROW, drawClients, `${ops.count} operations of ${ops.lanes.length} clients`);
+  () => Math.max(1, ops.rows.length) * CLIENT_ROW, drawClients, `${ops.count} operations of ${ops.rows.length} clients`);
 tracks.push([clientTrack, operationAt]);
 if (logLines.length) {
   tracks.push([track('Logs', [legend('log', 'line'), legend('severe', 'warning or error'),
@@ -187,7 +187,7 @@ function step(by) {
   }
   changed();
   const area = clientTrack.canvas.getBoundingClientRect();
-  show(tellOperation(i), area.left + xOf(ops.began[i]), area.top + (ops.lane[i] + 1) * CLIENT_ROW);
+  show(tellOperation(i), area.left + xOf(ops.began[i]), area.top + (ops.row[i] + 1) * CLIENT_ROW);
 }
 
 takeKeys({

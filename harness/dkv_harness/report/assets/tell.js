@@ -3,7 +3,7 @@
 const NEAR = 4;
 
 function operationAt(x, y) {
-  const indexes = ops.lanes[Math.floor(y / CLIENT_ROW)];
+  const indexes = ops.rows[Math.floor(y / CLIENT_ROW)];
   if (!indexes || x < view.left) return null;
   let best = null;
   const from = Math.max(0, lowerBoundBy(indexes, (i) => ops.ended[i], timeOf(x - NEAR)) - 1);

@@ -89,9 +89,9 @@ def write(directory, file_format=FORMAT):
 
 
 def flip(directory, group, index):
-    mark = entry(index).command + b"of %d" % group
-    (path,) = (path for path in directory.glob("segment-*") if mark in path.read_bytes())
-    path.write_bytes(with_bit_flipped(data := path.read_bytes(), data.index(mark) + 3, 0))
+    pattern = entry(index).command + b"of %d" % group
+    (path,) = (path for path in directory.glob("segment-*") if pattern in path.read_bytes())
+    path.write_bytes(with_bit_flipped(data := path.read_bytes(), data.index(pattern) + 3, 0))
 
 
 def start(directory):

@@ -1,8 +1,8 @@
-"""Turns a history into a *ledger*, the form in which weaker consistency models are checked.
+"""Turns a history into *footprints*, the form in which weaker consistency models are checked.
 
-A ledger lists the transactions, the keys that each wrote, and the writes that each read may have seen (its *sources*).
-An operation on one key is a transaction of its own. A read that no committed write explains is reported here already,
-as ``BadRead``.
+A transaction's footprint is its write set and its read set: the keys that it wrote, and the writes that each of its
+reads may have seen (the read's *sources*). An operation on one key is a transaction of its own. A read that no
+committed write explains is reported here already, as ``BadRead``.
 """
 
 from __future__ import annotations
@@ -63,11 +63,11 @@ class Transaction:
 
 
 @dataclass(slots=True)
-class Ledger:
-    """The transactions of a history.
+class Footprints:
+    """The transactions of a history, each with its reads and writes.
 
-    ``lists`` has for each key the transactions that appended to it, in the order that reads revealed. A ledger that is
-    not ``exact`` leaves out some of what the history says, so it can refute a promise but cannot confirm one.
+    ``lists`` has for each key the transactions that appended to it, in the order that reads revealed. Footprints that
+    are not ``exact`` leave out some of what the history says, so they can refute a promise but cannot confirm one.
     """
 
     transactions: Sequence[Transaction]
@@ -75,9 +75,9 @@ class Ledger:
     exact: bool = True
 
     def reads(self, *, ambiguous: bool = True) -> dict[Transaction, list[Read]]:
-        """Return each transaction's reads whose possible sources are all in this ledger.
+        """Return each transaction's reads whose possible sources are all among these transactions.
 
-        The other reads are left out, so that a subset of a ledger has no violation that the whole does not have.
+        The other reads are left out, so that a subset of a history has no violation that the whole does not have.
         Without ``ambiguous``, reads with several possible sources are left out too.
         """
         here = {None, *self.transactions}
@@ -107,19 +107,19 @@ class BadRead(Exception):
         self.name, self.operations = name, (*others, reader)
 
 
-def ledger_of(model: Model, operations: Sequence[Operation]) -> Ledger:
-    """Make the ledger of a history.
+def footprints_of(model: Model, operations: Sequence[Operation]) -> Footprints:
+    """Make the footprints of a history.
 
     Raises BadRead, and HistoryError if the history does not tell which write each read saw.
     """
     if model.name == "append" or (is_transactional(model) and appends_only(operations)):
-        return _Lists(operations).ledger()
+        return _Lists(operations).footprints()
     if model.name == "kv":
         if any(each.f == "append" or (each.f != "put" and each.known and each.result is None) for each in operations):
             raise HistoryError("weaker promises are not decided for texts that are appended to, or are read as null")
     elif model.name not in ("register", "transactions", "store"):
         raise HistoryError(f"weaker promises are decided for registers and lists, and this is the {model.name} model")
-    return _Registers(model, operations).ledger()
+    return _Registers(model, operations).footprints()
 
 
 def _stores(operations: Sequence[Operation]) -> dict[str | None, list[Operation]]:
@@ -136,7 +136,7 @@ def _claim(owners: dict[Any, str | None], key: Any, operation: Operation) -> Non
 
 
 class _Registers:
-    """Makes the ledger of a history of registers."""
+    """Makes the footprints of a history of registers."""
 
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
         self._model, self._exact, self._compared = model, True, 0
@@ -162,7 +162,7 @@ class _Registers:
             _claim(self._owners, key, operation)
             self._writers[key][value].append(transaction)
 
-    def ledger(self) -> Ledger:
+    def footprints(self) -> Footprints:
         for transaction, program in self._transactions.items():
             own = {}
             for step in program:
@@ -177,7 +177,7 @@ class _Registers:
                     transaction.reads.append(self._read(transaction, step))
                 elif step.conditions[0].holds(own[key]) != step.least:
                     raise BadRead(INTERNAL, step.words, transaction.operation)
-        return Ledger(list(self._transactions), exact=self._exact)
+        return Footprints(list(self._transactions), exact=self._exact)
 
     def _read(self, reader: Transaction, observer: Observation) -> Read:
         (condition,), wanted = observer.conditions, bool(observer.least)
@@ -215,7 +215,7 @@ def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
 
 
 class _Lists:
-    """Makes the ledger of a history of lists."""
+    """Makes the footprints of a history of lists."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         self._transactions = [Transaction(each, each.known, {}) for each in operations]
@@ -233,7 +233,7 @@ class _Lists:
                 elif key not in self._longest or len(value) > len(self._longest[key][0]):
                     self._longest[key] = value, each.operation
 
-    def ledger(self) -> Ledger:
+    def footprints(self) -> Footprints:
         chains = {key: self._chain(key, *longest) for key, longest in self._longest.items()}
         for each in self._transactions:
             own: dict[Any, tuple[Any, ...]] = defaultdict(tuple)
@@ -243,7 +243,7 @@ class _Lists:
                 else:
                     each.reads.append(self._read(each, key, value, own[key], chains[key]))
         lists = {key: [each for each, _ in groupby(chain)] for key, chain in chains.items()}
-        return Ledger([each for each in self._transactions if each.certain], lists)
+        return Footprints([each for each in self._transactions if each.certain], lists)
 
     def _chain(self, key: Any, elements: tuple[Any, ...], reader: Operation) -> list[Transaction]:
         """Return the transaction that appended each element of a list that was read, and mark them as committed."""

@@ -1,25 +1,25 @@
-/* Who led when, a lane a node; what happened to processes as flags, to links as dashed lines, no leader in red. */
+/* Who led when, a row a node; what happened to processes as flags, to links as dashed lines, no leader in red. */
 
 /** The axis covers the time since the watching began, within these bounds. */
 const [SPAN_S_MIN, SPAN_S_MAX] = [2, 120];
 const FLAGS = { killed: '×', dead: '×', stopped: '■', paused: '‖', running: '▲', members: '+' };
 const LABEL_PX = 80;
 
-function showLanes(dashboard) {
+function showTimeline(dashboard) {
   const spanS = Math.max(SPAN_S_MIN, Math.min(SPAN_S_MAX, dashboard.at_s - dashboard.since_s));
   const share = (atS) => 1 - (dashboard.at_s - atS) / spanS;
   const shown = dashboard.happenings.filter((one) => share(one.at_s) >= 0);
   const named = new Set([...dashboard.reigns.map((reign) => reign.leader), ...shown.map((one) => one.node)]);
-  const lanes = dashboard.cards.filter((card) => dashboard.cards.length <= FEW_NODES_MAX || named.has(card.name)).map((card) => make('div', {
+  const rows = dashboard.cards.filter((card) => dashboard.cards.length <= FEW_NODES_MAX || named.has(card.name)).map((card) => make('div', {
     className: 'row',
-    children: [make('bdi', { textContent: card.name }), make('span', { className: 'track', children: laneOf(card, dashboard, shown, share) })],
+    children: [make('bdi', { textContent: card.name }), make('span', { className: 'track', children: trackOf(card, dashboard, shown, share) })],
   }));
-  const over = make('div', { className: 'over', children: [...linkMarks(shown, share), ...gapMarks(dashboard, share)] });
+  const over = make('div', { className: 'over', children: [...linkMarkers(shown, share), ...gapMarkers(dashboard, share)] });
   const ticks = [`${spanS.toFixed(0)} s ago`, `${(spanS / 2).toFixed(0)} s`, 'now'].map((text) => make('span', { textContent: text }));
-  byId('lanes').replaceChildren(...lanes, make('div', { className: 'ticks', children: ticks }), over);
+  byId('timeline').replaceChildren(...rows, make('div', { className: 'ticks', children: ticks }), over);
 }
 
-function laneOf(card, dashboard, shown, share) {
+function trackOf(card, dashboard, shown, share) {
   const reigns = dashboard.reigns.filter((reign) => reign.leader === card.name && share(reign.until_s) > 0).map((reign) => {
     const bar = make('i', { title: `${card.name} leads term ${reign.term}` });
     bar.style.left = percent(share(reign.since_s));
@@ -37,30 +37,30 @@ function laneOf(card, dashboard, shown, share) {
   return [watched, ...reigns, ...flags];
 }
 
-function linkMarks(shown, share) {
+function linkMarkers(shown, share) {
   return shown.filter((one) => one.kind === 'links').map((one) => {
-    const mark = make('div', { className: 'cut' });
-    mark.style.left = percent(share(one.at_s));
-    return mark;
+    const marker = make('div', { className: 'cut' });
+    marker.style.left = percent(share(one.at_s));
+    return marker;
   });
 }
 
 /** The newest are labelled first; one that would stand on another's label goes without. A gap that no look fell into
     may have been an orderly handover, so it is not red. */
-function gapMarks(dashboard, share) {
-  const labelShare = LABEL_PX / byId('lanes').clientWidth;
+function gapMarkers(dashboard, share) {
+  const labelShare = LABEL_PX / byId('timeline').clientWidth;
   let free = 1 + labelShare;
   return dashboard.gaps.toReversed().flatMap((gap) => {
-    const mark = make('div', { className: gap.seen ? 'gap' : 'gap unseen' });
-    mark.style.left = percent(share(gap.since_s));
-    mark.style.width = percent(share(gap.until_s) - Math.max(0, share(gap.since_s)));
+    const marker = make('div', { className: gap.seen ? 'gap' : 'gap unseen' });
+    marker.style.left = percent(share(gap.since_s));
+    marker.style.width = percent(share(gap.until_s) - Math.max(0, share(gap.since_s)));
     const at = share(gap.until_s);
-    if (at > free - labelShare) return [mark];
+    if (at > free - labelShare) return [marker];
     free = at;
     const length = `${gap.seen ? '' : '< '}${duration(gap.until_s - gap.since_s)}`;
     const label = make('span', { textContent: length, className: at > 1 - labelShare / 2 ? 'last' : '' });
     label.classList.toggle('unseen', !gap.seen);
     label.style.left = percent(at);
-    return [mark, label];
+    return [marker, label];
   });
 }
