@@ -182,9 +182,9 @@ def serve(**flags: Any) -> None:
 
     \b
     Example:
-      dkv serve --id n1 --rest 127.0.0.1:30001 --gossip 127.0.0.1:40001 --raft 127.0.0.1:50001 --data-dir n1
-      dkv serve --id n2 --rest 127.0.0.1:30002 --gossip 127.0.0.1:40002 --raft 127.0.0.1:50002 --data-dir n2 \\
-          --join 127.0.0.1:40001
+      dkv serve --id n1 --rest 127.0.0.1:30001 --gossip 127.0.0.1:11001 --raft 127.0.0.1:17001 --data-dir n1
+      dkv serve --id n2 --rest 127.0.0.1:30002 --gossip 127.0.0.1:11002 --raft 127.0.0.1:17002 --data-dir n2 \\
+          --join 127.0.0.1:11001
 
     \b
     On each of three hosts, with its own name:
