@@ -13,6 +13,7 @@ from dkv_harness.cli.main import verbs
 from dkv.cli.main import program
 from dkv.node.health import CODES
 from tests.alerts.prometheus import ALERTS, RULES
+from tests.results_index import ENTRIES
 
 ROOT = Path(__file__).parent.parent
 DOCS = ROOT / "dkv" / "docs"
@@ -51,6 +52,14 @@ def test_broken_links_are_found(tmp_path: Path) -> None:
     page = tmp_path / "page.md"
     page.write_text("# A `b`: c\n```\n# comment\n```\n[1](page.md#a-b-c) [2](#comment) [3](gone.md)\n")
     assert broken_links(page) == ["#comment", "gone.md"]
+
+
+def test_each_kept_run_is_used_by_a_page() -> None:
+    """The index of the runs links all of them, so it does not count."""
+    used = {run for page in MANUAL for run in re.findall(r"\]\([./]*results/([^/)]+)/", page.read_text())}
+    kept = {path.parent.name for name in ENTRIES for path in ROOT.glob(f"results/*/{name}")}
+    assert kept
+    assert kept - used == set()
 
 
 COMMIT = re.compile(r"\bcommit `?[0-9a-f]{7,40}\b|\b(?=\w*[a-f])(?=\w*\d)(?:[0-9a-f]{7}|[0-9a-f]{40})\b")

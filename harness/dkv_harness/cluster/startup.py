@@ -38,7 +38,7 @@ NODES_PER_PROCESSOR = 15
 A node needs a second of CPU time to start, and at rest 2 % of a processor. So most of the machine is left for load.
 """
 NODE_BYTES = 100 << 20
-"""The memory that is budgeted for a node: 62 MiB at rest, and room for some data."""
+"""The memory that is budgeted for a node: about 71 MiB at rest, and room for some data."""
 SERVE_S = 60.0
 """The timeout for the first write. It can be generous, because a node that fails exits, which is noticed at once."""
 VOTERS_S, VOTER_S = 30.0, 3.0
