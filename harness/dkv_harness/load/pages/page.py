@@ -107,10 +107,15 @@ def exposure(web_ui: Any) -> str:
     return f"the page listens on {where} with no login, so a visitor can load any host: use --web-host 127.0.0.1"
 
 
-def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], str]) -> None:
+def extend(
+    web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], str], is_preparing: Callable[[], bool]
+) -> None:
     """Add the section that ``current`` returns to the web UI, where it updates live, and to its report download.
 
     ``on_start`` gets the form of Start or Edit after Locust has taken it, and returns why it was refused, or "".
+
+    While ``is_preparing``, as when keys are written first, Locust still calls itself ready or stopped. Its page would
+    take that for the test's end and never ask again, so the page is told that users are spawning.
     """
     import flask  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
 
@@ -120,6 +125,8 @@ def extend(web_ui: Any, current: Callable[[], str], on_start: Callable[[Any], st
         elif response.status_code == 200 and flask.request.endpoint == "locust.index":
             live = f'<div id="dkv" data-route="{ROUTE}"></div>'
             response.set_data(with_section(response.get_data(as_text=True), live, "locust.css"))
+        elif response.status_code == 200 and flask.request.endpoint == "locust.request_stats" and is_preparing():
+            response.set_data(flask.json.dumps(response.json | {"state": "spawning"}))
         elif response.status_code == 200 and flask.request.endpoint == "locust.swarm" and response.json["success"]:
             gevent.sleep(START_S)
             if refusal := on_start(flask.request.form):

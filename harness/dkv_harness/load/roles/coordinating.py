@@ -67,7 +67,7 @@ class CoordinatingRun(Run):
         self._unprinted: list[str] = []
         self._ending = RLock()
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
-        self._needs_verdict = self._is_starting = False
+        self._needs_verdict = self._is_starting = self._is_preparing = False
         self._failures_judged = 0
         self._started_s = time.monotonic()
 
@@ -80,7 +80,7 @@ class CoordinatingRun(Run):
         if getattr(self.options, "html_file", None):
             hooks.quit.add_listener(self.draw)
         if self.environment.web_ui:
-            page.extend(self.environment.web_ui, self.section, self._on_form)
+            page.extend(self.environment.web_ui, self.section, self._on_form, lambda: self._is_preparing)
             choices.limit_user_settings(self.environment)
         super().listen(hooks)
 
@@ -101,9 +101,12 @@ class CoordinatingRun(Run):
             super().starting()
 
     def begin(self, **_: Any) -> None:
-        self._is_starting = False
-        with self._ending:
-            super().begin()
+        self._is_starting, self._is_preparing = False, True
+        try:
+            with self._ending:
+                super().begin()
+        finally:
+            self._is_preparing = False
 
     @property
     def _has_our_users(self) -> bool:
