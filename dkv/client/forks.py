@@ -6,9 +6,9 @@ that another thread may hold, the sequence of idempotency ids, and the process n
 
 from __future__ import annotations
 
+import _thread
 import os
 import random
-import threading
 from abc import ABC, abstractmethod
 from weakref import WeakSet
 
@@ -21,11 +21,14 @@ class Forkable(ABC):
     The lock is reentrant, because a signal handler may make a call in the thread that holds it. So the state that calls
     share must be valid between any two statements that change it. Except for ``Session.index``, all of that state is
     only a hint (such as the leader's address), where a lost update costs at most an extra request.
+
+    It is the interpreter's own lock, because gevent's would take a twentieth of a call's time. Greenlets switch only
+    where one waits. Under this lock only a handler of the log can wait, and the rule above covers that too.
     """
 
     def __init__(self, session: Session) -> None:
         self._own = session
-        self._lock = threading.RLock()
+        self._lock = _thread.RLock()
         self._pid = os.getpid()
         _clients.add(self)
 
@@ -38,7 +41,7 @@ class Forkable(ABC):
 
     def _enter_child(self) -> None:
         self._pid = os.getpid()
-        self._lock = threading.RLock()
+        self._lock = _thread.RLock()
         self._reset_after_fork()
         self._own.reset_after_fork(self._pid, random.SystemRandom())
 

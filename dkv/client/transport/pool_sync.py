@@ -13,6 +13,7 @@ would block that wait, so a thread does them if the caller has something else to
 
 from __future__ import annotations
 
+import _thread
 import errno
 import math
 import os
@@ -161,8 +162,10 @@ class Pool:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
         self._permits: dict[str, Permits] = {}
-        self._lock = threading.RLock()
-        """Reentrant, because a signal handler may make a call in the thread that holds it."""
+        self._lock = _thread.RLock()
+        """Reentrant, because a signal handler may make a call in the thread that holds it. It is the interpreter's own
+        lock, which is cheaper than gevent's. Greenlets need none, because nothing waits under it.
+        """
         self._closed = False
         self.tls: ssl.SSLContext | None = None
 
@@ -172,7 +175,7 @@ class Pool:
         Connections in use are closed too: greenlets live on in the child, and would read the parent's replies.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
-        self._lock, self._idle, self._busy, self._permits = threading.RLock(), {}, set(), {}
+        self._lock, self._idle, self._busy, self._permits = _thread.RLock(), {}, set(), {}
         for connection in inherited:
             connection.close()
 
