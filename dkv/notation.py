@@ -26,7 +26,7 @@ def seconds_in(text: str, *, needs_unit: bool = False) -> float:
     refused, for places where the user may as well mean milliseconds.
     """
     try:
-        if not _PARTS.fullmatch(text.strip()):
+        if text[-1:].isdigit() or not _PARTS.fullmatch(text.strip()):  # Each request of a client has a bare number.
             return math.nan if needs_unit else float(text)
         total_s, last_unit_s = 0.0, math.inf
         for number, unit in _PART.findall(text):

@@ -137,13 +137,14 @@ class LogBuffer:
         """Return the kinds of change that the next commit will make, in a fixed order."""
         now, stored = self.state, self._stored
         is_install = bool(self.appended) and self.appended[0].index == now.first_index
-        does = {
-            ChangeKind.APPEND: bool(self.appended) and not is_install,
-            ChangeKind.VOTE: (now.term, now.vote) != (stored.term, stored.vote),
-            ChangeKind.TRIM: now.first_index > stored.first_index and not is_install,
-            ChangeKind.INSTALL: is_install,
-        }
-        return [change_kind for change_kind, is_done in does.items() if is_done]
+        kinds = [ChangeKind.APPEND] if self.appended and not is_install else []
+        if now.term != stored.term or now.vote != stored.vote:
+            kinds.append(ChangeKind.VOTE)
+        if is_install:
+            kinds.append(ChangeKind.INSTALL)
+        elif now.first_index > stored.first_index:
+            kinds.append(ChangeKind.TRIM)
+        return kinds
 
     def change(self) -> Change:
         """Return the change that the next commit has to write."""
