@@ -1,7 +1,8 @@
 """``python -m tests.pictures``: makes the manual's pictures anew, from real runs.
 
 ``live.png`` is the page of ``dkv-harness ui`` while the leader is cut off; ``report.png`` the report of a chaos run
-that found a planted bug. It needs Chromium, and takes some minutes.
+that found a planted bug; ``locust.png`` Locust's page after the leader was killed. It needs Chromium, and takes some
+minutes.
 """
 
 from __future__ import annotations
@@ -12,13 +13,14 @@ import io
 import json
 import os
 import shlex
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from PIL import Image
@@ -56,6 +58,13 @@ CUT_OFF = """(() => {
 })()"""
 """Another leads, gossip has given the former leader up, and clients write again."""
 BUTTON = "[...document.querySelectorAll('#buttons button')].find(button => button.textContent.startsWith('{}'))"
+
+LOCUST_WIDTH = 1200
+"""The narrowest window that shows the whole chart."""
+LOCUST_PORT, STEP_S = 8089, 7.0
+START = "document.querySelector('button[type=submit]')"
+USERS_PLOT = "[...document.querySelectorAll('#dkv-timeline text')].find(text => text.textContent.startsWith('Users'))"
+"""The title of the first plot that the picture leaves out."""
 
 
 def main() -> int:
@@ -187,7 +196,52 @@ async def report(command: str, folder: Path, port_offset: int) -> bytes:
         return await page.picture("document.querySelector('.story').getBoundingClientRect().bottom + 28")
 
 
-MAKERS = {"live": live, "report": report}
+async def locust(command: str, folder: Path, port_offset: int) -> bytes:
+    """The steps of the first load test. It has figures, so it runs the programs on PATH, in their installed form."""
+
+    def typed(*words: str) -> str:
+        done = subprocess.run(["dkv-harness", *words], cwd=folder, capture_output=True, text=True, timeout=VERB_S)
+        if done.returncode:
+            raise RuntimeError(done.stdout + done.stderr)
+        return done.stdout.strip()
+
+    folder, port = Path(tempfile.mkdtemp(dir=folder)), LOCUST_PORT + port_offset
+    try:
+        typed("up", "5", "-d", "--port-offset", str(port_offset))
+        with locusts_page(folder, typed("loadtests"), port):
+            async with browser(command) as page:
+                await page.open(LOCUST_WIDTH, HEIGHT, scale=1.5)
+                await page.visit(f"http://127.0.0.1:{port}", START)
+                await page.evaluate(f"{START}.click()")
+                await page.until(USERS_PLOT, VERB_S)
+                for words in (("kill", "leader"), ("start", "all")):
+                    await asyncio.sleep(STEP_S)
+                    typed(*words)
+                await asyncio.sleep(STEP_S)
+                return await page.picture(f"{USERS_PLOT}.getBoundingClientRect().top + scrollY - 8")
+    finally:
+        typed("down")
+
+
+@contextmanager
+def locusts_page(folder: Path, locustfile: str, port: int) -> Iterator[None]:
+    """Locust, from when its page answers."""
+    command = ["locust", "-f", locustfile, "--web-host", "127.0.0.1", "--web-port", str(port)]
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+        try:
+            until_s = time.monotonic() + VERB_S
+            while process.poll() is None and time.monotonic() < until_s:
+                with suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
+                    break
+                time.sleep(0.1)
+            else:
+                raise RuntimeError(f"`{shlex.join(command)}` served no page")
+            yield
+        finally:
+            process.terminate()
+
+
+MAKERS = {"live": live, "report": report, "locust": locust}
 
 
 if __name__ == "__main__":
