@@ -40,7 +40,10 @@ longest time between an idle follower's replies.
 
 def is_majority(agreeing: Collection[NodeId], voters: Collection[NodeId]) -> bool:
     """Whether more than half of ``voters`` are in ``agreeing``. Non-voters do not count."""
-    return 2 * sum(1 for node in voters if node in agreeing) > len(voters)
+    count = 0
+    for node in voters:  # Each read asks this, and a generator would cost twice as much.
+        count += node in agreeing
+    return 2 * count > len(voters)
 
 
 class Elections:

@@ -166,6 +166,9 @@ class Phase(StrEnum):
     ENDED = "ended"
 
 
+_IDLE: Final = Phase.IDLE  # Each message asks for this phase, and Python 3.11 is slow to look up a member of an enum.
+
+
 class Host:
     """Holds this node's replicas and runs their turns. Its methods are called on the event loop's thread."""
 
@@ -201,7 +204,7 @@ class Host:
         self._needs_next_turn = False
         self._lingers = 0
         """The number of passes of the event loop for which the scheduled turn still waits."""
-        self._phase = Phase.IDLE
+        self._phase = _IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer = TurnTimer(clock, self._on_timer)
         self._threads = ThreadPoolExecutor(BACKGROUND_THREADS, thread_name_prefix="dkv-background")
@@ -239,7 +242,7 @@ class Host:
 
     async def between_turns(self) -> None:
         """Wait until no turn is running. Until the caller's next ``await``, all that the groups recorded is on disk."""
-        while self._phase is not Phase.IDLE:
+        while self._phase is not _IDLE:
             await self._end_of_turn()
 
     def _end_of_turn(self) -> asyncio.Future[None]:
@@ -254,7 +257,7 @@ class Host:
 
     async def remove(self, group: GroupId, error: DkvError) -> None:
         """Remove a group and fail its waiting operations with ``error``. On return nothing touches its files."""
-        while self._phase is not Phase.IDLE or self._background_jobs.get(group):
+        while self._phase is not _IDLE or self._background_jobs.get(group):
             await self._end_of_turn()
         hosted = self._groups.pop(group)
         self._reading = [each for each in self._reading if each is not hosted]
@@ -306,7 +309,7 @@ class Host:
             replica.receive(sender, message)
             if replica.needs_turn():
                 self.wake(replica.group)
-            elif isinstance(message, OF_READS):
+            elif isinstance(message, OF_READS) and not replica.awaits_probes():
                 self.wake_reads(replica.group)
         except Exception as error:
             self._end_fatally(error)
@@ -458,7 +461,7 @@ class Host:
                 self._reads_handle = self._loop.call_soon(self._serve_reads)
 
     def _schedule(self) -> None:
-        if self._phase is not Phase.IDLE:
+        if self._phase is not _IDLE:
             self._needs_next_turn = True
         elif self._turn_handle is None:
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, 0)
@@ -485,11 +488,11 @@ class Host:
 
     @property
     def _has_no_turn(self) -> bool:
-        return self._phase is Phase.IDLE and self._turn_handle is None
+        return self._phase is _IDLE and self._turn_handle is None
 
     def _turn(self) -> None:
         self._turn_handle = None
-        if self._phase is not Phase.IDLE:
+        if self._phase is not _IDLE:
             return
         try:
             self._gather()
@@ -569,7 +572,7 @@ class Host:
         # The commit has returned. Only from here on may peers and clients learn of what it recorded.
         if self.space.full:
             log.warning("there is room on the disk again: this node goes on")
-        self._phase, self.space.full = Phase.IDLE, False
+        self._phase, self.space.full = _IDLE, False
         self.turns += 1
         while self._awaiting_end:  # Resolved first, so that the awaiters run before any turn scheduled below.
             ended = self._awaiting_end.pop()

@@ -162,11 +162,13 @@ class Library:
     def may_commit(self) -> bool:
         """Whether a leader's next tick would find a majority for an entry that is not committed yet."""
         index, holders = self.commit_index, 1
+        if index >= self._log.last_index:
+            return False
         matches: dict[object, int] = self._engine._SyncObj__raftMatchIndex
         others: set[object] = self._engine._SyncObj__otherNodes
         for peer in others:
             holders += matches[peer] > index
-        return index < self._log.last_index and 2 * holders > len(others) + 1
+        return 2 * holders > len(others) + 1
 
     def match_indexes(self) -> dict[NodeId, int]:
         """Return each peer's match index at a leader. Goes through the library's status, so too slow for hot paths."""

@@ -84,6 +84,10 @@ class ReadRounds(Generic[R]):
         """Whether round ``number`` is the running one."""
         return self._running is not None and number == self._running.number
 
+    def lacks_majority(self, voters: Collection[NodeId]) -> bool:
+        """Whether a round is running that too few voters have confirmed."""
+        return self._running is not None and not is_majority(self._running.confirmed_by, voters)
+
     def take_served(self, voters: Collection[NodeId]) -> tuple[int, list[R]] | None:
         """End the running round if a majority has confirmed it, and return its read index and its readers."""
         if self._running is None or not is_majority(self._running.confirmed_by, voters):
@@ -215,6 +219,9 @@ class Readers:
         if self._rounds.awaits(number):
             self._thrifty_quorum.answered(node)
         self._rounds.confirm(node, number)
+
+    def lacks_majority(self, voters: Collection[NodeId]) -> bool:
+        return self._rounds.lacks_majority(voters)
 
     def next_timer(self) -> float:
         """Return the time at which the running round must be sent to the voters that were left out of it."""

@@ -265,6 +265,10 @@ class Replica(Generic[M]):
         is_awaited = library.commit_index > library.applied_index and self._readers.awaits(library.commit_index)
         return is_awaited or self._following.owes_word
 
+    def awaits_probes(self) -> bool:
+        """Whether this leader's running round of reads lacks its majority, so that ``serve_reads`` has no work."""
+        return self._readers.lacks_majority(self._log.voters)
+
     def reads_timer(self) -> float:
         """The clock time at which a tick is due for the running round of reads."""
         return self._readers.next_timer() if self.can_serve_reads else NEVER

@@ -84,7 +84,10 @@ class Node:
         message = decode(data)
         if self._has_no_turn and self.replica.needs_no_turn(sender, message):
             self.replica.receive(sender, message)
-            self.wake() if self.replica.needs_turn() else self.wake_reads()
+            if self.replica.needs_turn():
+                self.wake()
+            elif not self.replica.awaits_probes():
+                self.wake_reads()
             return
         if self._serves_reads and isinstance(message, OF_READS):
             self.replica.receive(sender, message)

@@ -59,6 +59,9 @@ class FakeReplica:
     def needs_no_turn(self, sender: NodeId, message: Message) -> bool:
         return isinstance(message, (AppendReply, *OF_READS))
 
+    def awaits_probes(self) -> bool:
+        return False
+
     def needs_turn(self) -> bool:
         return False
 

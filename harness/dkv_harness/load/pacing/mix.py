@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 
 OWED_MAX = 100.0
@@ -29,7 +30,12 @@ class Mix:
 
     def first(self, names: Iterable[str]) -> str | None:
         """Return the class among ``names`` that is most due to send, or None if ``names`` is empty."""
-        return max(names, key=lambda name: self._owed.get(name, -OWED_MAX - 1) + self.shares.get(name, 0), default=None)
+        first, most = None, -math.inf
+        for name in names:  # This runs three times for each request, and ``max`` with a key costs twice as much.
+            owed = self._owed.get(name, -OWED_MAX - 1) + self.shares.get(name, 0)
+            if owed > most:
+                first, most = name, owed
+        return first
 
     def behind(self) -> str | None:
         """Return the class furthest behind its share, or None if it lags no more than is normal in a round robin."""
