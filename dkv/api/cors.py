@@ -36,7 +36,8 @@ _METHOD: Final = "Access-Control-Request-Method"
 _ALLOWED_HEADERS: Final = ", ".join((*END_TO_END, KEEPS_TOKEN, "Last-Event-ID", TIMEOUT, REQUEST_ID))
 _EXPOSED_HEADERS: Final = (
     "Allow, ETag, Location, Retry-After, WWW-Authenticate, X-DKV-Cluster, X-DKV-Effective-Level, X-DKV-Heartbeat, "
-    "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, X-Request-Id"
+    "X-DKV-Index, X-DKV-Leader, X-DKV-Mark, X-DKV-Node, X-DKV-Read-Here, X-DKV-Revision, X-DKV-Shards, X-DKV-Term, "
+    "X-Request-Id"
 )
 """The reply headers that a script may read, in addition to those that CORS always allows."""
 

@@ -79,6 +79,7 @@ class AsyncClient(Configured):
         rng: random.Random | None = None,
         token: str | None = None,
         ca: Trust = None,
+        spread_reads: bool = False,
     ) -> None:
         self._clock = clock
         self._resources_by_loop: dict[asyncio.AbstractEventLoop, LoopResources] = {}
@@ -96,6 +97,7 @@ class AsyncClient(Configured):
                 rng=rng or random.SystemRandom(),
                 token=token,
                 ca=ca,
+                spreads_reads=spread_reads,
             )
         )
 

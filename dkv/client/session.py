@@ -98,10 +98,12 @@ class Session:
         rng: random.Random,
         token: str | None = None,
         ca: Trust = None,
+        spreads_reads: bool = False,
     ) -> None:
         given = [addresses] if isinstance(addresses, str) else list(addresses)
         self._credentials = arguments.credentials(token)
-        self.nodes = Nodes(parse_addresses(addresses) if isinstance(addresses, str) else given, rng)
+        listed = parse_addresses(addresses) if isinstance(addresses, str) else given
+        self.nodes = Nodes(listed, rng, spreads_reads=spreads_reads)
         self.probes = Probes(self.nodes, self._credentials)
         self.token, self.tls = token, tls_for(given, ca)
         self.process = process
@@ -140,6 +142,7 @@ class Session:
             "clock": self._clock,
             "token": self.token,
             "ca": ca,
+            "spread_reads": self.nodes.spreads_reads,
         }
 
     def get(self, key: str, level: str | None, *, meta: bool = False) -> Call[Answer]:

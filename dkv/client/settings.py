@@ -45,6 +45,7 @@ class Settings(TypedDict, total=False):
     rng: random.Random | None
     token: str | None
     ca: Trust
+    spread_reads: bool
 
 
 def read_token(path: str) -> str:

@@ -71,6 +71,7 @@ class Client(Configured):
     - ``token``: the access token, if the cluster requires one.
     - ``ca``: use TLS, and trust the authorities in this PEM file or ``ssl.SSLContext``. Without it, addresses with
       ``https://`` are checked against the system's authorities.
+    - ``spread_reads``: send gets to all nodes in turn, even while the leader has little to do and would be quicker.
     - ``history``: is called with the start and end of each data operation, with ``process`` and the time of ``clock``.
 
     Errors are those of ``dkv.errors``. A mutation that may have been applied raises ``UnknownOutcome``; any other error
@@ -97,6 +98,7 @@ class Client(Configured):
         rng: random.Random | None = None,
         token: str | None = None,
         ca: Trust = None,
+        spread_reads: bool = False,
     ) -> None:
         self._clock = clock
         self._pool, self._admission, self._waits = Pool(), Admission(), Waits()
@@ -114,6 +116,7 @@ class Client(Configured):
                 rng=rng or random.SystemRandom(),
                 token=token,
                 ca=ca,
+                spreads_reads=spread_reads,
             )
         )
         self._pool.tls = self._session.tls

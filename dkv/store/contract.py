@@ -41,6 +41,8 @@ class ReadReply(msgspec.Struct, frozen=True, gc=False):
     rows: list[Row | None]
     index: int
     level: Level
+    invites: bool = False
+    """Whether the reader should send its next linearizable gets here too (``dkv.protocol.invitations``)."""
 
 
 class InspectReply(msgspec.Struct, frozen=True, gc=False):

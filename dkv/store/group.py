@@ -21,7 +21,7 @@ from dkv.kv.commands import SYSTEM_PREFIX, Batch, Command, Op, Result, Row, enco
 from dkv.kv.log_clock import MarkClock
 from dkv.kv.properties import FREEING, URGENT
 from dkv.kv.state_machine import KeyValue
-from dkv.protocol import marks
+from dkv.protocol import invitations, marks
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
@@ -56,6 +56,7 @@ if TYPE_CHECKING:
 
 _LATEST: Final = features.LATEST
 _GET: Final = Op.GET
+_IDLE: Final = Phase.IDLE
 _NONE: Final = Level.NONE
 _LINEARIZABLE: Final = Level.LINEARIZABLE
 
@@ -121,6 +122,10 @@ class GroupStore:
         self._seen = View(directory.me.name, None, 0, 0)
         self._seen_turn = -1
         self.quota = Quota()
+        self._invites_reads = False
+        """Whether this node led and had little to do when the last linearizable reads began."""
+        self.reading = 0
+        """The number of reads that the replica has taken and not answered."""
         self.committed_count = 0
         self.failed_count = 0
         self._writing = 0
@@ -154,7 +159,7 @@ class GroupStore:
     def view(self) -> View:
         """The view as of the last turn. It is cached, so that all replies of that turn share it."""
         # The cache is bypassed while a turn is stalled, because the leader may fall silent meanwhile.
-        if self._seen_turn != self._host.turns or self._host.phase is not Phase.IDLE:
+        if self._seen_turn != self._host.turns or self._host.phase is not _IDLE:
             replica, seen = self._replica, self._seen
             self._seen_turn = self._host.turns
             term, index, leader = replica.term, replica.applied_index, self._directory.hint(replica.leader)
@@ -402,7 +407,7 @@ class GroupStore:
         return inspected
 
     def _begin(self, read: Read) -> Waiter | None:
-        if read.level is Level.LINEARIZABLE:
+        if read.level is _LINEARIZABLE:
             return self._await_index(read, read.deadline)
         if read.level is Level.WEAK and self._replica.leader != self._replica.me:
             raise self.not_leader()
@@ -438,14 +443,14 @@ class GroupStore:
             self.attend()
         applied_index = self._replica.applied_index
         needed = read.min_index
-        if read.level is _NONE and self._host.phase is Phase.IDLE:  # A stalled turn would apply nothing.
+        if read.level is _NONE and self._host.phase is _IDLE:  # A stalled turn would apply nothing.
             needed = max(needed, self._replica.deferred_index)
         if needed > applied_index:
             self._host.begin_wait_applied(self._group, needed, read.deadline, read)
             return
-        if read.level is Level.NONE and read.freshness_s is not None:
+        if read.level is _NONE and read.freshness_s is not None:
             self._require_fresh(read.freshness_s)
-        read.answer(self._replica.machine, applied_index)
+        read.answer(self._replica.machine, applied_index, self._invites_reads)
 
     def _require_fresh(self, freshness_s: float) -> None:
         age_s = self._replica.status().leader_contact_s
@@ -470,6 +475,8 @@ class GroupStore:
             readers = [reader for reader in self._readers if not reader.done]
             self._readers = []
             if readers:
+                self.reading += len(readers)
+                self._invites_reads = replica.is_leader and self.reading + self._writing <= invitations.REQUESTS_MAX
                 replica.read(RoundTicket(self, readers))
 
     def _release_leaderless(self) -> None:

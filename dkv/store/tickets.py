@@ -18,12 +18,14 @@ from dkv.store.contract import Inspector, InspectReply, ReadReply, elsewhere
 from dkv.store.quota import Quota, grows
 
 _ELSEWHERE: Final = Code.ELSEWHERE
+_LINEARIZABLE: Final = Level.LINEARIZABLE
 
 
 class Owner(Protocol):
     """The part of ``GroupStore`` that its tickets call."""
 
     quota: Quota
+    reading: int
 
     @property
     def machine(self) -> KeyValue: ...
@@ -144,12 +146,14 @@ class Read:
     def fail(self, error: DkvError) -> None:
         self.ticket.fail(error)
 
-    def answer(self, machine: KeyValue, index: int) -> None:
+    def answer(self, machine: KeyValue, index: int, invites: bool) -> None:
         """Read the keys and complete the request. ``machine`` has applied ``index``, and is new enough."""
         shard = machine.shard
         if shard is not None and not (shard.owns(self.keys) if self.level is Level.NONE else shard.shows(self.keys)):
             raise elsewhere()
-        self.ticket.complete(ReadReply([machine.get(key) for key in self.keys], index, self.level))
+        # The leaders of a sharded cluster are spread over its nodes, so no node can speak for all keys.
+        invites = invites and self.level is _LINEARIZABLE and shard is None
+        self.ticket.complete(ReadReply([machine.get(key) for key in self.keys], index, self.level, invites))
 
 
 class StateRead(Read):
@@ -170,7 +174,7 @@ class StateRead(Read):
         super().__init__(store, (), level, ticket, deadline, min_index, freshness_s)
         self._inspector = inspector
 
-    def answer(self, machine: KeyValue, index: int) -> None:
+    def answer(self, machine: KeyValue, index: int, invites: bool) -> None:
         self.ticket.complete(InspectReply(self._inspector(machine), index, self.level))
 
 
@@ -252,9 +256,11 @@ class RoundTicket:
         self._readers = readers
 
     def complete(self, value: int) -> None:
+        self._store.reading -= len(self._readers)
         for reader in self._readers:
             reader.complete(value)
 
     def fail(self, error: DkvError) -> None:
+        self._store.reading -= len(self._readers)
         for reader in self._readers:
             reader.fail(self._store.explained(error))

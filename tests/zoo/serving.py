@@ -102,7 +102,7 @@ READS = (
             edit(
                 GroupStore,
                 "_begin",
-                ("is Level.LINEARIZABLE:", "is Level.LINEARIZABLE and not self._replica.is_leader:"),
+                ("is _LINEARIZABLE:", "is _LINEARIZABLE and not self._replica.is_leader:"),
             ),
         ),
         faults="isolate-leader,pause-followers",
@@ -110,7 +110,7 @@ READS = (
     Mutant(
         "stale-follower-read",
         "Every node answers linearizable reads from its own state: a follower that is behind shows old values.",
-        (edit(GroupStore, "_begin", ("is Level.LINEARIZABLE:", "is Level.LINEARIZABLE and not read.keys:")),),
+        (edit(GroupStore, "_begin", ("is _LINEARIZABLE:", "is _LINEARIZABLE and not read.keys:")),),
     ),
     Mutant(
         "stale-page",

@@ -37,6 +37,7 @@ from dkv.api.write_ids import WriteIds
 from dkv.kv import batch_reads, features
 from dkv.kv.commands import Command, Op, Result
 from dkv.kv.properties import SETS
+from dkv.protocol import invitations
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
 from dkv.raft.waiters import FutureTicket
@@ -47,6 +48,7 @@ _GET: Final = Op.GET
 _NONE: Final = Level.NONE
 _WEAK: Final = Level.WEAK
 _STRONG: Final = Level.STRONG
+_INVITATION: Final = f"{invitations.HEADER}: 1\r\n"
 
 
 def job_of(exchange: Exchange, body: bytes) -> Job | None:
@@ -228,14 +230,16 @@ class KeyValueRoutes:
         (row,) = read.rows
         if row is None:
             raise key_not_found(plan.keys[0])
-        tag = ""
+        extra = ""
         if exchange.argument:
-            tag = f'ETag: "{row.revision}"\r\n'
+            extra = f'ETag: "{row.revision}"\r\n'
             if plan.condition is not None:
                 if plan.condition.fails(row.revision):
                     raise precondition_failed(plan.keys[0], "If-Match", row.revision)
                 if plan.condition.is_known(row.revision):
-                    return self._envelope.not_modified(exchange, index=read.index, level=read.level, extra=tag)
+                    return self._envelope.not_modified(exchange, index=read.index, level=read.level, extra=extra)
+        if read.invites and exchange.work is None:  # Large values are better spread over the nodes.
+            extra += _INVITATION
         if plan.is_raw:
             return self._envelope.reply(
                 exchange,
@@ -243,7 +247,7 @@ class KeyValueRoutes:
                 index=read.index,
                 level=read.level,
                 content_type=BYTES if isinstance(row.value, bytes) else TEXT,
-                extra=f"X-DKV-Revision: {row.revision}\r\n{tag}",
+                extra=f"X-DKV-Revision: {row.revision}\r\n{extra}",
             )
         body = encode(row_reply(row) if plan.forms is None else row_reply(row, plan.forms[0], now_ms))
-        return self._envelope.reply(exchange, body, index=read.index, level=read.level, extra=tag)
+        return self._envelope.reply(exchange, body, index=read.index, level=read.level, extra=extra)

@@ -13,6 +13,7 @@ from dkv.client.kernel.nodes import EXCLUSION_S, Nodes
 from dkv.client.kernel.probes import Probes
 from dkv.client.kernel.refusals import NO_REPLY, Reach, Rule, reach_of, rule_for
 from dkv.client.requests.calls import Call, Kind
+from dkv.client.requests.protocol import Reply
 from dkv.errors import DkvError
 
 HOPS_MAX: Final = 3
@@ -37,6 +38,7 @@ class NodeChoice:
         """The redirects followed since the last pause."""
         self._is_get = call.f == "get" and not call.at_leader
         """Whether this is a get that any node serves. These take similar times, so they measure a node's latency."""
+        self._may_be_invited = self._is_get and call.queue == "linearizable"
         self._is_long = call.wait_s > 0
         self._kind = Kind.LARGE if len(call.request.body) > LARGE_BYTES and call.kind is not _RENEWAL else call.kind
         self.copy_interval_s = 0.0
@@ -57,7 +59,13 @@ class NodeChoice:
         if self._is_long and not any_speed:  # Waits need room rather than speed, so they spread over all sound nodes.
             avoid, any_speed = self._unsound(avoid), True
         return self._nodes.choose(
-            now, at_leader=self._at_leader, slot=self.slot, avoid=avoid, any_speed=any_speed, kind=self._kind
+            now,
+            at_leader=self._at_leader,
+            slot=self.slot,
+            avoid=avoid,
+            any_speed=any_speed,
+            kind=self._kind,
+            may_be_invited=self._may_be_invited and not avoid and not any_speed,
         )
 
     def _unsound(self, failed: list[str]) -> list[str]:
@@ -186,13 +194,15 @@ class NodeChoice:
         if self._is_get:
             self._nodes.latencies.of_node(attempt.node).open.pop(attempt, None)
 
-    def served(self, attempt: Attempt, unanswered: list[Attempt], now: float, *, is_newest: bool) -> None:
+    def served(self, attempt: Attempt, reply: Reply, unanswered: list[Attempt], now: float, *, is_newest: bool) -> None:
         """Record that ``attempt`` has ended the call, and has overtaken the older ones of ``unanswered``."""
         nodes = self._nodes
         if self._latency is not None:
             self._latency.record(now - attempt.sent_at, now)
         elif self._is_get:
             nodes.latencies.of_node(attempt.node).record(now - attempt.sent_at, now)
+        if self._may_be_invited and reply.status == 200:  # The reply for a missing key says nothing of the load.
+            nodes.hear_invitation(attempt.node, reply.headers, now)
         for other in unanswered:
             if other.sent_at < attempt.sent_at:
                 nodes.latencies.of_node(other.node).is_suspect = True

@@ -30,7 +30,17 @@ from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.split_outcomes import SplitOutcomes
 from dkv.client.requests import routes
 from dkv.client.requests.calls import ID_HEADER, Call, Kind, part_of
-from dkv.client.requests.protocol import Answer, Garbage, Refusal, Reply, Request, garbled, last_index, parse_refusal
+from dkv.client.requests.protocol import (
+    ABSENT,
+    Answer,
+    Garbage,
+    Refusal,
+    Reply,
+    Request,
+    garbled,
+    last_index,
+    parse_refusal,
+)
 from dkv.client.requests.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, WaitTimeout, WrongCluster
 from dkv.protocol import cluster_header
@@ -353,7 +363,11 @@ class Operation(Generic[T]):
         return self._done(attempt, value, reply, now)
 
     def _on_error_reply(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
-        call, refusal = self._call, parse_refusal(reply)
+        call = self._call
+        settled = call.parse_refused(reply)
+        if settled is ABSENT:
+            return self._done(attempt, cast(T, settled), reply, now)
+        refusal = parse_refusal(reply)
         named = attempt.send.request.headers.get(CLUSTER_HEADER, "")
         if reply.status == WrongCluster.status and cluster_header.differ(named, self._nodes.cluster):
             self._attempts.count -= 1  # The client has changed to this cluster since.
@@ -363,7 +377,6 @@ class Operation(Generic[T]):
             self._call = replace(again, request=replace(again.request, headers=call.request.headers))
             self._attempts.supersede()
             return self._send(attempt.node, now)
-        settled = call.parse_refused(reply)
         if settled is not None and call.is_split:
             return self._on_parts(attempt, settled, reply, refusal.error, now)
         expired = refusal.error if settled is None else _first_expired(settled)
@@ -569,7 +582,7 @@ class Operation(Generic[T]):
     def _done(self, attempt: Attempt, value: T, reply: Reply, now: float) -> Done[T]:
         if self._mark is not None:
             self._nodes.marks.served(attempt.sent_at)
-        self._choice.served(attempt, self._attempts.open, now, is_newest=attempt is self._attempts.newest)
+        self._choice.served(attempt, reply, self._attempts.open, now, is_newest=attempt is self._attempts.newest)
         return Done(value, attempt.node, last_index(reply))
 
     def _give_up(self) -> Step[T]:

@@ -1,8 +1,9 @@
 """Parses addresses, and chooses the node for each request. Does no I/O.
 
-A request goes to the leader if only the leader serves it, and otherwise to the quick nodes in turn. A node that has
-failed is *excluded* for a while, for the calls that ``refusals`` names. It is still asked if no other is left, so a
-wrong exclusion only costs time, and never makes a call fail.
+A request goes to the leader if only the leader serves it, or has invited it (``dkv.protocol.invitations``). Other
+requests go to the quick nodes in turn. A node that has failed is *excluded* for a while, for the calls that
+``refusals`` names. It is still asked if no other is left, so a wrong exclusion only costs time, and never makes a call
+fail.
 
 In a sharded cluster each key belongs to a *slot*, and each slot to a Raft group. The leader is then that of the key's
 group, and nodes without a replica of that group are left out.
@@ -26,6 +27,7 @@ from dkv.client.requests.calls import Kind
 from dkv.client.requests.routes import Routes
 from dkv.errors import LeaderHint
 from dkv.protocol import cluster_header as lineage
+from dkv.protocol import invitations
 from dkv.slots import slot_of
 
 if TYPE_CHECKING:
@@ -57,6 +59,7 @@ _AROUND = "\ufeff\"'`“”‘’"
 _BETWEEN = re.compile(r"[,;\s]+")
 
 _CLUSTER = lineage.HEADER.lower()
+_INVITATION: Final = invitations.HEADER.lower()
 
 _PORTS = {"http": 80, "https": 443}
 _PREFIX = re.compile(r"(?!/v1(/|$))(/[A-Za-z0-9._~%@:+=-]+)*/?")
@@ -108,7 +111,7 @@ def _has_space(text: str) -> bool:
 class Nodes:
     """The addresses (``host:port``) of a cluster as one client knows them, with each node's failures and latency."""
 
-    def __init__(self, addresses: Iterable[object], rng: random.Random) -> None:
+    def __init__(self, addresses: Iterable[object], rng: random.Random, *, spreads_reads: bool = False) -> None:
         self._known = list(dict.fromkeys(parse_address(address) for address in addresses))
         if not self._known:
             raise ValueError("a client needs the address of at least one node, such as 127.0.0.1:30001")
@@ -131,6 +134,9 @@ class Nodes:
         self.routes = Routes()
         self.marks = Marks()
         self.leader: str | None = None
+        self.spreads_reads = spreads_reads
+        """Whether the client ignores invitations."""
+        self._inviter, self._invited_until = "", -math.inf
         self.cluster = ""
         """The ``X-DKV-Cluster`` of the cluster that has served this client (``dkv.protocol.cluster_header``)."""
 
@@ -164,6 +170,7 @@ class Nodes:
         avoid: Collection[str] = (),
         any_speed: bool = False,
         kind: Kind = _ANY_KIND,
+        may_be_invited: bool = False,
     ) -> str:
         """Choose the node to ask next. If all are excluded, choose the one whose exclusion ends first.
 
@@ -188,6 +195,8 @@ class Nodes:
         if slot is not None and (without := self.routes.without_replica.get(slot)):
             nodes = [node for node in nodes if node not in without] or nodes
         chosen = nodes[self._rotation % len(nodes)]
+        if may_be_invited and self._is_invited(now) and self._inviter in nodes:
+            chosen = self._inviter
         if any_speed or len(nodes) == 1 or self.latencies.is_surely_quick(chosen, now):
             return chosen
         quick = self.latencies.quickest(nodes, now)
@@ -195,6 +204,16 @@ class Nodes:
             return chosen
         self.avoided = chosen
         return quick[self._rotation // len(nodes) % len(quick)]
+
+    def _is_invited(self, now: float) -> bool:
+        return now < self._invited_until and len(self.latencies.of_node(self._inviter).open) < invitations.REQUESTS_MAX
+
+    def hear_invitation(self, node: str, headers: Mapping[str, str], now: float) -> None:
+        """Record whether ``node`` has sent an invitation with the value of a linearizable get."""
+        if _INVITATION in headers and not self.spreads_reads:
+            self._inviter, self._invited_until = node, now + invitations.VALID_S
+        elif node == self._inviter:
+            self._invited_until = -math.inf
 
     def suspects(self) -> list[str]:
         """Return the nodes that have failed, and have not answered since."""

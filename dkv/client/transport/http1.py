@@ -7,6 +7,7 @@ from typing import Final
 import httptools
 
 from dkv.client.requests.protocol import REPLY_BYTES_MAX, Reply, Request
+from dkv.protocol import invitations
 
 HEAD_BYTES_MAX: Final = 1024 * 1024
 """The size limit for a reply's status line and headers. A node sends a few hundred bytes. The limit is larger than what
@@ -18,6 +19,7 @@ _USUAL_NAMES: Final = {
     for name in (
         *("Content-Type", "Content-Length", "Date", "Cache-Control", "Connection", "Keep-Alive", "X-Request-Id"),
         *[f"X-DKV-{each}" for each in ("Node", "Cluster", "Leader", "Term", "Mark", "Index", "Effective-Level")],
+        invitations.HEADER,
     )
 }
 """The headers of every reply. Looking a name up is cheaper than making and hashing two strings."""

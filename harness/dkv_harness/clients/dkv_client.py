@@ -29,7 +29,12 @@ class DkvClient:
         self._revision = 0
         self._name_of = name_of
         self._client = AsyncClient(
-            addresses, timeout=timeout_s, history=self._hear, token=credentials.token, ca=credentials.ca
+            addresses,
+            timeout=timeout_s,
+            history=self._hear,
+            token=credentials.token,
+            ca=credentials.ca,
+            spread_reads=True,  # A follower that answers with an old value has to be asked to be found.
         )
 
     async def read(self, key: str) -> Version:

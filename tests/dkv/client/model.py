@@ -134,6 +134,7 @@ class Cluster:
         self.term, self.leader = 1, A
         self.delay_s = dict.fromkeys(NODES, 0.002)
         self.refusals: dict[str, str] = {}
+        self.invites = False
 
     def elect(self, leader: str | None) -> None:
         self.term, self.leader = self.term + (leader is not None), leader
@@ -155,4 +156,7 @@ class Cluster:
         elif self.delay_s[self.leader] == math.inf:  # A linearizable read waits for the leader.
             self.run.after(0.01, partial(self._answer, send, trace, deliver))
             return
-        deliver(reply(*answer, term=self.term, leader=self.leader))
+        told = reply(*answer, term=self.term, leader=self.leader)
+        if self.invites and send.node == self.leader:
+            told.headers["x-dkv-read-here"] = "1"
+        deliver(told)

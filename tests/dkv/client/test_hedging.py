@@ -69,8 +69,10 @@ def test_a_bad_follower_is_avoided_and_gets_its_reads_back(seed, delay_s):
 
 @pytest.mark.parametrize("rate", [2, 600])
 @pytest.mark.parametrize("seed", range(2))
-def test_a_paused_leader_costs_little_more_than_the_election(seed, rate):
+@pytest.mark.parametrize("invites", [False, True])
+def test_a_paused_leader_costs_little_more_than_the_election(seed, rate, invites):
     cluster = Cluster(seed)
+    cluster.invites = invites
     events = (1.0, delay(cluster, math.inf, A)), (1.8, partial(cluster.elect, None)), (1.9, partial(cluster.elect, C))
     assert max(under_load(cluster, *events, rate=rate)) < 0.9 + 0.25
 

@@ -60,7 +60,7 @@ def test_a_wrong_variable_is_refused(variables, monkeypatch, name):
 
 @both
 def test_a_pickle_has_the_settings_and_draws_its_own_ids(kind, variables):
-    more = {"session": True, "process": 4, "token": "t", "ca": variables["DKV_TLS_CA"]}
+    more = {"session": True, "spread_reads": True, "process": 4, "token": "t", "ca": variables["DKV_TLS_CA"]}
     client = kind("a:1,b:2", 7, "weak", Retry(3), print, rng=random.Random(1), **more)
     copies = [pickle.loads(pickle.dumps(client)) for _ in range(2)]
     assert type(copies[0]) is kind

@@ -21,6 +21,7 @@ from dkv.errors import (
 from dkv.kv import features, settings
 from dkv.kv.commands import VALUE_BYTES_MAX, Batch, Code, Command, Op, Row, decode_batch, encode_batch
 from dkv.kv.transactions import Transaction, command_of
+from dkv.protocol import invitations
 from dkv.protocol.levels import Level
 from dkv.raft.status import Role
 from dkv.raft.storage import space as disk_space
@@ -466,3 +467,18 @@ async def test_a_stale_read_first_has_applied_what_a_follower_has_put_off(inside
     await asyncio.sleep(0)
     await write(inside, put("a"))
     assert (await reading).rows[0].value == "v"
+
+
+@pytest.mark.asyncio
+async def test_only_a_leader_with_few_requests_invites_linearizable_reads(inside: Inside) -> None:
+    async def invited(reads: int, writes: int = 0, **more: Any) -> set[bool]:
+        writing = [write(inside, put("a")) for _ in range(writes)]
+        replies = await asyncio.gather(*writing, *(read(inside, "a", **more) for _ in range(reads)))
+        return {reply.invites for reply in replies[writes:]}
+
+    assert await invited(invitations.REQUESTS_MAX + 1) == {False}
+    assert await invited(1, writes=invitations.REQUESTS_MAX) == {False}
+    assert await invited(invitations.REQUESTS_MAX) == {True}
+    assert await invited(1, level=Level.NONE) == {False}
+    inside.replica.follow(N2)
+    assert await invited(1) == {False}
