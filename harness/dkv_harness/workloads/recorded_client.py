@@ -3,6 +3,9 @@
 dkv's cas (compare-and-set) expects a revision, but the checker's model expects a value. If a recorded client has seen
 the revision, its value is known; a cas on any other revision cannot be checked, and is refused.
 
+The clients spread their reads. A test's load is light, so the leader would invite them all, and a fault of a follower
+would meet none.
+
 Invariant: a process number, which identifies a client in the history, is never used again after an unknown outcome.
 """
 
@@ -49,7 +52,14 @@ class RecordedClient:
                 made.process = next(self._processes)
 
         made = Client(
-            addresses, timeout_s, history=hear, process=next(self._processes), clock=self._clock, token=token, ca=ca
+            addresses,
+            timeout_s,
+            history=hear,
+            process=next(self._processes),
+            clock=self._clock,
+            token=token,
+            ca=ca,
+            spread_reads=True,
         )
         return made
 
@@ -66,7 +76,14 @@ class RecordedClient:
             self.hear(event)
 
         made = AsyncClient(
-            addresses, timeout_s, history=hear, process=next(self._processes), clock=self._clock, token=token, ca=ca
+            addresses,
+            timeout_s,
+            history=hear,
+            process=next(self._processes),
+            clock=self._clock,
+            token=token,
+            ca=ca,
+            spread_reads=True,
         )
         return made
 

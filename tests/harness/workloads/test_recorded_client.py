@@ -95,3 +95,10 @@ def test_when_an_unrecorded_writer_is_suspected(read: str | None, addresses_know
     sentence = unrecorded_writer(here.events, "k", addresses_known=addresses_known)
     assert why in sentence
     assert bool(sentence) == bool(why)
+
+
+@pytest.mark.parametrize("make", [RecordedClient.client, RecordedClient.async_client])
+def test_a_recorded_client_reads_at_followers_although_the_leader_invites_it(make) -> None:
+    nodes = make(Recording(), ["host:1", "host:2", "host:3"], 5)._session.nodes
+    nodes.hear_invitation("host:1", {"x-dkv-read-here": "1"}, 0.0)
+    assert len({nodes.choose(0.0, at_leader=False, may_be_invited=True) for _ in range(3)}) == 3
