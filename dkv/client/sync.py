@@ -71,7 +71,7 @@ class Client(Configured):
     - ``token``: the access token, if the cluster requires one.
     - ``ca``: use TLS, and trust the authorities in this PEM file or ``ssl.SSLContext``. Without it, addresses with
       ``https://`` are checked against the system's authorities.
-    - ``spread_reads``: send gets to all nodes in turn, even while the leader has little to do and would be quicker.
+    - ``spread_reads``: send gets to the quick nodes in turn, even while the leader has little to do.
     - ``history``: is called with the start and end of each data operation, with ``process`` and the time of ``clock``.
 
     Errors are those of ``dkv.errors``. A mutation that may have been applied raises ``UnknownOutcome``; any other error
