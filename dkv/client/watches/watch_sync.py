@@ -53,13 +53,13 @@ class Watch:
         tls: ssl.SSLContext | None = None,
         on_data: Callable[[], None] = lambda: None,
         timeout_s: float = math.inf,
-        permits: Callable[[str], Permits] = lambda node: Permits(),
+        turns: Callable[[str], Permits] = lambda node: Permits(),
     ) -> None:
         """Connect at once, so that the next write is seen. ``on_data`` is called whenever data has arrived.
 
-        The watch closes itself after ``timeout_s``. ``permits`` returns the permits to dial a node.
+        The watch closes itself after ``timeout_s``. ``turns`` returns the permits to dial a node; its name is released.
         """
-        self._on_data, self._heard_at, self._permits = on_data, 0.0, permits
+        self._on_data, self._heard_at, self._permits = on_data, 0.0, turns
         self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
         self._is_closed = False
         self._pause = threading.Lock()
