@@ -28,6 +28,9 @@ class EventType(StrEnum):
     INFO = "info"
 
 
+_INVOKE, _OK = EventType.INVOKE, EventType.OK  # Python 3.11 is slow to look up a member of an enum.
+
+
 @dataclass(frozen=True, slots=True)
 class Event:
     """The invocation or the end of one call.
@@ -68,7 +71,7 @@ class Recording:
         self._call = call
 
     def __enter__(self) -> Recording:
-        self._tell(EventType.INVOKE, self._call.value)
+        self._tell(_INVOKE, self._call.value)
         return self
 
     def ok(self, done: Done[Any]) -> None:
@@ -76,10 +79,13 @@ class Recording:
         value, revision = self._call.value, 0
         if isinstance(done.value, Answer):
             revision = done.value.revision
-            value = {"get": done.value.val, "incr": done.value.val, "delete": done.value.found}.get(self._call.f, value)
+            if self._call.f in ("get", "incr"):
+                value = done.value.val
+            elif self._call.f == "delete":
+                value = done.value.found
         elif self._call.f in ("batch", "txn"):
             value = done.value
-        self._tell(EventType.OK, value, revision=revision, node=done.node)
+        self._tell(_OK, value, revision, done.node)
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -95,6 +101,8 @@ class Recording:
             error=of_dkv.code if of_dkv else type(error).__name__,
         )
 
-    def _tell(self, type: EventType, value: Any, **more: Any) -> None:
-        call = self._call
-        self._history(Event(self._process, type, call.f, call.key, value, self._clock(), cas=call.cas, **more))
+    def _tell(
+        self, type: EventType, value: Any, revision: int = 0, node: str | None = None, error: str | None = None
+    ) -> None:
+        call, now = self._call, self._clock()
+        self._history(Event(self._process, type, call.f, call.key, value, now, call.cas, revision, node, error))

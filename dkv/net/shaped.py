@@ -270,7 +270,10 @@ class ShapedInbound(_Shaped, Inbound):
             self._shapers.send.put(partial(self._wire, ACK.pack(self.received_bytes)), ACK.size, Kind.SIGN)
 
     def data_received(self, data: bytes) -> None:
-        if self._shapers is None or self.peer is not None or self._shapers.receive.is_straight:
+        if self.peer is not None:  # After the handshake, faults apply to whole frames: see ``take``.
+            if self.ended is None:
+                self.received(data)
+        elif self._shapers is None or self._shapers.receive.is_straight:
             super().data_received(data)
         else:
             self._arrive(partial(super().data_received, data), len(data), Kind.STREAM)

@@ -388,3 +388,24 @@ def test_a_pause_by_hand_gets_a_row_that_agrees_with_its_length_and_the_nodes_co
     at_least_ms = 1_000 if any(row["delayed_by_generator"] for row in rows) else 1_900
     assert at_least_ms <= max(row["stall_ms"] or 0 for row in rows) <= at_most_ms, "a request is due every 20 ms"
     assert int(re.search(r"^kv:set +(\d+)", out, re.M)[1]) == counted == 350, out
+
+
+BUSY_USER = """
+from locust import task
+from dkv_harness.load.dkv_users import KvUser
+
+class SendsOnce(KvUser):
+    has_sent = False
+
+    @task
+    def once(self):
+        if not self.has_sent:
+            self.has_sent = True
+            self.set()
+"""
+
+
+def test_a_user_whose_tasks_stop_sending_at_a_rate_lets_the_others_run(node: str, tmp_path: Path) -> None:
+    (tmp_path / "locustfile.py").write_text(BUSY_USER + AFTER % "env.stats.total.num_requests >= 3")
+    _, told = run(tmp_path, *LOCUST, "-H", node, "--headless", "-u", "3", "-r", "3", "--dkv-rate", "5")
+    assert "verdict: " in told

@@ -17,6 +17,7 @@ from dkv_harness.load.clients.targets import NoCluster
 from dkv_harness.load.measurements import calls, raised, streams
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.pacing import choices
+from dkv_harness.load.pacing.pacer import skip_needless_sleeps
 from dkv_harness.load.pages import page
 from dkv_harness.load.roles.coordinating import LocalRun, MasterRun
 from dkv_harness.load.roles.run_state import Run
@@ -112,4 +113,5 @@ def install() -> None:
     events.init.add_listener(_init)
     calls.install(streams.follow)
     raised.install()
+    skip_needless_sleeps()
     hear_briefings()

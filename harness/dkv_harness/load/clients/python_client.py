@@ -26,7 +26,7 @@ class PythonClient:
         is_async: bool,
     ) -> None:
         def on_event(event: Event) -> None:
-            if event.type is EventType.OK and event.node:
+            if event.node and event.type is EventType.OK:
                 on_answer(event.node)
 
         kind: Any = Client
@@ -43,7 +43,7 @@ class PythonClient:
         A read that finds nothing calls ``on_empty``.
         """
         try:
-            result = self._finish(lambda: self._call(command))
+            result = self._finish(lambda: self._call(command)) if self._is_async else self._call(command)
         except DkvError as error:
             return str(error.code)
         if result is None:

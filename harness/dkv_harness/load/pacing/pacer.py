@@ -19,6 +19,7 @@ from typing import Any
 import gevent
 from gevent.hub import Waiter
 from gevent.pool import Group
+from locust import TaskSet
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
@@ -121,6 +122,7 @@ class Pacer:
         intended_s = self._schedule.take(perf_counter()) if self._schedule else None
         if intended_s is None:
             intended_s = self._wait(self._idle[user_class])
+            gevent.getcurrent().dkv_has_waited = True
         self._mix.sent(user_class)
         self._sent_s = perf_counter()
         if intended_s <= self._full_s:
@@ -274,6 +276,20 @@ class Pacer:
     def _await_first_request(self, greenlet: Any, name: str) -> None:
         self._starting[greenlet] = name
         greenlet.rawlink(lambda ended: self._starting.pop(ended, None))
+
+
+def skip_needless_sleeps() -> None:
+    """Let a user that has waited for the pacer in its task skip Locust's sleep of 0 s after that task. Call it once.
+
+    That sleep only gives other greenlets a chance, which they have had. It takes a twentieth of a request's time.
+    """
+    inner = TaskSet._sleep
+
+    def sleep(tasks: Any, seconds: float) -> None:
+        if not vars(gevent.getcurrent()).pop("dkv_has_waited", False) or seconds:
+            inner(tasks, seconds)
+
+    TaskSet._sleep = sleep
 
 
 class PacedEvent:
