@@ -283,13 +283,14 @@ def skip_needless_sleeps() -> None:
 
     That sleep only gives other greenlets a chance, which they have had. It takes a twentieth of a request's time.
     """
-    inner = TaskSet._sleep
+    task_set: Any = TaskSet
+    inner = task_set._sleep
 
     def sleep(tasks: Any, seconds: float) -> None:
         if not vars(gevent.getcurrent()).pop("dkv_has_waited", False) or seconds:
             inner(tasks, seconds)
 
-    TaskSet._sleep = sleep
+    task_set._sleep = sleep
 
 
 class PacedEvent:
