@@ -53,6 +53,7 @@ def test_a_short_run_is_valid_and_is_done_again(tmp_path: Path) -> None:
         assert (tmp_path / "again" / name).read_bytes() == (tmp_path / "run" / name).read_bytes(), name
 
 
+@pytest.mark.plain
 def test_a_broken_node_is_found_while_the_run_goes_on(tmp_path: Path) -> None:
     (tmp_path / "node.py").write_text(FORGETFUL)
     node = shlex.join([sys.executable, str(tmp_path / "node.py"), "serve"])
