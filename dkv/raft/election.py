@@ -41,7 +41,7 @@ longest time between an idle follower's replies.
 def is_majority(agreeing: Collection[NodeId], voters: Collection[NodeId]) -> bool:
     """Whether more than half of ``voters`` are in ``agreeing``. Non-voters do not count."""
     count = 0
-    for node in voters:  # Each read asks this, and a generator would cost twice as much.
+    for node in voters:  # Each read asks this, and a generator would cost a frame of its own.
         count += node in agreeing
     return 2 * count > len(voters)
 

@@ -31,7 +31,7 @@ class Mix:
     def first(self, names: Iterable[str]) -> str | None:
         """Return the class among ``names`` that is most due to send, or None if ``names`` is empty."""
         first, most = None, -math.inf
-        for name in names:  # This runs three times for each request, and ``max`` with a key costs twice as much.
+        for name in names:  # This runs three times for each request, and ``max`` would call its key for each name.
             owed = self._owed.get(name, -OWED_MAX - 1) + self.shares.get(name, 0)
             if owed > most:
                 first, most = name, owed
