@@ -3,7 +3,7 @@
 The node is *ready* once it listens and has loaded its data. It waits for no other node, or the first node of a stopped
 cluster would never start. ``/readyz`` says whether it serves.
 
-Invariant: no call blocks, and no failure to reach systemd harms the node.
+Invariant: no call waits for systemd, and no failure to reach systemd harms the node.
 """
 
 from __future__ import annotations
@@ -58,18 +58,19 @@ class ServiceManager:
         self._unsent: deque[str] = deque(maxlen=UNSENT_MAX)
         self._is_ready = self._is_stopping = self._has_warned = False
         self._start_is_over = threading.Event()
+        # A thread, because the imports and the reading of the log block the main thread.
+        self._extender = threading.Thread(target=self._extend_start, name="start", daemon=True)
         self._socket: socket.socket | None = None
         if name:
             self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
             self._socket.setblocking(False)
-            # A thread, because the imports and the reading of the log block the main thread.
-            threading.Thread(target=self._extend_start, name="start", daemon=True).start()
+            self._extender.start()
 
     def ready(self) -> None:
         """Report that the start is over. Further calls have no effect."""
         if not self._is_ready and not self._is_stopping:
             self._is_ready = True
-            self._start_is_over.set()
+            self._end_start()
             self._tell("READY=1")
 
     @contextmanager
@@ -88,7 +89,7 @@ class ServiceManager:
         """Report that the process is about to end. Further calls have no effect."""
         if not self._is_stopping:
             self._is_stopping = True
-            self._start_is_over.set()
+            self._end_start()
             self._tell("STOPPING=1\nSTATUS=stopping")
 
     async def follow(self, describe: Callable[[], str]) -> None:
@@ -107,9 +108,15 @@ class ServiceManager:
             await asyncio.sleep(interval_s)
 
     def close(self) -> None:
-        self._start_is_over.set()
+        self._end_start()
         if self._socket is not None:
             self._socket.close()
+
+    def _end_start(self) -> None:
+        """End the requests for more time, so that none follows the next message. Their thread ends at once."""
+        self._start_is_over.set()
+        if self._extender.is_alive():
+            self._extender.join()
 
     def _extend_start(self) -> None:
         worked_s = float("-inf")

@@ -10,6 +10,8 @@ import socket
 import subprocess
 import sys
 import tempfile
+import threading
+import time
 from contextlib import closing, suppress
 
 import pytest
@@ -100,6 +102,18 @@ def test_a_manager_that_is_not_there_does_no_harm(name, caplog):
         manager.ready()
         manager.stopping()
     assert ("cannot be reached" in caplog.text) == bool(name)
+
+
+@pytest.mark.parametrize("end", ["ready", "stopping", "close"])
+def test_no_request_for_more_time_comes_after_the_end_of_the_start(end, monkeypatch):
+    """A late request would prolong the watchdog's timeout, or meet a closed socket and cause a false warning."""
+    monkeypatch.setattr(time, "thread_time", lambda: time.sleep(0.05) or 0.0)
+    before = set(threading.enumerate())
+    with closing(Systemd()) as systemd, closing(ServiceManager(systemd.environ)) as manager:
+        (extender,) = (each for each in set(threading.enumerate()) - before if each.name == "start")
+        getattr(manager, end)()
+        assert not extender.is_alive()
+        assert systemd.hear("").startswith("EXTEND_TIMEOUT_USEC")
 
 
 @pytest.mark.parametrize(
