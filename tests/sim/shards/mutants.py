@@ -133,7 +133,7 @@ MUTANTS = (
     Mutant(Rule.ATOMIC, "the marks of a batch are judged after its commit",
            Shard._result_of, "self._without_mark(command)", "command", "single batch", ids_max=2),
     Mutant(Rule.ONCE, "an id that is forgotten between vote and finish runs again",
-           Shard._finish, "answered.get(place)", "None", "batch repeat", ids_max=5, bursts_per_s=40.0),
+           Shard._finish, "answered.get(place)", "None", "batch repeat repeat", ids_max=12, bursts_per_s=40.0),
     Mutant(Rule.ONCE, "a key that expired before the freeze lives again",
            Migration._freeze, "row.expires_ms <= clock_ms", "False", "lease", bursts_per_s=40.0),
     Mutant(Rule.ONCE, "a key moves with the time of its old group's clock",
