@@ -321,9 +321,12 @@ class AsyncLock(BaseLock):
         """Wait for the lock as ``async with`` does, and return the grant's handle. Await the result."""
         return self._enter(self._caller(), is_block=False)
 
-    async def release(self) -> None:
-        """Release what ``acquire`` took, and raise ``LockLost`` if it was lost. Any task may release a handle."""
-        await self._leave(self._to_release(), None)
+    def release(self) -> Coroutine[Any, Any, None]:
+        """Release what ``acquire`` took, and raise ``LockLost`` if it was lost. Any task may release a handle.
+
+        Await the result. The caller is noted at once, because ``shield`` and ``gather`` await it in another task.
+        """
+        return self._leave(self._to_release(), None)
 
     async def __aenter__(self) -> Self:
         """Acquire the lock, and return the grant's handle. Raises ``Locked`` after the timeout."""

@@ -223,7 +223,10 @@ async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it
                 await lock.acquire()
             if token > 1:
                 with pytest.raises(BadArgument, match="has not acquired"):
-                    await asyncio.create_task(lock.release())
+                    await asyncio.create_task(release_as_another_task())
+            await asyncio.shield(lock.release())
+
+        async def release_as_another_task():
             await lock.release()
 
         for token in (1, 2):
