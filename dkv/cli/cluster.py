@@ -12,7 +12,7 @@ from dkv.cli.commands import Options, client_command, exit_code, print_line, row
 from dkv.cli.shards import shard_commands
 from dkv.cli.tolerance import ask_tolerance
 from dkv.client.kernel.retry import Retry
-from dkv.errors import DkvError
+from dkv.errors import DkvError, Unreachable
 from dkv.runtime.memory import format_size
 
 STATUS_COLUMNS = frozenset(
@@ -137,6 +137,8 @@ def _status(options: Options) -> None:
             with replace(options, nodes=[witness]).client(retry=Retry(max_attempts=1)) as client:
                 print_line(ask_tolerance(client))
     if len(errors) == len(rows):
+        if options.where_else and all(isinstance(error, Unreachable) for error in errors):
+            click.echo(options.where_else.strip(), err=True)
         raise click.exceptions.Exit(max(exit_code(error) for error in errors))
 
 

@@ -289,6 +289,8 @@ class Options:
     color: bool
     token: str | None = field(default=None, repr=False)
     tls: ssl.SSLContext | None = None
+    where_else: str = ""
+    """The advice for the case that no node answers."""
 
     def client(self, level: arguments.ReadLevel = "linearizable", retry: Retry | None = None) -> Client:
         return Client(
@@ -418,13 +420,21 @@ def client_command(
                 tls = tls_for([addresses], tls_ca)
             except ValueError as error:
                 raise click.BadParameter(str(error), param_hint="'--tls-ca'") from error
-            options = Options(parse_addresses(addresses), timeout, output == "json", not no_color, access_token, tls)
+            where_else = _where_else(local) if is_default or addresses == DEFAULT_NODES else ""
+            options = Options(
+                parse_addresses(addresses),
+                timeout,
+                output == "json",
+                not no_color,
+                access_token,
+                tls,
+                where_else=where_else,
+            )
             with explained(answers_no=answers_no):
                 try:
                     function(options, *args, **more)
                 except Unreachable as error:
-                    if is_default or addresses == DEFAULT_NODES:
-                        error.message += _where_else(local)
+                    error.message += where_else
                     raise
 
         command: Any = update_wrapper(run, function)

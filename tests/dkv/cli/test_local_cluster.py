@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from dkv_harness.cluster import ports, roster
 from dkv_harness.cluster.rundir import RunDir
 
-from dkv.cli import commands
+from dkv.cli import cluster, commands
 from dkv.errors import Unreachable
 
 OWN = ["127.0.0.1:30001", "127.0.0.1:30002", "127.0.0.1:30003"]
@@ -82,3 +82,13 @@ def test_a_cluster_on_other_ports_is_named_in_the_error(run_dir):
     run_dir.save(roster.new_roster(2, 100, ("dkv",)))
     command: click.Command = commands.client_command("probe")(fail)
     assert "`export DKV_NODES=127.0.0.1:30101,127.0.0.1:30102`" in CliRunner().invoke(command).stderr
+
+
+def test_status_names_a_cluster_on_other_ports_too(run_dir, monkeypatch):
+    def fail(*_):
+        raise Unreachable("No node answered.")
+
+    monkeypatch.setattr("dkv.client.Client.status", fail)
+    run_dir.save(roster.new_roster(1, 100, ("dkv",)))
+    result = CliRunner().invoke(cluster._status)
+    assert (result.exit_code, "`export DKV_NODES=127.0.0.1:30101`" in result.stderr) == (4, True)
