@@ -7,6 +7,7 @@ import os
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,6 +18,7 @@ from dkv_harness.load.clients.targets import OPEN, Access, Target, of_master
 from dkv_harness.load.measurements.timeline import Condition
 from dkv_harness.load.verdict.verdict import Cause
 from gevent import GreenletExit
+from gevent.event import Event
 
 Make = Callable[..., Any]
 OPTIONS = {
@@ -415,3 +417,24 @@ def test_a_run_that_a_user_creates_begins_although_that_user_is_killed(
         gevent.sleep(0)
     first.kill()
     assert (installing.run_of(run.environment), steps) == (run, ["asking", "begun"])
+
+
+def test_a_test_that_ends_during_its_preparation_fails(make: Make) -> None:
+    run, is_preparing = make(), Event()
+    run.prepare = lambda **_: (is_preparing.set(), gevent.sleep(3600))
+    beginning = gevent.spawn(run.begin)
+    assert is_preparing.wait(60)
+    beginning.kill()
+    run.decide()
+    assert run.environment.process_exit_code == 1
+
+
+def test_a_shape_that_rises_during_the_events_resets_none_of_their_failures(make: Make) -> None:
+    run = make()
+    run._leaves_out_rise = True
+    run.begin()
+    run.plan = replace(run.plan, events=("kill leader",))
+    for run.environment.runner.target_user_count in (5, 10):
+        run.record("/cart", 1.5, "lost")
+        run.spawned(run.environment.runner.target_user_count)
+    assert run.latencies.failure_count() == 1

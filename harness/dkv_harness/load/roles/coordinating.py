@@ -67,7 +67,7 @@ class CoordinatingRun(Run):
         self._unprinted: list[str] = []
         self._ending = RLock()
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
-        self._needs_verdict = self._is_starting = self._is_preparing = False
+        self._needs_verdict = self._is_starting = self._is_preparing = self._has_begun = False
         self._failures_judged = 0
         self._started_s = time.monotonic()
 
@@ -101,7 +101,7 @@ class CoordinatingRun(Run):
             super().starting()
 
     def begin(self, **_: Any) -> None:
-        self._is_starting, self._is_preparing = False, True
+        self._is_starting, self._is_preparing, self._has_begun = False, True, True
         try:
             with self._ending:
                 super().begin()
@@ -238,7 +238,8 @@ class CoordinatingRun(Run):
         """Note that all users of a level run. With ``--reset-stats``, reset the statistics if the load still rises."""
         self._users_max = max(self._users_max, user_count)
         wanted = self.environment.runner.target_user_count
-        if self._leaves_out_rise and self._rise.continues_to(wanted):
+        have_events_begun = self.plan.events and self._course.all_spawned.is_set()
+        if self._leaves_out_rise and not have_events_begun and self._rise.continues_to(wanted):
             logging.getLogger(__name__).info("Resetting stats")
             self._reset_everywhere()
             self.tasks.spawn(self._note_hold, wanted)
@@ -333,6 +334,9 @@ class CoordinatingRun(Run):
             self.say("dkv: the test ended within a test_start listener, so nothing was measured")
             self.environment.process_exit_code = 1
         elif self.refusal:
+            self.environment.process_exit_code = 1
+        elif self._has_begun:
+            self.say("dkv: the test ended while it was being prepared, so nothing was measured")
             self.environment.process_exit_code = 1
 
     def _after_verdict(self) -> Iterator[Reason]:
