@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import gevent
 import pytest
 from dkv_harness.load.measurements.window import Window
-from dkv_harness.load.pacing.mix import OWED_MAX, Mix
+from dkv_harness.load.pacing.mix import OWED_MAX, Mix, by_weight
 
 
 def send(mix: Mix, free: str, count: int) -> Counter[str]:
@@ -64,3 +64,39 @@ def test_the_pacer_gives_requests_by_class_and_not_to_whichever_user_was_last(mo
     finally:
         pacer.set_rate(0, {})
         gevent.killall(users)
+
+
+@pytest.mark.parametrize(
+    ("users", "wanted"),
+    [
+        ({"a": 1, "b": 0, "not chosen": 0}, {"a": 0.75, "b": 0.25}),
+        ({"a": 1, "b": 1, "fixed": 2}, {"a": 1.5, "b": 0.5, "fixed": 2}),
+        ({"fixed": 1}, {"a": 0.75, "b": 0.25, "fixed": 1}),
+    ],
+)
+def test_the_weights_hold_however_few_users_run(users: dict[str, int], wanted: dict[str, float]) -> None:
+    assert by_weight(users, {"a": 3, "b": 1}) == wanted
+
+
+@pytest.mark.parametrize(("chosen", "added"), [("abc", {"b"}), ("a", set())])
+def test_a_single_user_that_keeps_the_rate_is_joined_by_the_other_classes(
+    monkeypatch: pytest.MonkeyPatch, chosen: str, added: set[str]
+) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.pacing import choices, pacer, rates, schedule
+
+    classes = {name: type(name, (), {"take_turn": None, "weight": 1, "fixed_count": name == "c"}) for name in "abc"}
+    runner = SimpleNamespace(state="running", user_count=1, target_user_classes_count={"a": 1})
+    runner._users_dispatcher = SimpleNamespace(_user_classes=[classes[name] for name in chosen])
+    environment = SimpleNamespace(
+        user_classes=classes.values(), user_classes_by_name=classes, runner=runner, shape_class=None
+    )
+    pacing, found = pacer.Pacer(environment, lambda: Window(0)), set[str]()
+    pacing.set_rate(0, rates.Rates(environment, None, None)._mix(0))
+    pacing._add, pacing._rate_per_s, pacing._schedule = found.add, 1, schedule.Schedule(1, 0)
+    for now_s in range(10):
+        monkeypatch.setattr(pacer, "perf_counter", lambda now_s=now_s: now_s + 0.5)
+        pacing._idle["a"] = [SimpleNamespace(switch=lambda _: pacing._mix.sent("a"))]
+        pacing._tick()
+    assert found == added
+    assert choices.left_out(environment) == ["c has no user: raise -u"]

@@ -44,6 +44,18 @@ def is_ours(user: Any) -> bool:
     return hasattr(user, "take_turn")
 
 
+def is_addable(user: Any) -> bool:
+    """Whether the pacer may start users of this class, besides those of Locust."""
+    return is_ours(user) and not user.fixed_count
+
+
+def left_out(environment: Any) -> list[str]:
+    """Return a warning for each class that gets no user at a rate. Under a shape it may still get one."""
+    counts = environment.runner.target_user_classes_count
+    idle = [user for user in environment.user_classes if not is_addable(user) and not counts.get(user.__name__)]
+    return [] if environment.shape_class else [f"{user.__name__} has no user: raise -u" for user in idle]
+
+
 def limit_user_settings(environment: Any) -> None:
     """Let the page change only those attributes of dkv's users for which it has fields.
 

@@ -11,6 +11,16 @@ not skew the mix long afterwards.
 """
 
 
+def by_weight(users: Mapping[str, int], weights: Mapping[str, float]) -> dict[str, float]:
+    """Divide the users of the classes in ``weights`` exactly by those weights. Other classes keep their numbers.
+
+    Locust rounds to whole users, and starts only one by default. The pacer adds the users that a share needs.
+    """
+    divided, total = max(1, sum(users.get(name, 0) for name in weights)), sum(weights.values())
+    exact = {**users, **{name: divided * weight / total for name, weight in weights.items() if weight}}
+    return {name: count for name, count in exact.items() if count}
+
+
 class Mix:
     """A smooth weighted round robin over the names of user classes.
 

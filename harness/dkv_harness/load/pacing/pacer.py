@@ -26,7 +26,7 @@ from locust.runners import STATE_RUNNING
 from dkv_harness import linux
 from dkv_harness.load.measurements.raised import RAISED, USER
 from dkv_harness.load.measurements.window import Window
-from dkv_harness.load.pacing.choices import is_ours
+from dkv_harness.load.pacing.choices import is_addable
 from dkv_harness.load.pacing.mix import Mix
 from dkv_harness.load.pacing.schedule import Schedule
 
@@ -93,7 +93,7 @@ class Pacer:
     def _add_spare_users(self) -> None:
         self._has_spare_users = True
         runner, classes = self._environment.runner, self._environment.user_classes_by_name
-        ours = [name for name, user in classes.items() if is_ours(user) and not user.fixed_count]
+        ours = [name for name, user in classes.items() if is_addable(user)]
         names = [name for name in ours if runner.user_classes_count.get(name)]
         for name in islice(cycle(names), max(0, TLS_USERS_MIN - runner.user_count)):
             self._add(name)
@@ -232,10 +232,10 @@ class Pacer:
         is_behind, self._ticked_s = now_s - self._ticked_s > 1 / self._rate_per_s + BEHIND_S, now_s
         while (name := self._mix.first(filter(self._idle.get, self._idle))) is not None:
             if (intended_s := schedule.take(now_s)) is None:
-                self._add_missing_class(now_s)
-                return
+                break
             self._idle[name].pop().switch(intended_s)
         if (wanted := schedule.overdue(now_s) - len(self._starting)) <= 0:
+            self._add_missing_class(now_s)
             return
         names = self._addable()
         if not names:

@@ -16,8 +16,9 @@ from locust.runners import STATE_RUNNING
 from dkv_harness.load.measurements.requirement import Term
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing import limit
-from dkv_harness.load.pacing.choices import is_ours
+from dkv_harness.load.pacing.choices import is_addable, is_ours
 from dkv_harness.load.pacing.limit import Step
+from dkv_harness.load.pacing.mix import by_weight
 
 SHARE_S = 0.02
 """How often the rate is offered again, which divides it among the processes that can send at that moment."""
@@ -68,15 +69,17 @@ class Rates:
         self.follow(lambda now_s: rate_per_s if now_s < until_s else None)
 
     def _mix(self, now_s: float) -> dict[str, float]:
-        """Return the number of running users of each ``KvUser`` class, or the classes' weights while none runs."""
+        """Return the users of each ``KvUser`` class, in fractions. They decide its share of the requests."""
         if now_s - self._counted_s >= MIX_S:
             runner = self._environment.runner
             counts = runner.target_user_classes_count
             if runner.state != STATE_RUNNING:
                 counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
-            ours = [user for user in self._environment.user_classes if is_ours(user)]
-            self._users = {user.__name__: counts[user.__name__] for user in ours if counts.get(user.__name__)}
-            self._users = self._users or {user.__name__: user.weight for user in ours if not user.fixed_count}
+            ours = [*filter(is_ours, self._environment.user_classes)]
+            # A shape or a script may name the classes to start, and only Locust's dispatcher keeps that choice.
+            chosen = getattr(runner._users_dispatcher, "_user_classes", ours)
+            weights = {user.__name__: user.weight for user in ours if user in chosen and is_addable(user)}
+            self._users = by_weight({user.__name__: counts.get(user.__name__, 0) for user in ours}, weights)
             self._counted_s = now_s
         return self._users
 

@@ -243,6 +243,8 @@ class CoordinatingRun(Run):
             logging.getLogger(__name__).info("Resetting stats")
             self._reset_everywhere()
             self.tasks.spawn(self._note_hold, wanted)
+        if self.plan.rate_per_s and not self._course.all_spawned.is_set():
+            self._warn(choices.left_out(self.environment))
         self._course.all_spawned.set()
 
     def _reset_everywhere(self) -> None:
@@ -417,6 +419,8 @@ class CoordinatingRun(Run):
         cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
         manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
+        is_mixed = self.plan.rate_per_s and len(names) > 1 and not self.plan.workload
+        manifest["load"] |= {"mix": "by weight"} if is_mixed else {}
         manifest["definition"] = results.definition_of(
             options, self.plan, self._edits.rates if self._edits.rate_varies else ()
         )
