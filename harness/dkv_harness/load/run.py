@@ -11,7 +11,7 @@ from typing import Any
 import locust
 from gevent import GreenletExit, get_hub, sleep, spawn
 from locust.argument_parser import DEFAULT_CONFIG_FILES
-from locust.runners import STATE_INIT, MasterRunner, WorkerRunner
+from locust.runners import STATE_INIT, LocalRunner, MasterRunner, WorkerRunner
 
 from dkv_harness.load.clients.targets import NoCluster
 from dkv_harness.load.measurements import calls, raised, streams
@@ -94,6 +94,8 @@ def _init_leading(environment: Any, options: Any) -> None:
             for sentence in unused.in_configuration(file, path.read_text(errors="replace"), options):
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
     choices.follow_ramp(environment, options)
+    if isinstance(environment.runner, LocalRunner):
+        choices.hold_shape_at_start(environment.runner)
     choices.drop_unnamed_users(environment, options)
     choices.drop_idle_users(environment, options)
     choices.propose_users(environment, options)

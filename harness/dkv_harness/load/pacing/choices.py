@@ -6,8 +6,9 @@ from collections.abc import Sequence
 from pathlib import PurePath
 from typing import Any
 
+from gevent import getcurrent, sleep
 from locust import LoadTestShape
-from locust.runners import WorkerRunner
+from locust.runners import STATE_INIT, WorkerRunner
 
 from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
 
@@ -15,6 +16,8 @@ PROPOSED_USERS, PROPOSED_SPAWN_RATE = 12, 6
 """What the page's form proposes for dkv's users. With their pauses they make about 500 requests a second, which five
 nodes on two cores can serve, and in which a failover stands out.
 """
+TICK_S, POLL_S = 1.0, 0.01
+"""How often Locust asks a shape, and how often a shape that is held looks whether its test has begun."""
 
 
 class Ramp(LoadTestShape):
@@ -86,6 +89,27 @@ def follow_ramp(environment: Any, options: Any) -> None:
         raise ValueError("--dkv-ramp: the locustfile has a load shape already; leave out one of the two")
     environment.shape_class = Ramp(parse_stages(options.dkv_ramp), options.run_time)
     environment.shape_class.runner = environment.runner
+
+
+def hold_shape_at_start(runner: Any) -> None:
+    """Let a shape of the only process wait for the ``test_start`` listeners and count from then, as a master's does.
+
+    Otherwise each new level kills the greenlet that prepares the test, and the preparation begins again.
+    """
+    start = runner.start
+
+    def start_and_hold(*arguments: Any, **options: Any) -> None:
+        is_first_level = getcurrent() is runner.shape_greenlet and runner.state == STATE_INIT
+        start(*arguments, **options)
+        if not is_first_level:
+            return
+        while runner.state == STATE_INIT and not runner.spawning_greenlet.dead:
+            sleep(POLL_S)
+        if runner.state != STATE_INIT:
+            runner.environment.shape_class.reset_time()
+            sleep(TICK_S)  # Locust takes the wait off its own pause, and the ticks should fall on whole seconds.
+
+    runner.start = start_and_hold
 
 
 def fit_users(environment: Any, operations: Sequence[str]) -> None:
