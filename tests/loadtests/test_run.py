@@ -438,3 +438,18 @@ def test_a_shape_that_rises_during_the_events_resets_none_of_their_failures(make
         run.record("/cart", 1.5, "lost")
         run.spawned(run.environment.runner.target_user_count)
     assert run.latencies.failure_count() == 1
+
+
+@pytest.mark.parametrize(("passed", "starts", "code"), [(0, False, None), (1, False, 0), (0, True, 1), (1, True, 1)])
+def test_a_test_that_a_listener_ends_at_its_start_fails(make: Make, passed: int, starts: bool, code: int) -> None:
+    run = make()
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    for _ in range(passed):
+        run.begin()
+        run.record("/cart", 1.5)
+        run.end()
+        run.report()
+    if starts:
+        run.starting()
+    run.decide()
+    assert run.environment.process_exit_code == code

@@ -9,6 +9,7 @@ import time
 from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
+from enum import Enum, auto
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -50,6 +51,19 @@ EARLY_S = 1.0
 LOG_LINES = 5
 
 
+class Phase(Enum):
+    """How far the latest test has come. In any phase but IDLE, only a verdict can give the exit code 0."""
+
+    IDLE = auto()
+    STARTING = auto()
+    """The locustfile's ``test_start`` listeners run, or one of them has ended the test."""
+    PREPARING = auto()
+    MEASURING = auto()
+    """The load has begun, and is not judged yet."""
+    OVER = auto()
+    """The test was judged or refused, or its preparation broke off."""
+
+
 class CoordinatingRun(Run):
     """Checks the flags, leads each test to its end, and gives its verdict."""
 
@@ -67,7 +81,7 @@ class CoordinatingRun(Run):
         self._unprinted: list[str] = []
         self._ending = RLock()
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
-        self._needs_verdict = self._is_starting = self._is_preparing = self._has_begun = False
+        self._phase = Phase.IDLE
         self._failures_judged = 0
         self._started_s = time.monotonic()
 
@@ -80,7 +94,7 @@ class CoordinatingRun(Run):
         if getattr(self.options, "html_file", None):
             hooks.quit.add_listener(self.draw)
         if self.environment.web_ui:
-            page.extend(self.environment.web_ui, self.section, self._on_form, lambda: self._is_preparing)
+            page.extend(self.environment.web_ui, self.section, self._on_form, lambda: self._phase is Phase.PREPARING)
             choices.limit_user_settings(self.environment)
         super().listen(hooks)
 
@@ -97,16 +111,18 @@ class CoordinatingRun(Run):
     def starting(self, **_: Any) -> None:
         self.refusal, self._started_s = "", time.monotonic()
         with self._ending:
-            self._is_starting = True
+            self._phase, self.verdict = Phase.STARTING, None
             super().starting()
 
     def begin(self, **_: Any) -> None:
-        self._is_starting, self._is_preparing, self._has_begun = False, True, True
-        try:
-            with self._ending:
+        with self._ending:
+            self._phase, self.verdict = Phase.PREPARING, None
+            try:
                 super().begin()
-        finally:
-            self._is_preparing = False
+            except BaseException:
+                self._phase = Phase.OVER
+                raise
+            self._phase = Phase.MEASURING
 
     @property
     def _has_our_users(self) -> bool:
@@ -158,7 +174,7 @@ class CoordinatingRun(Run):
     def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
         super()._refuse(error)
-        self.refusal, self.verdict, self._needs_verdict = error, None, False
+        self.refusal = error
         self.end()
         raise GreenletExit
 
@@ -181,7 +197,7 @@ class CoordinatingRun(Run):
 
     def _start(self) -> None:
         plan, options = self.plan, self.options
-        self.verdict, self._needs_verdict, self._nodes_at_start = None, True, len(self.cluster.addresses)
+        self._nodes_at_start = len(self.cluster.addresses)
         self._began_preloaded = self._preloaded is not None and not self._has_preload_failed
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
         is_shown = bool(getattr(options, "html_file", None) or self.environment.web_ui)
@@ -306,7 +322,7 @@ class CoordinatingRun(Run):
         with self._ending:
             super().end()
             self._events.finish()
-            if self.environment.web_ui is not None and self._needs_verdict:
+            if self.environment.web_ui is not None and self._phase is Phase.MEASURING:
                 self.report()
         # Locust only stops a test that has lost its last worker or raised StopTest, and would then wait for ever.
         if self._has_no_sequel() and self.environment.web_ui is None and hasattr(self.options, "locustfile"):
@@ -332,13 +348,10 @@ class CoordinatingRun(Run):
             return
         if self.verdict is not None:
             self.environment.process_exit_code = self.verdict.exit_code
-        elif self._is_starting and (self.plan.terms or self.plan.events):
-            self.say("dkv: the test ended within a test_start listener, so nothing was measured")
-            self.environment.process_exit_code = 1
-        elif self.refusal:
-            self.environment.process_exit_code = 1
-        elif self._has_begun:
-            self.say("dkv: the test ended while it was being prepared, so nothing was measured")
+        elif self._phase is not Phase.IDLE:
+            when = "within a test_start listener" if self._phase is Phase.STARTING else "while it was being prepared"
+            if not self.refusal:
+                self.say(f"dkv: the test ended {when}, so nothing was measured")
             self.environment.process_exit_code = 1
 
     def _after_verdict(self) -> Iterator[Reason]:
@@ -382,9 +395,9 @@ class CoordinatingRun(Run):
 
     def _judge(self) -> None:
         """Give the verdict and write the files, once for each test."""
-        if not self._needs_verdict:
+        if self._phase is not Phase.MEASURING:
             return
-        self._needs_verdict, self._failures_judged = False, self.window.counts[BY_LOCUST]
+        self._phase, self._failures_judged = Phase.OVER, self.window.counts[BY_LOCUST]
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
         nodes = self._nodes_at_start
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
