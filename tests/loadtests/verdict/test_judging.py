@@ -291,3 +291,17 @@ def test_a_recovery_while_the_master_takes_the_faults_back_is_none(how: str) -> 
     worker.note(END_S + 3, 0.01, "POST", "buy", "")
     master.add(json.loads(json.dumps(worker.take())))
     assert judge(master, RESTART, plan).causes == {Cause.NO_RECOVERY}
+
+
+@pytest.mark.parametrize(
+    ("began_s", "age_s", "stall_s", "where"),
+    [(5, 3, 3, "event 1"), (5, 0.3, 0.3, "event 1"), (4.5, 3, 2.75, "event 1"), (11.1, 0.8, 0.8, "the rest")],
+)
+def test_a_pause_within_a_streamed_body_is_a_stall(began_s: float, age_s: float, stall_s: float, where: str) -> None:
+    ledger, worker = loaded(lambda *_: USUAL, Plan()), Ledger(0)
+    worker.keeps_requests = True
+    worker.note_pause(Wait(began_s, age_s, "GET", "look"))
+    worker.note_pause(Wait(0.5, 4, "POST", "buy"))
+    ledger.add(json.loads(json.dumps(worker.take())))
+    reads, writes = judge(ledger, RESTART, plan_of("read-stall<0.2s,write-stall<0.2s", "listed")).findings
+    assert (reads.value, reads.where, writes.held) == (pytest.approx(stall_s), f" in {where}", True)

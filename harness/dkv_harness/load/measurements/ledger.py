@@ -14,7 +14,7 @@ from dkv_harness.load.clients.replies import is_write
 from dkv_harness.load.measurements.latency import spellings
 from dkv_harness.load.measurements.requirement import FAILURES, Term
 from dkv_harness.load.measurements.timeline import Timeline
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.measurements.window import PAUSE_S_MIN, Window
 from dkv_harness.masking import masked
 from dkv_harness.measures.event_costs import RequestLog
 
@@ -104,8 +104,10 @@ class Ledger:
 
     def note_pause(self, pause: Wait) -> None:
         """Count a wait for a stream's data that has just ended."""
-        key = self.row(pause.method, pause.name).name, int(pause.began_s)
-        self.window.pauses_s[key] = max(pause.age_s, self.window.pauses_s.get(key, 0))
+        if self.keeps_requests or pause.age_s >= PAUSE_S_MIN:
+            row = self.row(pause.method, pause.name)
+            key = row.name, row.is_write, round(pause.began_s, 2 if self.keeps_requests else 0)
+            self.window.pauses_s[key] = max(pause.age_s, self.window.pauses_s.get(key, 0))
 
     def freeze(self) -> None:
         """End what is ``measured``, although the load goes on."""

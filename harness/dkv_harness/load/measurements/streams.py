@@ -18,7 +18,8 @@ from typing import Any
 from gevent import GreenletExit, getcurrent
 
 from dkv_harness.load.measurements.calls import CALLS, Name, wait_of
-from dkv_harness.load.measurements.window import PAUSE_S_MIN, STREAMS
+from dkv_harness.load.measurements.window import STREAMS
+from dkv_harness.measures.event_costs import SLOW_S
 
 
 def follow(response: Any, method: str, name: Name, user: Any) -> None:
@@ -78,5 +79,5 @@ def _note_data() -> None:
     if call := CALLS.open.get(getcurrent()):
         CALLS.open[getcurrent()] = (now_s := time.perf_counter()), *call[1:]
         CALLS.ledger.window.counts[STREAMS] += 1
-        if now_s - call[0] >= PAUSE_S_MIN:
+        if now_s - call[0] >= SLOW_S:
             CALLS.ledger.note_pause(wait_of(call))

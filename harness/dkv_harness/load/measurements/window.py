@@ -19,7 +19,7 @@ BY_LOCUST = "failures by Locust"
 STREAMS = "streams"
 """The counter of the reads of streamed answers. Locust never hears of a stream that lasts for the whole test."""
 PAUSE_S_MIN = 1.0
-"""A shorter pause between a stream's data is not kept, since any stream may be silent for twice as long."""
+"""A stream's shorter pause is kept only for a table of events, since any stream may be silent for twice as long."""
 GENERATOR_SHARE_MAX = 0.8
 """The share of a core that a generator may use. Above it, requests wait in the generator and distort the figures."""
 LATE_MS_MAX = 1.0
@@ -47,8 +47,8 @@ class Window:
         """The failures that no term names, by their end in tenths of a second, and by whether they are writes."""
         self.last_s: dict[tuple[str, bool, bool], float] = {}
         """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
-        self.pauses_s: dict[tuple[str, int], float] = {}
-        """The longest wait after which a stream got data, by the stream's name and the second in which it began."""
+        self.pauses_s: dict[tuple[str, bool, float], float] = {}
+        """The longest wait after which a stream got data: by its name, whether it is a write, and when it began."""
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
         """The CPU time of each process that generates load."""
         self.late_micros: Counter[int] = Counter()

@@ -64,7 +64,7 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
 
     @cache
     def limit_s(name: str) -> float:
-        pauses_s = [seconds for (of, at_s), seconds in window.pauses_s.items() if of == name and events.is_calm(at_s)]
+        pauses_s = [age_s for (of, _, at_s), age_s in window.pauses_s.items() if of == name and events.is_calm(at_s)]
         slowest_s = window.latencies.slowest_s(name)
         usual_s = max([min(slowest_s or window.latencies.slowest_s(), calm_s()), *pauses_s])
         return max(2 * usual_s, 0 if slowest_s else min(UNKNOWN_NAME_S, window.seconds / 2))

@@ -11,7 +11,6 @@ from copy import deepcopy
 from dataclasses import dataclass, replace
 
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.load.clients.replies import UNANSWERED, is_write
 from dkv_harness.load.measurements import requirement
 from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.load.measurements.requirement import FAILURES, Finding
@@ -19,7 +18,7 @@ from dkv_harness.load.measurements.window import BY_LOCUST, STREAMS
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
-from dkv_harness.load.verdict import failures
+from dkv_harness.load.verdict import failures, table
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.verdict import LOST_USERS, Cause, Reason, Verdict
 from dkv_harness.measures import event_costs
@@ -62,7 +61,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         waiting.append(request)
         if request.code:
             window.latencies.failed(row.name, request.code, method)
-    costs = _table(measured, waiting, happened.windows)
+    costs = table.rows(measured, waiting, happened.windows)
     if plan.finds_limit:
         findings = limit.findings(happened.steps, plan.terms)
     else:
@@ -83,25 +82,6 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons.append(Reason(Cause.OWN_EXIT_CODE, f"it has set the exit code {happened.own_exit_code}"))
     verdict = Verdict(plan, window, reasons, findings, costs, happened.steps, happened.history, happened.lost_users_s)
     return replace(verdict, code_on_error=code_on_error, overtime_s=ledger.window.ended_s - window.ended_s)
-
-
-def _table(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[Cost]:
-    """Return the table of events. Whoever still waits is a stall in each window since the wait began.
-
-    A user that hangs sends no more late requests, which would look like a recovery.
-    """
-    requests = ledger.log.requests() + waiting if windows else []
-    silent = [wait for users in ledger.users.values() for wait in users.silent]
-    waits = waiting + [Request(wait.began_s, wait.age_s, is_write(wait.method, wait.name), "") for wait in silent]
-
-    def with_waits(row: Cost) -> Cost:
-        from_s, to_s = row.window.from_s, row.window.to_s or 0
-        own = sorted((each.took_s, each.is_write) for each in waits if from_s - each.took_s < each.began_s < to_s)
-        recovery_ms = math.inf if row.failures[UNANSWERED] and row.recovery_ms is not None else row.recovery_ms
-        return replace(row, waiting_ms={writes: age_s * 1e3 for age_s, writes in own}, recovery_ms=recovery_ms)
-
-    counted = [each for each in requests if each.began_s + each.took_s >= ledger.reset_s]
-    return event_costs.with_outside([*map(with_waits, event_costs.costs(requests, windows))], counted)
 
 
 def _of_events(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
