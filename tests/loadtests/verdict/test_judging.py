@@ -305,3 +305,8 @@ def test_a_pause_within_a_streamed_body_is_a_stall(began_s: float, age_s: float,
     ledger.add(json.loads(json.dumps(worker.take())))
     reads, writes = judge(ledger, RESTART, plan_of("read-stall<0.2s,write-stall<0.2s", "listed")).findings
     assert (reads.value, reads.where, writes.held) == (pytest.approx(stall_s), f" in {where}", True)
+
+
+@pytest.mark.parametrize(("until_s", "causes"), [(8, set()), (math.inf, {Cause.NO_RECOVERY})])
+def test_a_term_on_one_event_allows_no_failures_that_outlast_it(until_s: float, causes: set[Cause]) -> None:
+    assert verdict(misbehaving("fails", until_s=until_s), "1.failures<100", "listed").causes == causes

@@ -86,9 +86,9 @@ def before_events(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
 
 
 def lasting(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
-    """Count the failures that have followed an event and have not ended, unless a term judges them."""
+    """Count the failures that have followed an event and have not ended, unless a term judges all of them."""
     terms = [term for term in plan.terms if term.measure == FAILURES and not term.name]
-    if any(term.event in (None, EACH_EVENT, len(plan.events)) for term in terms):
+    if any(term.event in (None, EACH_EVENT) for term in terms):
         return Count()
     reported = 0
     for writes in (False, True):
