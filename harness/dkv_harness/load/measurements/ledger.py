@@ -104,10 +104,13 @@ class Ledger:
 
     def note_pause(self, pause: Wait) -> None:
         """Count a wait for a stream's data that has just ended."""
-        if self.keeps_requests or pause.age_s >= PAUSE_S_MIN:
+        if self._keeps_pause(pause.age_s):
             row = self.row(pause.method, pause.name)
             key = row.name, row.is_write, round(pause.began_s, 2 if self.keeps_requests else 0)
             self.window.pauses_s[key] = max(pause.age_s, self.window.pauses_s.get(key, 0))
+
+    def _keeps_pause(self, age_s: float) -> bool:
+        return self.keeps_requests or age_s >= PAUSE_S_MIN
 
     def freeze(self) -> None:
         """End what is ``measured``, although the load goes on."""
@@ -155,7 +158,8 @@ class Ledger:
 
     def add(self, taken: dict[str, Any]) -> None:
         """Add what a worker's ``take`` returned."""
-        self.window.add(taken)
+        pauses_s = [(key, age_s) for key, age_s in taken.get("pauses_s", ()) if self._keeps_pause(age_s)]
+        self.window.add(taken | {"pauses_s": pauses_s})
         self.timeline.shares.add(taken["nodes"])
         self.abandoned += map(Wait._make, taken["abandoned"])
         for process, (requests, silent, stopped_s) in taken["users"].items():

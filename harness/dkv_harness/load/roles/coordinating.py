@@ -238,7 +238,8 @@ class CoordinatingRun(Run):
             self.window.user_s += self.environment.runner.user_count * (time.time() - max(since_s, self.window.began_s))
             self._warn(self._edits.follow())
             is_bounded = self.plan.events and self.plan.rate_per_s  # ``flags`` has refused what would be too many.
-            if self.ledger.keeps_requests and not is_bounded and len(self.ledger.log) >= flags.EVENT_REQUESTS_MAX:
+            kept = len(self.ledger.log) + len(self.window.pauses_s)
+            if self.ledger.keeps_requests and not is_bounded and kept >= flags.EVENT_REQUESTS_MAX:
                 self.ledger.keeps_requests = False
                 self._events.stop_clock()
                 self._warn([f"the table of events ends here: it keeps {flags.EVENT_REQUESTS_MAX:,} requests at most"])
