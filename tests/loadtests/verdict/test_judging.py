@@ -310,3 +310,18 @@ def test_a_pause_within_a_streamed_body_is_a_stall(began_s: float, age_s: float,
 @pytest.mark.parametrize(("until_s", "causes"), [(8, set()), (math.inf, {Cause.NO_RECOVERY})])
 def test_a_term_on_one_event_allows_no_failures_that_outlast_it(until_s: float, causes: set[Cause]) -> None:
     assert verdict(misbehaving("fails", until_s=until_s), "1.failures<100", "listed").causes == causes
+
+
+@pytest.mark.parametrize(
+    ("successes", "is_back", "held"), [(25, False, False), (25, True, True), (3, False, True), (0, False, True)]
+)
+@pytest.mark.parametrize("name", ["pay", "look"], ids=["own name", "name of frequent reads"])
+@pytest.mark.parametrize("others_fail_s", [5, 9])
+def test_a_frequent_route_that_its_users_give_up_has_not_recovered(
+    others_fail_s: int, name: str, successes: int, is_back: bool, held: bool
+) -> None:
+    ledger, worker = loaded(misbehaving("fails", "all", others_fail_s + 1, others_fail_s), Plan()), Ledger(0)
+    for at_s, code in [*((number / 5, "") for number in range(successes)), (5.1, "HTTP_500"), *[(11, "")] * is_back]:
+        worker.note(at_s, 0.01, "POST", name, code)
+    ledger.add(json.loads(json.dumps(worker.take())))
+    assert judge(ledger, Happened(events=Disturbances(4.75, [5.5, 9.5])), Plan()).held is held

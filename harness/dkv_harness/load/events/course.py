@@ -164,11 +164,12 @@ class Course:
             self._wait_failures_end()
 
     def _do_failures_last(self) -> bool:
-        """Whether the test would fail now for failures that may still end."""
+        """Whether failures that would fail the test are not known to have ended."""
         run = self._run
         run.collect()
         are_judged = getattr(run.options, "exit_code_on_error", 1)
-        return bool(are_judged) and any(failures.lasting(run.ledger, self._events.disturbances(time.time()), run.plan))
+        events = self._events.disturbances(time.time())
+        return bool(are_judged) and any(failures.lasting(run.ledger, events, run.plan, failures.CHANCE_TO_WAIT))
 
     def _wait_failures_end(self) -> None:
         """End the measurement, but keep up the load and the faults."""

@@ -97,6 +97,7 @@ class Ledger:
                 window.latencies.succeeded(name, took_s, method)
             if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
                 window.last_s[name, writes, False] = now_s
+                window.answered[name, writes] += 1
         if self.keeps_seconds:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
         if self.keeps_requests:
@@ -123,6 +124,7 @@ class Ledger:
         stopped = self._stopped = copy(self)
         stopped.window, stopped.users, stopped.abandoned = copy(self.window), {**self.users}, [*self.abandoned]
         stopped.window.failed_at, stopped.window.last_s = copy(self.window.failed_at), copy(self.window.last_s)
+        stopped.window.answered = copy(self.window.answered)
         self.is_stopping = True
 
     @property

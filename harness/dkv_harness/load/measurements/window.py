@@ -47,6 +47,8 @@ class Window:
         """The failures that no term names, by their end in tenths of a second, and by whether they are writes."""
         self.last_s: dict[tuple[str, bool, bool], float] = {}
         """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
+        self.answered: Counter[tuple[str, bool]] = Counter()
+        """The successes of which ``last_s`` has the last, by their name and by whether they are writes."""
         self.pauses_s: dict[tuple[str, bool, float], float] = {}
         """The longest wait after which a stream got data: by its name, whether it is a write, and when it began."""
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
@@ -98,13 +100,14 @@ class Window:
     def encode(self) -> dict[str, Any]:
         """Return the measurements as plain values, for the master's ``add``."""
         own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
-        times = {"failed_at": [*self.failed_at.items()], "last_s": [*self.last_s.items()]}
-        return self.latencies.encode() | own | times | {"empty": dict(self.empty), "pauses_s": [*self.pauses_s.items()]}
+        times = {name: [*getattr(self, name).items()] for name in ("failed_at", "last_s", "answered", "pauses_s")}
+        return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
 
     def add(self, encoded: dict[str, Any]) -> None:
         """Add the measurements that a worker's ``encode`` returned."""
         self.latencies.add(encoded)
         self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
+        self.answered.update({tuple(key): count for key, count in encoded.get("answered", ())})
         greatest: dict[Any, float]
         for greatest, pairs in ((self.last_s, encoded["last_s"]), (self.pauses_s, encoded.get("pauses_s", ()))):
             for key, seconds in pairs:

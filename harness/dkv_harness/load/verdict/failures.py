@@ -29,6 +29,10 @@ RECONNECT_S = 1.0
 """How long after a change of the cluster is over failures still belong to that change."""
 ENDED_S_MIN, ENDED_GAPS = 0.5, 2
 """Failures have ended once none came for ENDED_S_MIN, and for ENDED_GAPS times the longest gap between them."""
+CHANCE_TO_FAIL, CHANCE_TO_WAIT = 0.001, 0.05
+"""A name that has not come since its last failure may just be rare. If that is less likely than CHANCE_TO_FAIL, its
+users have given it up. Below CHANCE_TO_WAIT, the load goes on after a list to find out.
+"""
 
 
 class Disturbances(NamedTuple):
@@ -85,7 +89,7 @@ def before_events(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
     return Count(reported, sum(at_s < events.first_s for at_s in _unanswered_at(ledger, events, plan)))
 
 
-def lasting(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
+def lasting(ledger: Ledger, events: Disturbances, plan: Plan, chance: float = CHANCE_TO_FAIL) -> Count:
     """Count the failures that have followed an event and have not ended, unless a term judges all of them."""
     terms = [term for term in plan.terms if term.measure == FAILURES and not term.name]
     if any(term.event in (None, EACH_EVENT) for term in terms):
@@ -96,6 +100,8 @@ def lasting(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
         counts = {at_s: count for (at_s, kind), count in failed_at if kind == writes and at_s >= events.first_s}
         if counts and not _have_ended(failed_s := _of_last_change(sorted(counts), events), ledger.window, writes):
             reported += sum(counts[at_s] for at_s in failed_s)
+        else:
+            reported += sum(counts.get(at_s, 0) for at_s in _given_up_at(ledger.window, writes, chance))
     return Count(reported, sum(at_s >= events.first_s for at_s in _unanswered_at(ledger, events, plan)))
 
 
@@ -117,12 +123,31 @@ def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool
     One later success does not show that: only one route may be broken, or one process of the application. So one of the
     names that failed must have recovered. A name without any success is left out, since it may be a URL that came once.
     """
-    answered_s, last_failed_s = (
-        {name: at_s for (name, *kind), at_s in window.last_s.items() if kind == [writes, has_failed]}
-        for has_failed in (False, True)
-    )
+    answered_s, last_failed_s = _last_s(window, writes, has_failed=False), _last_s(window, writes, has_failed=True)
     names = [name for name, at_s in last_failed_s.items() if name in answered_s and round(at_s, 1) >= failed_s[0]]
     if names and not any(answered_s[name] > last_failed_s[name] for name in names):
         return False
     gaps_s = [ENDED_GAPS * (later - earlier) for earlier, later in pairwise(failed_s)]
     return max(answered_s.values(), default=0) - failed_s[-1] > max([ENDED_S_MIN, *gaps_s])
+
+
+def _given_up_at(window: Window, writes: bool, chance: float) -> set[float]:
+    """Return when each name last failed that used to succeed too often to have stayed away since then by ``chance``.
+
+    Users that back off or stop make no more failures, although their route is dead. If a name came evenly, each of its
+    successes would fall before that failure by that time's share of the test. The chance is divided among the names
+    that failed, since one of many rare ones would meet it.
+    """
+    answered_s, failed_s = _last_s(window, writes, has_failed=False), _last_s(window, writes, has_failed=True)
+    served_s = max(answered_s.values(), default=0)
+    shares = {
+        name: (at_s - window.began_s) / (served_s - window.began_s)
+        for name, at_s in failed_s.items()
+        if window.began_s <= answered_s.get(name, math.inf) < at_s < served_s
+    }
+    names = [name for name, share in shares.items() if share ** window.answered[name, writes] < chance / len(failed_s)]
+    return {round(failed_s[name], 1) for name in names}
+
+
+def _last_s(window: Window, writes: bool, *, has_failed: bool) -> dict[str, float]:
+    return {name: at_s for (name, *kind), at_s in window.last_s.items() if kind == [writes, has_failed]}
