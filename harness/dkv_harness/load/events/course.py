@@ -160,8 +160,24 @@ class Course:
         run = self._run
         lead_s = quiet.lead_s(() if run.plan.rate_per_s else self._quiet_requests())
         self._events.carry_out(Order(run.plan.events, began_s, run.options.dkv_event_time, lead_s), run.say)
-        if not self._events.error and self._do_failures_last():
-            self._wait_failures_end()
+        if self._events.error:
+            return
+        until_s = time.monotonic() + OVERTIME_S_MAX
+        self._wait_answers(until_s)
+        if self._do_failures_last():
+            self._wait_failures_end(until_s)
+
+    def _wait_answers(self, until_s: float) -> None:
+        """Measure on until each request that is open now has its answer, or has failed by its age.
+
+        A hang that began late in the list looks like a request that is merely under way.
+        """
+        run, ended_s = self._run, time.time()
+        events = self._events.disturbances(ended_s)
+        run.collect()
+        while time.monotonic() < until_s and failures.are_undecided(run.ledger, events, run.plan, ended_s):
+            sleep(OVERTIME_POLL_S)
+            run.collect()
 
     def _do_failures_last(self) -> bool:
         """Whether failures that would fail the test are not known to have ended."""
@@ -171,10 +187,9 @@ class Course:
         events = self._events.disturbances(time.time())
         return bool(are_judged) and any(failures.lasting(run.ledger, events, run.plan, failures.CHANCE_TO_WAIT))
 
-    def _wait_failures_end(self) -> None:
+    def _wait_failures_end(self, until_s: float) -> None:
         """End the measurement, but keep up the load and the faults."""
         self._run.ledger.freeze()
         self._run.say(f"dkv: requests still fail; the load goes on until that ends, for {OVERTIME_S_MAX:g} s at most")
-        until_s = time.monotonic() + OVERTIME_S_MAX
         while time.monotonic() < until_s and self._do_failures_last():
             sleep(OVERTIME_POLL_S)

@@ -83,6 +83,12 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
         yield row, method, Request(began_s, age_s, row.is_write, code, is_open=True)
 
 
+def are_undecided(ledger: Ledger, events: Disturbances, plan: Plan, before_s: float) -> bool:
+    """Whether a user still waits for a request from before ``before_s`` that is too young to have failed."""
+    awaited_s = {wait.began_s for users in ledger.users.values() for wait in users.open if wait.began_s < before_s}
+    return any(each.began_s in awaited_s and not each.code for _, _, each in open_requests(ledger, events, plan))
+
+
 def before_events(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
     """Count the failures that no event can excuse and no term names."""
     reported = sum(count for (at_s, _), count in ledger.window.failed_at.items() if at_s < events.first_s)

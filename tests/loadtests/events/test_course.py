@@ -1,0 +1,39 @@
+"""How long the load goes on after a list that ends at 10 s, by a clock that only sleeping moves."""
+
+import math
+from types import SimpleNamespace
+
+import pytest
+from dkv_harness.load.measurements.ledger import Ledger, Users, Wait
+from dkv_harness.load.verdict.failures import Disturbances
+from dkv_harness.load.verdict.judging import judge
+
+from tests.loadtests.verdict.test_judging import RESTART, plan_of
+
+
+@pytest.mark.parametrize(
+    ("required", "answered_s", "ended_s", "held"),
+    [("", 10, 10, True), ("", 10.5, 10.5, True), ("", math.inf, 25, False), ("failures=0", math.inf, 11.25, False)],
+)
+def test_a_request_that_is_open_at_the_end_of_a_list_is_answered_or_fails(
+    monkeypatch: pytest.MonkeyPatch, required: str, answered_s: float, ended_s: float, held: bool
+) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.events import course
+
+    def collect() -> None:
+        now_s = ledger.window.ended_s = sum(slept_s)
+        begun_s = [now_s, 9] if now_s < answered_s else [now_s]
+        ledger.users["only"] = Users([Wait(at_s, now_s - at_s, "GET", "look") for at_s in begun_s])
+
+    ledger, plan, slept_s = Ledger(0), plan_of(required, "listed"), [10.0]
+    ledger.keeps_requests, ledger.abandoned = True, [Wait(3, 0.01, "GET", "look")]
+    ledger.note(2, 0.01, "GET", "look", "")
+    monkeypatch.setattr(course, "sleep", slept_s.append)
+    monkeypatch.setattr(course, "time", SimpleNamespace(time=lambda: sum(slept_s), monotonic=lambda: sum(slept_s)))
+    run = SimpleNamespace(environment=None, offer=None, ledger=ledger, plan=plan, collect=collect, say=print)
+    run.options = SimpleNamespace(dkv_event_time=0.5)
+    events = SimpleNamespace(windows=RESTART.windows, error="", carry_out=lambda *_: None)
+    events.disturbances = lambda _: Disturbances(4.75, [6])
+    course.Course(run, events, None)._carry_out(0)
+    assert (sum(slept_s), judge(ledger, RESTART, plan).held) == (ended_s, held)
