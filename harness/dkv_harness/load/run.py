@@ -14,7 +14,7 @@ from locust.argument_parser import DEFAULT_CONFIG_FILES
 from locust.runners import STATE_INIT, LocalRunner, MasterRunner, WorkerRunner
 
 from dkv_harness.load.clients.targets import NoCluster
-from dkv_harness.load.measurements import calls, raised, streams
+from dkv_harness.load.measurements import calls, quick_stop, raised, streams
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.pacing.pacer import skip_needless_sleeps
@@ -115,5 +115,6 @@ def install() -> None:
     events.init.add_listener(_init)
     calls.install(streams.follow)
     raised.install()
+    quick_stop.install()
     skip_needless_sleeps()
     hear_briefings()

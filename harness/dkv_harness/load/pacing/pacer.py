@@ -166,8 +166,8 @@ class Pacer:
     def stop(self) -> float:
         """Stop the added users, and Locust's users that are waiting to send, which ``--stop-timeout`` would wait for.
 
-        Return the seconds before this call in which the process was blocked and could not send. Locust blocks it for up
-        to 0.1 s when it stops a test, to note which code asked for the stop.
+        Return the seconds before this call in which the process was blocked and could not send, as by a locustfile's
+        ``test_stopping`` listener.
         """
         idle_s = perf_counter() - max(self._ticked_s, self._sent_s)
         blocked_s = idle_s - 1 / self._rate_per_s if self._rate_per_s else 0

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import inspect
 import math
 import os
 import time
@@ -42,9 +41,6 @@ class SendingRun(Run):
         self._cpu_s = time.process_time()
 
     def _start(self) -> None:
-        # Locust inspects the stack when it stops a test. The first inspection indexes all modules, which takes a tenth
-        # of a second. At the stop, that time would count in the age of the open requests.
-        inspect.stack()
         super()._start()
         plan, options = self.plan, self.options
         CALLS.ledger = self.ledger
