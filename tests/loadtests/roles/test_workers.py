@@ -78,3 +78,32 @@ def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPa
         held = verdict_of(Plan(), Window(0), lost_users_s=master.lost_users_s).held
         found.append((master.lost_users_s, a.heartbeat, b.heartbeat, held))
     assert found == [(0, 3, 3, True), (0, 3, 3, True), (1, 3, -1, True), (2, 3, -1, False)]
+
+
+@pytest.mark.parametrize(
+    ("fate", "is_ending", "waited_s", "unfinished"),
+    [("quits", True, 9, ""), ("running", True, 32, "a"), ("missing", True, 9, "a"), ("missing", False, 9, "")],
+    ids=["is slow", "hangs", "dies in on_stop", "was dead before"],
+)
+def test_a_master_hears_a_workers_ending_or_knows_that_it_has_not(
+    monkeypatch: pytest.MonkeyPatch, fate: str, is_ending: bool, waited_s: int, unfinished: str
+) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.roles import workers
+    from locust.runners import WorkerNode, WorkerNodes
+
+    def sleep_a_second(_: float) -> None:
+        clock.now_s += 1
+        if clock.now_s == 9:
+            (clients.pop("a") if fate == "quits" else clients["a"]).state = fate
+
+    clients, clock, listeners = WorkerNodes(), SimpleNamespace(now_s=0), dict[str, Any]()
+    clients["a"] = WorkerNode("a", "running")
+    runner = SimpleNamespace(clients=clients, register_message=listeners.__setitem__)
+    runner.stop = runner.send_message = lambda *_, **__: None
+    monkeypatch.setattr(workers, "monotonic", lambda: clock.now_s)
+    monkeypatch.setattr(workers, "gevent", SimpleNamespace(sleep=sleep_a_second))
+    master = workers.Workers(runner, lambda _: None)
+    listeners[workers.REPORT](SimpleNamespace(node_id="a", data={"is_ending": is_ending}))
+    master.dismiss(stop_timeout_s=2)
+    assert (clock.now_s, master.unfinished()) == (waited_s, set(unfinished))

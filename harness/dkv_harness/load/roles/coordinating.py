@@ -554,3 +554,9 @@ class MasterRun(CoordinatingRun):
 
     def _happened(self) -> Happened:
         return replace(super()._happened(), lost_users_s=self._workers.lost_users_s)
+
+    def _exceptions(self) -> Iterator[Reason]:
+        yield from super()._exceptions()
+        if workers := self._workers.unfinished():
+            unheard = f"{counted(len(workers), 'worker')} did not finish on_stop or a listener, which may hide an error"
+            yield Reason(Cause.UNFINISHED, f"{unheard}; --stop-timeout gives more time")

@@ -130,9 +130,15 @@ class WorkerRun(SendingRun):
         # Locust calls these in reverse. Its own says farewell to the master, so the last report comes just before that.
         hooks.quitting._handlers.insert(0, self._report_last)
         hooks.quitting._handlers.sort(key=lambda handler: getattr(handler, "__module__", "") != "locust.runners")
+        hooks.quitting.add_listener(self._quitting)
+
+    def _quitting(self, **_: Any) -> None:
+        """Keep the master waiting for the locustfile's listeners. Locust has ended its own heartbeat by now."""
+        self._master.report_ending(is_over=False)
+        spawn(self.environment.runner.heartbeat)
 
     def _report_last(self, **_: Any) -> None:
-        self._master.report()
+        self._master.report_ending(is_over=True)
         locust.log.unhandled_greenlet_exception = RAISED.has_taken_flag  # For this worker's own exit code.
 
     def prepare(self) -> None:
@@ -152,9 +158,13 @@ class WorkerRun(SendingRun):
         data[LEDGER] = self.ledger.take() | {"is_running": self.is_running}
         data[EXCEPTIONS] = RAISED.take()
 
+    def _stop(self) -> None:
+        super()._stop()
+        self._master.report_ending(is_over=False)
+
     def end(self, **_: Any) -> None:
         super().end()
-        self._master.report()
+        self._master.report_ending(is_over=True)
 
     def _quit_with_parent(self, parent: int) -> None:
         while os.getppid() == parent:

@@ -23,6 +23,8 @@ LEDGER, EXCEPTIONS = "dkv_ledger", "dkv_exceptions"
 """The fields of a report that have the worker's measurements, and what was raised there."""
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
+ENDING_S_MAX = 30.0
+"""How long a master waits for its workers' ``on_stop`` and listeners, besides ``--stop-timeout``."""
 QUIT_S = 5.0
 """How long a forked worker may take to end after its master, besides ``--stop-timeout``. It needs a tenth of that."""
 POLL_S = 0.01
@@ -76,6 +78,9 @@ class Workers:
         """For each worker: the time up to which its users are accounted for, as running or in ``lost_users_s``."""
         self._reported_s: dict[str, float] = {}
         self._quit_by_s: float | None = None
+        self._dismissed: set[str] = set()
+        self._ending: set[str] = set()
+        """The workers that have begun to stop or to quit, and have yet to report how that went."""
         self.lost_users_s = 0.0
         """The load lost to silent workers, in seconds of full load: each one's silent time × its share of users."""
         runner.register_message(REPORT, self._on_report)
@@ -114,6 +119,7 @@ class Workers:
         runner, distributed_to = self._runner, self._alive()
         self._ready.clear()
         self._reported_s.clear()
+        self._ending.clear()
         self.lost_users_s = 0.0
         while True:
             gevent.sleep(REPORT_S)
@@ -150,14 +156,19 @@ class Workers:
         """
         self._runner.stop(send_stop_to_client=False)
         if self._quit_by_s is None:
-            self._quit_by_s = monotonic() + ANSWER_S + stop_timeout_s
+            self._quit_by_s, self._dismissed = monotonic() + ENDING_S_MAX + stop_timeout_s, self._alive()
             self._runner.send_message("quit")
-        while self._alive() and monotonic() < self._quit_by_s:
+        while self._dismissed & self._alive() and monotonic() < self._quit_by_s:
             gevent.sleep(POLL_S)
+
+    def unfinished(self) -> set[str]:
+        """Return the workers that ``dismiss`` gave up on. One that was dead before has only lost its load."""
+        return self._dismissed & (self._alive() | self._ending.intersection(self._runner.clients))
 
     def _on_report(self, msg: Any, **_: Any) -> None:
         self._receive(msg.data)
         self._reported_s[msg.node_id] = self._counted_until_s[msg.node_id] = monotonic()
+        (self._ending.add if msg.data.get("is_ending") else self._ending.discard)(msg.node_id)
         if test := msg.data.get("ready"):
             self._ready[msg.node_id] = (monotonic(), test)
         if (question := msg.data.get("question")) is not None:
@@ -201,6 +212,7 @@ class Master:
         self._runner, self._fill_report, self._set_rate = runner, send, set_rate
         self._delayed: Any = None
         self._order: Mapping[str, Any] = {}
+        self._is_ending = False
         runner.register_message(ASK, lambda msg, **_: self.report(msg.data))
         runner.register_message(RATE, self._take_rate)
         runner.register_message(RESET, lambda **_: runner.stats.reset_all())
@@ -210,9 +222,14 @@ class Master:
         return _briefings.get(self._runner, Briefing())
 
     def report(self, question: int | None = None, ready: str = "") -> None:
-        data = {"question": question, "ready": ready}
+        data = {"question": question, "ready": ready, "is_ending": self._is_ending}
         self._fill_report(data)
         self._runner.send_message(REPORT, data)
+
+    def report_ending(self, *, is_over: bool) -> None:
+        """Report before and after the locustfile's last steps, so that the master knows if it has missed them."""
+        self._is_ending = not is_over
+        self.report()
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
         """Report every REPORT_S until killed.

@@ -43,6 +43,7 @@ class Cause(Enum):
     TASK_RAISED = "locustfile", auto()
     LISTENER_RAISED = "locustfile", auto()
     OWN_EXIT_CODE = "locustfile", auto()
+    UNFINISHED = "workers", auto()
     UNSAVED = "files", auto()
 
 
