@@ -13,7 +13,7 @@ from tests.system.testbed import PATIENCE_S
 pytestmark = pytest.mark.slow
 
 LOCUSTFILE = """
-import os, pathlib
+import os, pathlib, sys
 import gevent
 from locust import TaskSet, User, constant, events, task
 from locust.exception import RescheduleTask, StopUser
@@ -33,6 +33,8 @@ class Steps(TaskSet):
         if HOW != "no request":
             report("refused" if HOW == "failure" else None)
         raise_if("task")
+        if HOW == "exit":
+            sys.exit(0)
         if HOW == "timeout":
             with gevent.Timeout(0.01):
                 gevent.sleep(3600)
@@ -62,6 +64,10 @@ if HOW == "own run":  # As Locust's users of a pytest file have.
 
 events.request.add_listener(lambda **_: raise_if("request listener"))
 events.quitting.add_listener(lambda **_: raise_if("quitting listener"))
+events.quit.add_listener(lambda **_: raise_if("quit listener"))
+if HOW == "exit at the end":
+    events.quitting.add_listener(lambda **_: sys.exit(0))
+    events.quit.add_listener(lambda **_: sys.exit(0))
 
 @events.init.add_listener
 def register(environment, **_):
@@ -108,3 +114,20 @@ def test_dkv_is_never_greener_than_locust_alone(how: str, processes: tuple, told
     assert f"Shutting down (exit code {alone})" in out_alone, out_alone
     assert (told in out, ours == 0) == (True, "PASSED" in told), out
     assert alone in (0, ours), "where Locust fails, the exit code is Locust's"
+
+
+@pytest.mark.parametrize(
+    ("how", "flags", "code", "told"),
+    [
+        ("exit", ONE, 1, "sys.exit() ended the test before its verdict"),
+        ("exit", WORKERS, 1, "a user raised an exception: SystemExit: 0"),
+        ("exit at the end", ONE, 0, "verdict: PASSED"),
+        ("exit at the end", ("--dkv-require", "max<1us"), 1, "requirement MISSED"),
+        ("quit listener", ONE, 2, "a listener or a greenlet raised"),
+    ],
+)
+def test_no_way_out_gets_around_the_verdict(how: str, flags: tuple, code: int, told: str, tmp_path: Path) -> None:
+    (tmp_path / "locustfile.py").write_text(AFTER % "os.path.exists('done')" + LOCUSTFILE + IMPORT)
+    with started(tmp_path, *LOCUST, "--headless", "--only-summary", *flags, HOW=how) as process:
+        found, out = process.wait(2 * PATIENCE_S), (tmp_path / "told").read_text()
+    assert (found, told in out) == (code, True), out

@@ -20,6 +20,7 @@ from dkv_harness.load.pacing import choices
 from dkv_harness.load.pacing.pacer import skip_needless_sleeps
 from dkv_harness.load.pages import page
 from dkv_harness.load.roles.coordinating import LocalRun, MasterRun
+from dkv_harness.load.roles.exits import Exits
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun, WorkerRun
 from dkv_harness.load.roles.workers import end_forked_workers_at_exit, hear_briefings
@@ -73,6 +74,8 @@ def _init(environment: Any, **_: Any) -> None:
             sleep(CONNECT_S)
             runner.quit()
         sys.exit(masked(f"dkv: {error}"))
+    if hasattr(options, "locustfile"):
+        Exits(environment, environment.dkv.breaking_off).install()
     # gevent's clock did not advance during the imports. Update it, or Locust's --run-time would end that much early.
     get_hub().loop.update_now()
 

@@ -47,6 +47,12 @@ class Raised:
         first, self._first = self._first, {}
         return first
 
+    def note(self, source: str, error: BaseException) -> None:
+        """Note an exception. One that passes through several sources belongs to the first."""
+        if not isinstance(error, NO_ERRORS):
+            text = f"{type(error).__name__}: {error}".removesuffix(": ")
+            self.add({vars(error).setdefault("dkv_source", source): masked(text)[:TEXT_CHARACTERS_MAX]})
+
     def noting(self, source: str, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return ``function``, wrapped so that an exception which leaves it is noted."""
 
@@ -55,9 +61,7 @@ class Raised:
             try:
                 return function(*arguments, **options)
             except BaseException as error:
-                if not isinstance(error, NO_ERRORS):
-                    text = f"{type(error).__name__}: {error}".removesuffix(": ")
-                    self.add({source: masked(text)[:TEXT_CHARACTERS_MAX]})
+                self.note(source, error)
                 raise
 
         return noted

@@ -37,6 +37,7 @@ from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.pacing.rise import HOLD_S, Rise
 from dkv_harness.load.pages import page, results
+from dkv_harness.load.roles.exits import is_success
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun
 from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
@@ -89,6 +90,7 @@ class CoordinatingRun(Run):
         hooks.quitting.add_listener(self.quitting)
         # Locust calls these in reverse. The verdict comes last, so that a locustfile's own exit code is a part of it.
         hooks.quitting._handlers.insert(0, self.decide)
+        hooks.quit.add_listener(self.decide)  # Once more, for what the locustfile's ``quit`` listeners have raised.
         hooks.quit.add_listener(self.report)
         hooks.spawning_complete.add_listener(self.spawned)
         if getattr(self.options, "html_file", None):
@@ -344,6 +346,7 @@ class CoordinatingRun(Run):
         """Set Locust's exit code from the verdict, unless a locustfile has already set a failing one."""
         if self.verdict is not None and (late := [*self._after_verdict()]):
             self.verdict = replace(self.verdict, reasons=[*self.verdict.reasons, *late])
+            self._failures_judged = self.window.counts[BY_LOCUST]
         self._judge()
         if self.environment.process_exit_code:
             return
@@ -354,6 +357,11 @@ class CoordinatingRun(Run):
             if not self.refusal:
                 self.say(f"dkv: the test ended {when}, so nothing was measured")
             self.environment.process_exit_code = 1
+
+    def breaking_off(self, error: SystemExit) -> None:
+        if is_success(error) and self._phase is not Phase.IDLE:
+            unjudged = "dkv: sys.exit() ended the test before its verdict; end a test by environment.runner.quit()"
+            error.code = unjudged if self.verdict is None else self.verdict.exit_code
 
     def _after_verdict(self) -> Iterator[Reason]:
         """Yield what has gone wrong since a test of the page was judged, such as in a ``quitting`` listener."""

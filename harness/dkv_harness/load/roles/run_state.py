@@ -206,3 +206,7 @@ class Run(ABC):
     def end(self, **_: Any) -> None:
         """Clean up after a test."""
         self.stopping()
+
+    @abstractmethod
+    def breaking_off(self, error: SystemExit) -> None:
+        """See to it that no test passes because ``error`` is about to end this process."""

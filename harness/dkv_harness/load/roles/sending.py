@@ -19,7 +19,7 @@ from dkv_harness.load.clients.records import Records
 from dkv_harness.load.measurements.calls import CALLS, speaks_http, wait_of
 from dkv_harness.load.measurements.hiccups import BEAT_S, Hiccups
 from dkv_harness.load.measurements.ledger import Users
-from dkv_harness.load.measurements.raised import RAISED
+from dkv_harness.load.measurements.raised import LISTENER, RAISED
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.roles.run_state import Run
@@ -164,6 +164,11 @@ class WorkerRun(SendingRun):
 
     def end(self, **_: Any) -> None:
         super().end()
+        self._master.report_ending(is_over=True)
+
+    def breaking_off(self, error: SystemExit) -> None:
+        """Tell the master, which would otherwise just give this worker's users to the others."""
+        RAISED.note(LISTENER, error)
         self._master.report_ending(is_over=True)
 
     def _quit_with_parent(self, parent: int) -> None:

@@ -1,0 +1,64 @@
+"""Keeps a locustfile's ``sys.exit`` and its ``quit`` listeners from getting around the verdict.
+
+gevent ends the process at once when any greenlet exits, and Locust chooses its exit code before it fires ``quit``.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from gevent import get_hub
+
+
+class Exits:
+    """Calls ``breaking_off`` with each exit that skips Locust's shutdown, so that it can report or change the code."""
+
+    def __init__(self, environment: Any, breaking_off: Callable[[SystemExit], None]) -> None:
+        self._environment, self._breaking_off = environment, breaking_off
+        self._has_shut_down = False
+
+    def install(self) -> None:
+        """Wrap gevent's hub and Locust's last two events. Call it once, and only under Locust's own command."""
+        hub, hooks = get_hub(), self._environment.events
+        hub.handle_system_error = partial(self._on_system_error, hub.handle_system_error)
+        hooks.quitting.fire = partial(self._fire, hooks.quitting, hooks.quitting.fire)
+        hooks.quit.fire = partial(self._fire_quit, hooks.quit, hooks.quit.fire)
+
+    def _on_system_error(self, handle: Callable[..., None], kind: type, error: object, *more: Any) -> None:
+        try:
+            if isinstance(error, SystemExit) and not self._has_shut_down:
+                self._breaking_off(error)
+        finally:
+            handle(kind, error, *more)
+
+    def _fire_quit(self, hook: Any, fire: Callable[..., None], exit_code: int) -> None:
+        """Call dkv's listeners last, and exit with a failure that they have found in the others."""
+        hook._handlers.sort(key=lambda handler: getattr(handler, "__module__", "").startswith("dkv_harness."))
+        self._fire(hook, fire, exit_code=exit_code)
+        self._has_shut_down = True
+        if (code := self._environment.process_exit_code) and code != exit_code:
+            sys.exit(code)
+
+    def _fire(self, hook: Any, fire: Callable[..., None], **arguments: Any) -> None:
+        listeners, hook._handlers = hook._handlers, [partial(self._call, listener) for listener in hook._handlers]
+        try:
+            fire(**arguments)
+        finally:
+            hook._handlers = listeners
+
+    def _call(self, listener: Callable[..., None], /, **arguments: Any) -> None:
+        """Call a listener of the shutdown. Its ``sys.exit(0)`` counts as the exit code 0, and the shutdown goes on."""
+        try:
+            listener(**arguments)
+        except SystemExit as error:
+            if not is_success(error):
+                self._breaking_off(error)
+                raise
+            self._environment.process_exit_code = self._environment.process_exit_code or 0
+
+
+def is_success(error: SystemExit) -> bool:
+    return error.code in (None, 0)
