@@ -231,7 +231,7 @@ class ApiServer:
         )
         root = Resource(COMMAND_TARGET, {"POST": self._kv.command, "GET": admin.greeting}, need=Need.TOKEN)
         writing = self._store, self._guard, self._ids, self._envelope, self._limits
-        locks = LockRoutes(*writing, self._long_requests, self._clock)
+        locks = LockRoutes(*writing, self._admission.bulk, self._long_requests, self._clock)
         scans = ScanRoutes(*writing, self._admission.bulk)
         txn = TxnRoutes(*writing, self._admission.bulk)
         waits = WaitRoutes(self._waits, self._guard, self._envelope, self._limits, self._long_requests)

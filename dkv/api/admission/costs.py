@@ -37,6 +37,11 @@ def of_body(body: bytes, *, is_single: bool) -> Job | None:
     return Job(_RENEWALS if renews else _class_of(cost), cost)
 
 
+def of_renewals(locks: int) -> Job | None:
+    """The job of renewing so many locks, or None if it is cheap."""
+    return Job(_RENEWALS, locks) if locks > CHEAP_MAX else None
+
+
 def of_reply(keys: int, size_bytes: int) -> Job | None:
     """The job of reading so many keys and bytes, or None if it is cheap."""
     cost = (keys + size_bytes // BYTES_PER_UNIT) // READS_PER_UNIT

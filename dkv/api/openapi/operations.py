@@ -261,6 +261,21 @@ LOCKS: Final[Mapping[str, OperationDoc]] = {
         answered={"yours": {"name": "backup", "token": 10, "ttl": 29.9, "waited": 0.01}},
         errors=(*WRITE, Locked, LockLost, UpgradePending),
     ),
+    "POST /v1/locks": OperationDoc(
+        id="renewLocks",
+        tag="Locks",
+        summary="Renew several locks",
+        parameters=locks.RENEW_PARAMETERS,
+        headers=WRITES,
+        body=locks.RenewBody,
+        sent={"one": {"renew": [{"name": "backup", "id": "4f1c", "ttl": 30, "token": 10}]}},
+        answer=locks.RenewedReply,
+        answered={
+            "yours": {"renewed": [{"name": "backup", "token": 10, "ttl": 29.9, "waited": 0.01}]},
+            "lost": {"renewed": [None]},
+        },
+        errors=(*WRITE, UpgradePending),
+    ),
     "DELETE /v1/locks/{lock}": OperationDoc(
         id="releaseLock",
         tag="Locks",

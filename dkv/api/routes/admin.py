@@ -36,6 +36,7 @@ ENDPOINTS: Final = {
     "GET|PUT|DELETE /v1/kv/{key}": "?level=linearizable|weak|none|strong ?raw ?cas=REVISION ?ttl=SECONDS; If-Match",
     "PATCH /v1/kv/{key}": "?ttl=SECONDS ?cas=REVISION: another time to live, and nothing else",
     "PUT /v1/locks/{lock}": "?id=ID ?ttl=SECONDS ?wait=SECONDS: take or await a lock; ?token=TOKEN renews it",
+    "POST /v1/locks": '{"renew": [{"name": LOCK, "id": ID, "ttl": SECONDS, "token": TOKEN}]}: renew several',
     "DELETE /v1/locks/{lock}": "?id=ID: give it back",
     "GET /v1/locks": "?prefix=TEXT: who holds which; GET /v1/locks/{lock}: this one",
     "POST /v1/unlock/{lock}": "an admin revokes it; ?token=TOKEN ?now passes it on at once",

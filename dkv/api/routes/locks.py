@@ -2,8 +2,8 @@
 
 A client holds a lock under an ``id`` of its choice, for ``ttl`` seconds at a time. ``PUT`` asks for the lock, and waits
 up to ``wait`` seconds for it. It returns a fencing ``token``, or 409 ``LOCKED`` with the current holder. A ``PUT`` with
-that ``token`` only renews the lock. ``DELETE`` releases the lock or leaves its queue. ``POST /v1/unlock/{lock}`` lets
-an admin revoke another client's lock.
+that ``token`` only renews the lock. ``POST /v1/locks`` renews several in one entry. ``DELETE`` releases the lock or
+leaves its queue. ``POST /v1/unlock/{lock}`` lets an admin revoke another client's lock.
 
 Invariants:
 
@@ -20,23 +20,26 @@ import asyncio
 import logging
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
+from dkv.api.admission import costs
+from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import AFTER_WAIT_S, TIMEOUT_S_MAX, Limits
 from dkv.api.admission.long_requests import HungUp, LongRequest, LongRequests
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, TIMEOUT, Exchange
 from dkv.api.guard import Guard
 from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_wait, to_ttl_ms
+from dkv.api.plans import refuse_repeated_fields, why_no_json
 from dkv.api.replies import check_id, encode
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
 from dkv.api.write_ids import WriteIds
 from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Forbidden, Locked, LockLost, Unauthorized
 from dkv.kv import locks
-from dkv.kv.commands import Code, Command, Result
+from dkv.kv.commands import REVISION_MAX, Code, Command, Result
 from dkv.kv.locks import Lock
 from dkv.kv.log_clock import promise
 from dkv.notation import quoted
@@ -50,6 +53,7 @@ UNLOCK_PATH: Final = "/v1/unlock"
 GET_PARAMETERS: Final = frozenset({"level"})
 LIST_PARAMETERS: Final = frozenset({"prefix", "after", "limit", "level"})
 PUT_PARAMETERS: Final = frozenset({"id", "ttl", "wait", "label", "token"})
+RENEW_PARAMETERS: Final[frozenset[str]] = frozenset()
 DELETE_PARAMETERS: Final = frozenset({"id"})
 UNLOCK_PARAMETERS: Final = frozenset({"token", "now"})
 
@@ -59,7 +63,7 @@ node passes a grant on at once. Beyond that, such a grant lasts for ``locks.UNCL
 """
 
 PAGE_LOCKS_MAX: Final = 1000
-"""The maximum number of locks in one reply. They take about 100 KB."""
+"""The maximum number of locks in one request or reply. They take about 100 KB."""
 
 REPLY_MARGIN_S: Final = 0.05
 """A wait for a lock ends this much before the request's timeout, so that the client gets ``LOCKED`` and can ask again,
@@ -118,6 +122,27 @@ class HeldReply(msgspec.Struct, gc=False):
     waited: float
 
 
+class Renewal(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """The renewal of a lock that ``id`` holds with the fencing token ``token``, for ``ttl`` seconds."""
+
+    name: str
+    id: str
+    ttl: float
+    token: Annotated[int, msgspec.Meta(ge=0, le=REVISION_MAX)]
+
+
+class RenewBody(msgspec.Struct, forbid_unknown_fields=True, gc=False):
+    """The locks to renew."""
+
+    renew: Annotated[list[Renewal], msgspec.Meta(min_length=1, max_length=PAGE_LOCKS_MAX)]
+
+
+class RenewedReply(msgspec.Struct, gc=False):
+    """An answer for each renewal, in their order. It is null for a lock that the client has lost."""
+
+    renewed: list[HeldReply | None]
+
+
 @dataclass(slots=True)
 class _Overlap:
     """One client's requests for one lock that overlap in time at this node, as when the client gives up and asks again.
@@ -144,10 +169,11 @@ class LockRoutes:
         ids: WriteIds,
         envelope: Envelope,
         limits: Limits,
+        bulk: Bulk,
         long_requests: LongRequests,
         clock: Clock,
     ) -> None:
-        self._ids = ids
+        self._ids, self._bulk = ids, bulk
         self._store, self._envelope, self._long_requests, self._clock = store, envelope, long_requests, clock
         self._guard, self._timeout_s = guard, limits.request_timeout_s
         self._overlaps: dict[tuple[str, str], _Overlap] = {}
@@ -158,7 +184,7 @@ class LockRoutes:
     def resources(self) -> list[Resource]:
         by_name = {"GET": self._get, "PUT": self._put, "DELETE": self._delete}
         return [
-            Resource(PATH, {"GET": self._list}, need=Need.TOKEN),
+            Resource(PATH, {"GET": self._list, "POST": self._renew_several}, need=Need.TOKEN),
             Resource(f"{PATH}/{{lock}}", by_name, need=Need.TOKEN),
             Resource(f"{UNLOCK_PATH}/{{lock}}", {"POST": self._revoke}),
         ]
@@ -215,21 +241,56 @@ class LockRoutes:
         name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
         ttl_ms = _ttl_ms(exchange)
+        overlap = self._enter(name, id, ttl_ms)
+        try:
+            return self._envelope.reply(exchange, encode(await self._ask_or_renew(exchange, name, id, ttl_ms, overlap)))
+        finally:
+            self._leave(overlap)
+
+    async def _renew_several(self, exchange: Exchange) -> Response:
+        """``POST /v1/locks``. A lock that is lost does not keep the others from being renewed."""
+        exchange.parse_parameters(RENEW_PARAMETERS)
+        deadline, key = exchange.deadline(self._timeout_s), exchange.header(IDEMPOTENCY_KEY) or ""
+        renewals = _parse_renewals(await exchange.body(self._store.keys.check_leader))
+        await exchange.wait_for_share(self._bulk, costs.of_renewals(len(renewals)), self._timeout_s)
+        commands = [
+            locks.renew_lock(each.name, each.id, to_ttl_ms(each.ttl), each.token, key and f"{key}/{place}")
+            for place, each in enumerate(renewals)
+        ]
+        self._guard.renew_grant(exchange)
+        for each in renewals:
+            exchange.grant.check_write(each.name)
+        overlaps = [self._enter(each.name, each.id, to_ttl_ms(each.ttl)) for each in renewals]
+        submitted_at = self._clock.now()
+        try:
+            results = await self._store.keys.write(self._ids.attach(exchange, commands), deadline=deadline)
+        finally:
+            for overlap in overlaps:
+                self._leave(overlap)
+        if any(result.code is Code.OK for result in results):
+            exchange.attempt.took_effect("Some of the locks were renewed; renew all of them again.")
+        held: list[HeldReply | None] = []
+        for each, command, result in zip(renewals, commands, results, strict=True):
+            check_id(command, result)
+            try:
+                held.append(self._held(exchange, each.name, self._renewed(each.name, each.token, result), submitted_at))
+            except LockLost:
+                held.append(None)
+        return self._envelope.reply(exchange, encode(RenewedReply(held)))
+
+    def _enter(self, name: str, id: str, ttl_ms: int) -> _Overlap:
         overlap = self._overlaps.setdefault((name, id), _Overlap(name, id))
         overlap.open += 1
         overlap.begun += 1
         overlap.ttl_ms = max(overlap.ttl_ms, ttl_ms)
-        try:
-            return await self._ask_or_renew(exchange, name, id, ttl_ms, overlap)
-        finally:
-            self._leave(overlap)
+        return overlap
 
     def _leave(self, overlap: _Overlap) -> None:
         overlap.open -= 1
         if not overlap.open:
             del self._overlaps[overlap.name, overlap.id]
 
-    async def _ask_or_renew(self, exchange: Exchange, name: str, id: str, ttl_ms: int, overlap: _Overlap) -> Response:
+    async def _ask_or_renew(self, exchange: Exchange, name: str, id: str, ttl_ms: int, overlap: _Overlap) -> HeldReply:
         token = exchange.integer("token")
         wait_s = exchange.may_wait_s = parse_wait("wait", exchange.parameters.get("wait", "0"), TIMEOUT_S_MAX)
         command_id, submitted_at = exchange.header(IDEMPOTENCY_KEY) or "", self._clock.now()
@@ -302,7 +363,7 @@ class LockRoutes:
             await self._pass_on(overlap)
             raise
 
-    async def _claim(self, exchange: Exchange, overlap: _Overlap, token: int, *, has_waited: bool) -> Response:
+    async def _claim(self, exchange: Exchange, overlap: _Overlap, token: int, *, has_waited: bool) -> HeldReply:
         """Renew a lock that has passed to a waiter, which gives it its full time. If the waiter is gone, pass it on."""
 
         def is_unwanted() -> bool:
@@ -381,11 +442,11 @@ class LockRoutes:
             )
         return result
 
-    def _held(self, exchange: Exchange, name: str, lock: Lock, submitted_at: float) -> Response:
+    def _held(self, exchange: Exchange, name: str, lock: Lock, submitted_at: float) -> HeldReply:
         """Reply that the client holds the lock. The request's last entry was submitted at ``submitted_at``."""
         left_ms, now = self._store.keys.locks().left_ms(lock), self._clock.now()
         ttl_s, waited_s = promise(left_ms, arrived_at=_arrived_at(exchange), submitted_at=submitted_at, now=now)
-        return self._envelope.reply(exchange, encode(HeldReply(name, lock.token, ttl_s, waited_s)))
+        return HeldReply(name, lock.token, ttl_s, waited_s)
 
     def _locked(self, name: str, lock: Lock | None, id: str) -> Locked:
         """Make the error that says why ``id`` does not hold the lock."""
@@ -403,6 +464,16 @@ class LockRoutes:
         details: dict[str, Any] = {"holder": holder, "waiting": len(lock.waiting), "place": place}
         error.details.update(details)
         return error
+
+
+def _parse_renewals(body: bytes) -> list[Renewal]:
+    try:
+        renewals = msgspec.json.decode(body, type=RenewBody).renew
+    except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
+        example = '{"renew": [{"name": "backup", "id": "4f1c", "ttl": 30, "token": 10}]}'
+        raise BadRequest(f"The body is no list of renewals: {why_no_json(error, body)}. Example: {example}") from None
+    refuse_repeated_fields(body, 1 + 6 * len(renewals))  # Each has four names and two texts.
+    return renewals
 
 
 def _arrived_at(exchange: Exchange) -> float:

@@ -183,6 +183,9 @@ class _KeyLease:
     def renewing(self) -> Steps:
         return self._registration.renewing()
 
+    def together(self, asked: list[Call[Any]]) -> Call[Any]:
+        return calls.together(asked)
+
     def next_at(self, now: float, error: DkvError | None) -> float:
         if error is not None and not self._is_failing:
             log_warning(f"dkv: the ephemeral key {self.key!r} is not renewed; still trying. {error.message}")

@@ -28,10 +28,10 @@ from dkv.client.locking.renewals import Renewals, Run, Runner
 from dkv.client.open_waits import Waits
 from dkv.client.requests import arguments
 from dkv.client.requests.arguments import Duration
-from dkv.client.requests.calls import Call, Kind, Steps
-from dkv.client.requests.protocol import Reply, Request, parser
+from dkv.client.requests.calls import Call, Kind, Steps, json_body
+from dkv.client.requests.protocol import Garbage, Reply, Request, parser
 from dkv.client.waits import Waiting, is_outage, log_warning
-from dkv.errors import BadArgument, ClientClosed, DkvError, Locked, LockLost
+from dkv.errors import BadArgument, ClientClosed, DkvError, Locked, LockLost, MethodNotAllowed
 from dkv.runtime import linux
 
 if TYPE_CHECKING:
@@ -75,6 +75,16 @@ class GrantReply(msgspec.Struct, frozen=True):
 
 
 _parse_grant: Final = parser(GrantReply)
+
+
+class _RenewedReply(msgspec.Struct, frozen=True):
+    renewed: list[GrantReply | None]
+
+
+_parse_renewed: Final = parser(_RenewedReply)
+
+_NO_BATCHES: Final = frozenset({301, 403, 404, 405})
+"""How a node before 0.10 refuses a batch of renewals, or a proxy that passes on only the paths of single locks."""
 
 
 class _ReleaseReply(msgspec.Struct, frozen=True):
@@ -123,7 +133,27 @@ def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id:
 def renew(name: str, id: str, ttl_s: float, token: int) -> Call[GrantReply]:
     """Renew the lock. The request has no idempotency id, so each copy that arrives may count."""
     call = _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parse_grant)
-    return msgspec.structs.replace(call, kind=Kind.RENEWAL)
+    in_batch = {"name": name, "id": id, "ttl": ttl_s, "token": token}
+    return msgspec.structs.replace(call, kind=Kind.RENEWAL, value=in_batch)
+
+
+def renew_several(renewals: list[Call[GrantReply]]) -> Call[list[GrantReply | DkvError]]:
+    """Make one call of several from ``renew``. Each result is ``MethodNotAllowed`` if they must be sent one by one."""
+
+    def parse(reply: Reply) -> list[GrantReply | DkvError]:
+        grants = _parse_renewed(reply).renewed
+        if len(grants) != len(renewals):
+            raise Garbage(f"{len(grants)} answers to {len(renewals)} renewals")
+        return [grant or LockLost("The lock has expired, or was revoked.") for grant in grants]
+
+    def parse_refused(reply: Reply) -> list[GrantReply | DkvError] | None:
+        if reply.status not in _NO_BATCHES:
+            return None
+        return [MethodNotAllowed("This address renews one lock at a time.") for _ in renewals]
+
+    body = json_body({"renew": [each.value for each in renewals]})
+    request = Request("POST", "/v1/locks", body, {"Content-Type": "application/json"})
+    return Call(request, parse, mutation=True, at_leader=True, parse_refused=parse_refused, kind=Kind.RENEWAL)
 
 
 def give_back(name: str, id: str, command_id: str = "") -> Call[bool]:
@@ -364,6 +394,9 @@ class LockLease:
 
     def renewing(self) -> Steps:
         return self._tenure.renewing()
+
+    def together(self, asked: list[Call[Any]]) -> Call[Any]:
+        return renew_several(asked)
 
     def next_at(self, now: float, error: DkvError | None) -> float:
         if isinstance(error, LockLost):

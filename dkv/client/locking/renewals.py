@@ -2,11 +2,11 @@
 
 One thread finds what is due, and puts it into a queue. Each queue has its own workers, so that nothing which blocks
 delays another renewal: one queue for each Raft group's keys, one for the locks, and one for the programs' ``on_lost``.
-A group's keys are renewed in batches. The asyncio client uses these threads too, because a task would be late whenever
-another one blocks the event loop. No thread runs while there is nothing to renew.
+The locks, and each group's keys, are renewed in batches. The asyncio client uses these threads too, because a task
+would be late whenever another one blocks the event loop. No thread runs while there is nothing to renew.
 
 A worker *hangs* if its work takes far longer than usual, as when a load balancer has passed its request to a frozen
-node. Its queue then gets more workers, so that no renewal waits behind it.
+node. Its queue then gets another worker, so that no renewal waits behind it.
 
 A renewal that is *late* is sent a second time, by other workers: its connection may be dead, or a node in a storm of
 connections slow to accept a new one. The asyncio client sends that copy by the connections of the lease's event loop.
@@ -23,9 +23,8 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
-from dkv.client.requests import calls
 from dkv.client.requests.calls import Call, Steps
-from dkv.errors import BadRequest, DkvError, Forbidden, NoSpace, TooLarge
+from dkv.errors import BadRequest, DkvError, Forbidden, MethodNotAllowed, NoSpace, TooLarge
 
 CLOCK_POLL_S: Final = 1.0
 """How often the clock is checked. A thread's timers stop while the machine is suspended, so after a wake-up a holder
@@ -37,31 +36,36 @@ REST_S_MAX: Final = 0.02
 """Each round of the scheduler looks at all leases, so with many it rests between rounds and takes several at once."""
 
 WORKERS_MAX: Final = 8
-"""The threads that renew locks, each with one request at a time, and likewise those that call ``on_lost``. With commits
-of 5 ms they renew 1,600 locks a second. Workers that hang do not count.
+"""The most threads of one queue of renewals. Each needs connections, and the TLS handshakes of dozens would make all
+renewals late.
 """
 
 
 class _Crew(NamedTuple):
-    """How many workers a queue gets: ``usual`` ones, and ``per_hanging`` more for each that hangs, up to ``most``."""
+    """How many workers a queue gets: ``usual`` ones, and one more for each that hangs, up to ``most``.
+
+    A worker takes all leases of the queue at once if ``is_batched``, and else one.
+    """
 
     usual: int
-    per_hanging: int
     most: int
     hangs_after_s: float
+    is_batched: bool
 
 
-LOCK_CREW: Final = _Crew(WORKERS_MAX, 4, 128, 0.05)
-"""If every third request hangs until it is sent again, 128 workers renew about 1,000 locks a second. The limit is for
-an outage in which all requests hang: behind a load balancer each worker then has three connections, and the usual limit
-of open files is 1,024.
+KEY_CREW: Final = _Crew(1, WORKERS_MAX, 0.25, is_batched=True)
+"""A full batch of keys, which may have their values, takes up to a tenth of a second."""
+
+LOCK_CREW: Final = _Crew(1, WORKERS_MAX, 0.05, is_batched=True)
+
+SINGLE_LOCK_CREW: Final = _Crew(WORKERS_MAX, WORKERS_MAX, math.inf, is_batched=False)
+SINGLE_LOCKS_S: Final = 60.0
+"""Nodes before 0.10 refuse a batch of locks. Locks are then renewed one by one for this long, up to 1,600 a second
+with commits of 5 ms.
 """
 
-SPARE_CREW: Final = _Crew(WORKERS_MAX, 1, 32, 0.05)
-"""For the copies of late renewals of locks, and for ``on_lost``. Both are rare unless the whole cluster is away."""
-
-BATCH_CREW: Final = _Crew(1, 1, WORKERS_MAX, 0.25)
-"""One worker takes all keys of a group that are due. A full batch may take a tenth of a second."""
+LOSS_CREW: Final = _Crew(WORKERS_MAX, 32, 0.05, is_batched=False)
+"""For ``on_lost``, which is rare unless the whole cluster is away."""
 
 LATE_SHARE: Final = 1 / 6
 LATE_S_MIN: Final = 0.25
@@ -94,9 +98,13 @@ class Lease(Protocol):
     key: str | None
     ttl_s: float
     late_run: Run
-    """Sends the copy of a late renewal. Keys share a batch if theirs are equal."""
+    """Sends the copy of a late renewal. Leases share a batch if theirs are equal."""
 
     def renewing(self) -> Steps: ...
+
+    def together(self, asked: list[Call[Any]]) -> Call[Any]:
+        """Return one call for those of several leases of this kind. Its result has a result or an error for each."""
+        ...
 
     def next_at(self, now: float, error: DkvError | None) -> float:
         """Return when to renew next, after a renewal that has ended with ``error``."""
@@ -110,10 +118,10 @@ class Lease(Protocol):
 
 
 class _Queue:
-    """Leases that wait for ``work``, which takes all of them at once if ``is_batched``, and else one."""
+    """Leases that wait for ``work``."""
 
     def __init__(self, work: Callable[[list[Lease]], None], crew: _Crew) -> None:
-        self.work, self.crew, self.is_batched = work, crew, crew is BATCH_CREW
+        self.work, self.crew = work, crew
         self.leases: deque[Lease] = deque()
         self.workers = 0
         self.busy_since: dict[object, float] = {}
@@ -122,8 +130,8 @@ class _Queue:
     def workers_lacking(self, now: float) -> int:
         crew, starting = self.crew, self.workers - len(self.busy_since)
         hanging = sum(now - since >= crew.hangs_after_s for since in self.busy_since.values())
-        allowed = min(crew.usual + crew.per_hanging * hanging, crew.most)
-        return min((1 if self.is_batched else len(self.leases)) - starting, allowed - self.workers)
+        allowed = min(crew.usual + hanging, crew.most)
+        return min((1 if crew.is_batched else len(self.leases)) - starting, allowed - self.workers)
 
 
 class Renewals:
@@ -146,8 +154,9 @@ class Renewals:
         self._late_at: dict[Lease, float] = {}
         """When to send a copy of each renewal that has not succeeded yet; never while a copy is under way."""
         self._refused: set[Lease] = set()
-        """The keys that a node has refused. They have queues of their own, lest they split the others' batches."""
+        """The leases that a node has refused. They have their own queues, lest they split the others' batches."""
         self._queues: dict[Hashable, _Queue] = {}
+        self._single_locks_until = -math.inf
         self._pid = os.getpid()
 
     def add(self, lease: Lease) -> None:
@@ -201,7 +210,7 @@ class Renewals:
                 for lease in [lease for lease, at in self._due.items() if at <= now]:
                     self._enqueue(lease, runner, now)
                 for lease in [lease for lease, at in self._late_at.items() if at <= now]:
-                    self._enqueue_late(lease, runner)
+                    self._enqueue_late(lease, runner, now)
                 self._queues = {name: queue for name, queue in self._queues.items() if queue.leases or queue.workers}
                 self._start_workers()
                 looks_at = [now + queue.crew.hangs_after_s for queue in self._queues.values() if queue.leases]
@@ -217,18 +226,23 @@ class Renewals:
             self._due[lease] = math.inf
             self._renewing.discard(lease)
             self._late_at.pop(lease, None)
-            self._queue("losses", self._report, SPARE_CREW).leases.append(lease)
+            self._queue("losses", self._report, LOSS_CREW).leases.append(lease)
         elif lease not in self._renewing:
             self._renewing.add(lease)
-            name = "locks" if lease.key is None else (runner.group_of(lease.key), lease in self._refused)
-            self._queue(name, self._renew, LOCK_CREW if lease.key is None else BATCH_CREW).leases.append(lease)
+            group, crew = self._group_and_crew(lease, runner, now)
+            self._queue((group, crew, lease in self._refused), self._renew, crew).leases.append(lease)
             if lease not in self._late_at and lease not in self._refused:
                 self._set_late(lease, due_at)
 
-    def _enqueue_late(self, lease: Lease, runner: Runner) -> None:
+    def _enqueue_late(self, lease: Lease, runner: Runner, now: float) -> None:
         self._late_at[lease] = math.inf
-        name = (lease.late_run, "locks" if lease.key is None else runner.group_of(lease.key))
-        self._queue(name, self._renew_late, SPARE_CREW if lease.key is None else BATCH_CREW).leases.append(lease)
+        group, crew = self._group_and_crew(lease, runner, now)
+        self._queue((group, crew, lease.late_run), self._renew_late, crew).leases.append(lease)
+
+    def _group_and_crew(self, lease: Lease, runner: Runner, now: float) -> tuple[int | None, _Crew]:
+        if lease.key is not None:
+            return runner.group_of(lease.key), KEY_CREW
+        return None, SINGLE_LOCK_CREW if now < self._single_locks_until else LOCK_CREW
 
     def _queue(self, name: Hashable, work: Callable[[list[Lease]], None], crew: _Crew) -> _Queue:
         if name not in self._queues:
@@ -250,7 +264,7 @@ class Renewals:
             while queue.leases:
                 with self._lock:
                     queue.busy_since[worker] = time.monotonic()
-                    count = len(queue.leases) if queue.is_batched else min(1, len(queue.leases))
+                    count = len(queue.leases) if queue.crew.is_batched else min(1, len(queue.leases))
                     taken = [queue.leases.popleft() for _ in range(count)]
                 queue.work(taken)
         finally:
@@ -271,6 +285,8 @@ class Renewals:
             leases, runner = [lease for lease in leases if lease in self._renewing], self._runner
         for lease, error in renew_together(leases, runner.run) if runner is not None else ():
             with self._lock:
+                if isinstance(error, MethodNotAllowed):
+                    self._single_locks_until = self._clock() + SINGLE_LOCKS_S
                 if lease in self._renewing and lease in self._due:
                     (self._refused.add if isinstance(error, _OF_ONE_COMMAND) else self._refused.discard)(lease)
                     self._set_due(lease, min(lease.next_at(self._clock(), error), lease.ends_at()))
@@ -288,7 +304,7 @@ class Renewals:
 
 
 def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvError | None]]:
-    """Renew the leases in step, with their calls in batches. Yields each lease when it is done, with its error."""
+    """Renew leases of one kind in step, in batches. Yields each lease when it is done, with its error."""
     # Rights go by prefix, so in the order of keys a batch with forbidden keys is split only a few times.
     steps = {lease: lease.renewing() for lease in sorted(leases, key=lambda lease: lease.key or "")}
     results: dict[Lease, Any] = dict.fromkeys(steps)
@@ -305,16 +321,16 @@ def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvEr
             else:
                 assert call is not None, "a renewal asks for a pause"
                 asked[lease], timeout_s = call, min(timeout_s, own_s)
-        results = dict(zip(asked, _results_of(list(asked.values()), run, timeout_s), strict=True))
+        results = dict(zip(asked, _results_of(leases[0], list(asked.values()), run, timeout_s), strict=True))
 
 
-def _results_of(asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any]:
+def _results_of(kind: Lease, asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any]:
     """Return the result or the error of each call. A batch that is too large, or refused for one command, is halved."""
     results: list[Any] = [None] * len(asked)
     spans = deque([(0, len(asked))] if asked else [])
     while spans:
         start, end = spans.popleft()
-        ends = _results_in_one_request(asked[start:end], run, timeout_s)
+        ends = _results_in_one_request(kind, asked[start:end], run, timeout_s)
         if ends is None:
             spans += (start, (start + end) // 2), ((start + end) // 2, end)
         else:
@@ -322,12 +338,12 @@ def _results_of(asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any]
     return results
 
 
-def _results_in_one_request(asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any] | None:
+def _results_in_one_request(kind: Lease, asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any] | None:
     try:
         if len(asked) == 1:
             return [run(asked[0], timeout_s)]
         if len(asked) > BATCH_COMMANDS_MAX or sum(len(call.request.body) for call in asked) > BATCH_BYTES_MAX:
             return None
-        return list(run(calls.together(asked), timeout_s))
+        return list(run(kind.together(asked), timeout_s))
     except DkvError as error:
         return None if len(asked) > 1 and isinstance(error, _OF_ONE_COMMAND) else [error] * len(asked)

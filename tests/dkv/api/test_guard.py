@@ -100,6 +100,7 @@ def requests_for(key):
         ("POST", "/v1/txn", {"then": [put]}),
         ("POST", "/v1/txn", {"then": [fine], "else": [put]}),
         ("PUT", f"/v1/locks/{key}?id=me&ttl=5"),
+        ("POST", "/v1/locks", {"renew": [{"name": key, "id": "me", "ttl": 5, "token": 1}]}),
         ("DELETE", f"/v1/locks/{key}?id=me"),
     ]
     return reads, writes

@@ -58,6 +58,28 @@ async def test_taken_renewed_seen_and_given_back(start_edge: Any) -> None:
         assert (lost.status, lost.body["code"], lost.body["outcome"]) == (409, "LOCK_LOST", "not_applied")
 
 
+RENEWAL = {"name": "jobs", "id": "a", "ttl": 30, "token": 11}
+
+
+async def test_several_are_renewed_at_once_and_those_that_are_lost_are_null(start_edge: Any) -> None:
+    async with start_edge() as edge:
+        await edge.ask("PUT", path("a", ttl=10))
+        lost = [RENEWAL | wrong for wrong in ({"name": "free"}, {"id": "b"}, {"token": 10}, {"token": 0})]
+        *others, held = (await edge.ask("POST", "/v1/locks", {"renew": [*lost, RENEWAL]})).body["renewed"]
+        assert others == [None] * 4
+        assert (held["name"], held["token"], held["ttl"]) == ("jobs", 11, pytest.approx(30, abs=held["waited"] + 0.002))
+        assert [each["holder"]["ttl"] for each in (await edge.ask("GET", "/v1/locks")).body["locks"]] == [30]
+
+
+async def test_one_wrong_renewal_refuses_all(start_edge: Any) -> None:
+    async with start_edge() as edge:
+        await edge.ask("PUT", path("a", ttl=10))
+        wrongs = ({"name": ""}, {"name": "\0a"}, {"id": ""}, {"ttl": 0}, {"token": -1}, {"token": 2**64}, {"wait": 1})
+        for renewals in ([], [RENEWAL] * 1001, *([RENEWAL, RENEWAL | wrong] for wrong in wrongs)):
+            assert (await edge.ask("POST", "/v1/locks", {"renew": renewals})).status == 400, renewals[-1:]
+        assert (await edge.ask("GET", "/v1/locks/jobs")).body["holder"]["ttl"] == 10
+
+
 async def test_who_does_not_get_it_is_told_who_has_it(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10, label="one"))

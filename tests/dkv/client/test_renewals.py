@@ -13,9 +13,9 @@ from dkv.client import AsyncClient, Client
 from dkv.client.locking import locks
 from dkv.client.locking.renewals import (
     BATCH_COMMANDS_MAX,
-    BATCH_CREW,
+    KEY_CREW,
     LOCK_CREW,
-    SPARE_CREW,
+    LOSS_CREW,
     Renewals,
     Runner,
     renew_together,
@@ -30,7 +30,7 @@ from tests.system.processes import PATIENCE_S, eventually
 
 
 class Lease:
-    ttl_s = math.inf
+    ttl_s, together = math.inf, staticmethod(calls.together)
 
     def __init__(self, name, *, is_lock=False, end=math.inf, on_lost=None):
         self.name, self.key, self.renewals = name, None if is_lock else name, 0
@@ -84,17 +84,21 @@ def cluster():
 def test_what_stalls_takes_a_limited_number_of_threads_and_delays_no_other_queue(cluster):
     for number in range(LOCK_CREW.most + 20):
         cluster.keep(Lease(f"s{number}", is_lock=True))
+        eventually(lambda: len(cluster.stalled), min(number + 1, LOCK_CREW.most))
+    for number in range(LOSS_CREW.most + 20):
         cluster.keep(Lease(f"a{number}", end=0, on_lost=cluster.stall))
     cluster.keep(Lease("s"))
-    eventually(lambda: len(cluster.stalled), 1 + LOCK_CREW.most + SPARE_CREW.most)
+    eventually(lambda: len(cluster.stalled), 1 + LOCK_CREW.most + LOSS_CREW.most)
     healthy = cluster.keep(Lease("a"))
     eventually(lambda: healthy.renewals > 5, True)
-    assert len(cluster.stalled) == 1 + LOCK_CREW.most + SPARE_CREW.most
+    assert len(cluster.stalled) == 1 + LOCK_CREW.most + LOSS_CREW.most
 
 
 def test_no_lock_waits_behind_those_that_hang(cluster):
-    for number in range(100):
-        cluster.keep(Lease(f"s{number}", is_lock=True))
+    with cluster.renewals._lock:
+        for number in range(100):
+            cluster.keep(Lease(f"s{number}", is_lock=True))
+    eventually(lambda: sum(cluster.sizes), 100)
     healthy = cluster.keep(Lease("a", is_lock=True))
     eventually(lambda: healthy.renewals > 5, True)
 
@@ -126,7 +130,7 @@ def behind_a_balancer(delay_s, addresses, renewals):
 @pytest.mark.parametrize("addresses", [NODES[:1], NODES[:2]])
 def test_a_renewal_gets_past_a_frozen_node_behind_balancers(addresses):
     run, most_open = behind_a_balancer(lambda rng: rng.choice([0.005, 0.005, math.inf]), addresses, 1000)
-    assert sum(trace.took_s for trace in run.traces) / 1000 < 0.15, "a worker must manage eight renewals a second"
+    assert sum(trace.took_s for trace in run.traces) / 1000 < 0.15
     assert most_open <= 3
 
 
@@ -158,7 +162,7 @@ def test_late_renewals_share_batches_and_end_with_the_stall(cluster):
         lease.ttl_s, lease.late_run = 1.0, other_way.run
         cluster.keep(lease)
     eventually(lambda: min(lease.renewals for lease in leases) >= 2, True)
-    assert len(cluster.stalled) <= BATCH_CREW.most
+    assert len(cluster.stalled) <= KEY_CREW.most
     assert max(other_way.sizes) > 1
     cluster.resume.set()
     eventually(lambda: len(cluster.renewals._late_at), 0)
@@ -178,6 +182,28 @@ def pass_time(monkeypatch):
     times = [0.0]
     monkeypatch.setattr("dkv.client.locking.locks.now", lambda: times[-1])
     return times.append
+
+
+def test_locks_share_one_request_and_a_lost_one_ends_alone(node, pass_time):
+    node.script = [KEPT] * 3 + [conftest.Answer(body={"renewed": [KEPT.body, None, KEPT.body]}), KEPT]
+    with Client(node.address) as client:
+        first, lost, last = (client.lock(name, ttl=600, timeout=0).acquire() for name in "abc")
+        pass_time(200.0)
+        eventually(lambda: (first.held_until, lost.is_held, last.held_until), (800, False, 800))
+        assert [each["name"] for each in node.seen[3].command["renew"]] == ["a", "b", "c"]
+        first.release()
+        last.release()
+
+
+@pytest.mark.parametrize("status", [301, 403, 404, 405])
+def test_locks_are_renewed_one_by_one_where_a_batch_is_refused(node, pass_time, status):
+    node.script = [KEPT, KEPT, conftest.Answer(status=status, body={}), KEPT]
+    with Client(node.address) as client, BLOCKS["lock"](client) as one, BLOCKS["lock"](client) as other:
+        pass_time(200.0)
+        eventually(lambda: set(client._renewals._due.values()), {200 + locks.RETRY_S})
+        pass_time(201.0)
+        eventually(lambda: (one.held_until, other.held_until), (801, 801))
+    assert ["token=7" in each.path for each in node.seen[2:5]] == [False, True, True]
 
 
 @pytest.mark.parametrize("block", BLOCKS)
