@@ -453,3 +453,11 @@ def test_a_test_that_a_listener_ends_at_its_start_fails(make: Make, passed: int,
         run.starting()
     run.decide()
     assert run.environment.process_exit_code == code
+
+
+def test_an_exception_that_ends_the_start_keeps_locusts_exit_code(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    run = make()
+    run.starting()
+    monkeypatch.setattr("locust.log.unhandled_greenlet_exception", True)
+    run.decide()
+    assert run.environment.process_exit_code == 2

@@ -356,7 +356,7 @@ class CoordinatingRun(Run):
             when = "within a test_start listener" if self._phase is Phase.STARTING else "while it was being prepared"
             if not self.refusal:
                 self.say(f"dkv: the test ended {when}, so nothing was measured")
-            self.environment.process_exit_code = 1
+            self.environment.process_exit_code = 2 if locust.log.unhandled_greenlet_exception else 1  # As in Locust.
 
     def breaking_off(self, error: SystemExit) -> None:
         if is_success(error) and self._phase is not Phase.IDLE:
@@ -567,4 +567,4 @@ class MasterRun(CoordinatingRun):
         yield from super()._exceptions()
         if workers := self._workers.unfinished():
             unheard = f"{counted(len(workers), 'worker')} did not finish on_stop or a listener, which may hide an error"
-            yield Reason(Cause.UNFINISHED, f"{unheard}; --stop-timeout gives more time")
+            yield Reason(Cause.UNFINISHED, f"{unheard}; Locust's stop timeout gives more time")
