@@ -11,6 +11,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import MagicMock
 
 import gevent
 import pytest
@@ -461,3 +462,12 @@ def test_an_exception_that_ends_the_start_keeps_locusts_exit_code(make: Make, mo
     monkeypatch.setattr("locust.log.unhandled_greenlet_exception", True)
     run.decide()
     assert run.environment.process_exit_code == 2
+
+
+def test_the_keys_are_not_written_through_a_silent_node(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    run, client = make(), MagicMock()
+    monkeypatch.setattr("dkv_harness.load.cluster.dkv_cluster.Client", client)
+    run.health.checked("127.0.0.1:1", 0)
+    run.health.checked("127.0.0.1:2", 200)
+    run.cluster.fill("v")
+    assert client.call_args.args[0] == ["127.0.0.1:2"]

@@ -156,10 +156,9 @@ class DkvCluster(UnderLoad):
                 self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
 
     def _write(self, batches: Batches) -> str | None:
+        healthy = [node for node in self.addresses if not self._is_avoided(node)] or self.addresses
         try:
-            with Client(
-                self.nodes.known, FILL_S, idempotent=False, token=self.access.token, ca=self.access.tls
-            ) as client:
+            with Client(healthy, FILL_S, idempotent=False, token=self.access.token, ca=self.access.tls) as client:
                 answers = chain.from_iterable(map(client.batch, batches))
                 return next((str(answer) for answer in answers if isinstance(answer, DkvError)), None)
         except DkvError as error:
