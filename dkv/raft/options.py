@@ -67,7 +67,7 @@ class Options:
     keep_entries: int = 10_000
     keep_bytes: int = 16 * 1024 * 1024
     """Of the log that a checkpoint covers, up to ``keep_entries`` entries and ``keep_bytes`` bytes are kept, so that a
-    peer that was briefly away needs no snapshot. A state that has halved keeps its own size, down to a quarter of that.
+    peer that was briefly away needs no snapshot. A smaller state keeps its own size, down to a quarter of that.
     """
     catch_up_bytes: int = 256 * 1024 * 1024
     """How much more of that log is kept for a peer that pulls a snapshot, or the size of the state if that is more. It
@@ -111,10 +111,14 @@ def staggered(options: Options, name: str) -> Options:
 
 
 def shared(options: Options, groups: int) -> Options:
-    """Return the options for one of ``groups`` groups, whose logs together take as much memory as one log would."""
+    """Return the options for one of ``groups`` groups, whose logs together take as much room as one log would.
+
+    The groups share their files, which also hold trimmed entries. So several groups get three quarters of the bytes.
+    """
+    total_bytes = options.checkpoint_bytes if groups == 1 else options.checkpoint_bytes * 3 // 4
     return replace(
         options,
-        checkpoint_bytes=max(1, options.checkpoint_bytes // groups),
+        checkpoint_bytes=max(1, total_bytes // groups),
         checkpoint_entries=max(min(options.checkpoint_entries, 1000), options.checkpoint_entries // groups),
         keep_bytes=options.keep_bytes // groups,
         catch_up_bytes=options.catch_up_bytes // groups,

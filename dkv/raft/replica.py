@@ -590,6 +590,10 @@ class Replica(Generic[M]):
         is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
         return is_recent and is_majority({self.me, *self._up}, self._log.voters)
 
+    def wants_small_entry(self) -> bool:
+        """Whether one or two more entries would let a checkpoint free much of the disk."""
+        return self._state.has_large_base(self.applied_index)
+
     def last_unapplied_payload(self) -> bytes | None:
         """Return the newest payload in the log, or None if this replica has applied it."""
         for index in range(self._log.last_index, self.applied_index, -1):

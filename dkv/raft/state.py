@@ -103,6 +103,10 @@ class Checkpointing:
         self._pause_turns = 0
         self._was_short = False
         self._frozen_bytes = self.written_bytes = 0
+        self._header_bytes = 0
+        """The size of the entries in the newest checkpoint's header."""
+        self._least_bytes = options.checkpoint_bytes // 4
+        """Less than this is not worth a checkpoint."""
         self._tail_bytes = options.keep_bytes
         """How much of the log that the newest checkpoint covers is kept."""
         self._peak_bytes = 0
@@ -138,6 +142,7 @@ class Checkpointing:
         """Take an installed snapshot's file as the newest checkpoint. Call after the turn's commit."""
         self.abort()
         self.index, self.found_no_room, self.is_bad, self._peak_bytes = index, False, False, 0
+        self._header_bytes = self._base_bytes(index)
         self._background(lambda: self._discard_older(index), _raise_unless_full)
 
     def make_room(self) -> None:
@@ -186,23 +191,37 @@ class Checkpointing:
         return self._log.size_bytes >= bytes_due + self._kept_bytes()
 
     def _has_halved(self, size_bytes: int) -> bool:
-        least_bytes = self._options.checkpoint_bytes // 4  # Less is not worth a checkpoint.
-        return max(self.written_bytes, self._peak_bytes) > 2 * size_bytes + least_bytes
+        return max(self.written_bytes + self._header_bytes, self._peak_bytes) > 2 * size_bytes + self._least_bytes
+
+    def _base_bytes(self, index: int) -> int:
+        """The size of the two entries that a checkpoint at ``index`` has in its header, and that stay in the log."""
+        log = self._log
+        if not log.first_index < index <= log.last_index:  # As when a snapshot has just replaced the log.
+            return 0
+        return len(log.entry(index - 1).command) + len(log.entry(index).command)
+
+    def has_large_base(self, applied_index: int, size_bytes: int) -> bool:
+        """Whether the last two entries far outweigh the state, as after the deletion of a large value.
+
+        No checkpoint can free their space until other entries follow.
+        """
+        limit_bytes = size_bytes + max(self._least_bytes, FIXED_COST_BYTES // 2)
+        return self._log.size_bytes > limit_bytes and self._base_bytes(applied_index) > limit_bytes
 
     def _saves_more_than_it_writes(self, applied_index: int, size_bytes: int) -> bool:
         """Estimate that for a state that has halved.
 
-        Besides the keys, a checkpoint has two entries in its header, which also stay in the log, and about as much
-        history and as many ids as the last one had.
+        Besides the keys, a checkpoint has its header, and about as much history and as many ids as the last one had.
         """
-        base_bytes = len(self._log.entry(applied_index - 1).command) + len(self._log.entry(applied_index).command)
+        base_bytes = self._base_bytes(applied_index)
         extra_bytes = max(0, self._state_bytes - self._frozen_bytes)
         new_bytes = size_bytes + extra_bytes + base_bytes
-        trimmed_bytes = max(0, self._log.size_bytes - max(base_bytes, self._short_tail_bytes(size_bytes)))
-        return self.written_bytes + extra_bytes + trimmed_bytes - new_bytes > new_bytes + FIXED_COST_BYTES
+        trimmed_bytes = max(0, self._log.size_bytes - max(base_bytes, self._tail_bytes_for(size_bytes)))
+        old_bytes = self.written_bytes + extra_bytes + self._header_bytes
+        return old_bytes + trimmed_bytes - new_bytes > new_bytes + FIXED_COST_BYTES
 
-    def _short_tail_bytes(self, size_bytes: int) -> int:
-        """The tail of a state that has halved: a snapshot now costs less than a tail of deleted keys."""
+    def _tail_bytes_for(self, size_bytes: int) -> int:
+        """The tail for a state of this size. A snapshot of a small state costs less than a long tail."""
         keep_bytes = self._options.keep_bytes
         return min(keep_bytes, max(keep_bytes // 4, size_bytes))
 
@@ -225,8 +244,7 @@ class Checkpointing:
         except DiskFull:
             self._has_no_room()
             return
-        has_halved = self._has_halved(machine.size_bytes)
-        self._tail_bytes = self._short_tail_bytes(machine.size_bytes) if has_halved else self._options.keep_bytes
+        self._tail_bytes = self._tail_bytes_for(machine.size_bytes)
         self._frozen_bytes = self._peak_bytes = machine.size_bytes
         self._appended_before_bytes = self._log.appended_bytes
         self._header, self._blocks, self._state_bytes = header, machine.freeze(), 0
@@ -277,7 +295,7 @@ class Checkpointing:
         """Trim the log that the newest checkpoint covers. Keep the checkpoint's last two entries, and the tail before
         ``last_index`` that peers may still ask for (``Options.keep_entries``).
         """
-        index = self.index
+        index, self._header_bytes = self.index, self._base_bytes(self.index)
         keep_from = min(index - 1, last_index - self._options.keep_entries)
         size_bytes = 0
         for position in range(index - 1, max(keep_from, self._log.first_index) - 1, -1):
@@ -389,6 +407,9 @@ class State(Generic[M]):
         if self._retiring and next(self._retiring[0], self) is self:
             self._retiring.pop(0)
         self._is_tidy = self.machine.tidy()
+
+    def has_large_base(self, applied_index: int) -> bool:
+        return self._checkpointing.has_large_base(applied_index, self.machine.size_bytes)
 
     def make_room(self) -> None:
         """Free disk space by removing a half-written checkpoint and a half-received snapshot."""

@@ -1,6 +1,7 @@
 """Gives one group's entries their time, and proposes a ``CLOCK`` entry when a key is due to expire and no write comes.
 
-``GroupStore`` calls it in each turn (a pass of the node's Raft work).
+Such an entry also follows large entries of an idle group, which no checkpoint could free otherwise. ``GroupStore``
+calls the timekeeper in each turn (a pass of the node's Raft work).
 """
 
 from __future__ import annotations
@@ -83,12 +84,15 @@ class Timekeeper:
 
     def due(self, replica: Replica[KeyValue]) -> float:
         """When the next ``CLOCK`` entry is due, in monotonic seconds."""
+        if self._has_asked or not replica.is_leader:
+            return NEVER
         machine = replica.machine
         expiry_ms = machine.next_expiry_ms()
-        if expiry_ms is None or self._has_asked or not replica.is_leader:
+        if expiry_ms is None and not replica.wants_small_entry():
             return NEVER
-        now = self._clock.now()
-        due_ms = min(expiry_ms, machine.clock_ms + CLOCK_PERIOD_MS)
+        now, due_ms = self._clock.now(), machine.clock_ms + CLOCK_PERIOD_MS
+        if expiry_ms is not None:
+            due_ms = min(expiry_ms, due_ms)
         return max(self._paused_until, now + (due_ms - self.time_ms(replica, now)) / 1000)
 
     def propose_if_due(self, replica: Replica[KeyValue]) -> None:

@@ -117,6 +117,9 @@ class MemoryReplica:
             for reader in readers:
                 reader.complete(self.last_index)
 
+    def wants_small_entry(self) -> bool:
+        return False
+
     def last_unapplied_payload(self) -> bytes | None:
         return None
 

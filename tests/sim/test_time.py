@@ -78,3 +78,13 @@ def test_rolling_restarts_without_writes_do_not_keep_a_key_alive():
 def test_a_new_leader_that_keeps_its_own_time_expires_that_key_early():
     with applied("a new leader takes the time of its newest entry"), pytest.raises(AssertionError, match="early"):
         test_a_key_of_a_restarted_leader_lives_its_time_under_the_next_leader()
+
+
+def test_an_idle_leader_appends_small_entries_while_its_checkpoints_want_them():
+    stage = TimedStage()
+    stage.set(A, "large")
+    stage.idle(3)
+    wanted_index = stage[A].applied_index + 2
+    stage[A].wants_small_entry = lambda: stage[A].applied_index < wanted_index
+    stage.idle(6)
+    assert [stage[me].applied_index for me in (A, B, C)] == [wanted_index] * 3

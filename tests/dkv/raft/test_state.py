@@ -133,8 +133,10 @@ def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
     assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST - 1], False)
 
 
-@pytest.mark.parametrize(("written_bytes", "size_bytes", "first"), [(0, 0, 4), (10**8, 0, 10), (10**8, 13, 8)])
-def test_a_state_that_has_halved_keeps_a_shorter_tail(written_bytes, size_bytes, first):
+@pytest.mark.parametrize(
+    ("written_bytes", "size_bytes", "first"), [(0, 29, 4), (0, 0, 10), (10**8, 0, 10), (10**8, 13, 8)]
+)
+def test_a_small_state_keeps_a_shorter_tail(written_bytes, size_bytes, first):
     stand = Stand(keep_entries=100, keep_bytes=29)
     stand.checkpointing.written_bytes, stand.machine.size_bytes = written_bytes, size_bytes
     stand.checkpoint()
@@ -145,9 +147,9 @@ def test_a_state_that_has_halved_keeps_a_shorter_tail(written_bytes, size_bytes,
     ("job_bytes", "history_bytes", "later_entries", "due"),
     [
         pytest.param(300_000, 0, 2, False, id="a small job is not worth the flushes"),
-        pytest.param(900_000, 0, 2, True, id="a large one is"),
-        pytest.param(900_000, 0, 1, False, id="not while the checkpoint's header would hold it"),
-        pytest.param(900_000, 400_000, 2, False, id="not if history and ids take as much"),
+        pytest.param(800_000, 0, 2, True, id="a large one is"),
+        pytest.param(800_000, 0, 1, False, id="not while the checkpoint's header would hold it"),
+        pytest.param(800_000, 400_000, 2, False, id="not if history and ids take as much"),
     ],
 )
 def test_a_deletion_in_one_of_many_groups_causes_a_checkpoint_only_if_that_saves_more_than_it_writes(
@@ -165,6 +167,22 @@ def test_a_deletion_in_one_of_many_groups_causes_a_checkpoint_only_if_that_saves
     stand.machine.size_bytes = 0
     stand.step()
     assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST], due)
+
+
+@pytest.mark.parametrize(("groups", "left_bytes", "is_freed"), [(32, 0, True), (32, 10**6, False), (1, 0, False)])
+def test_a_deleted_value_in_a_checkpoints_header_is_freed_after_small_entries(groups, left_bytes, is_freed):
+    of_one = shared(Options(), groups)
+    stand = Stand(checkpoint_bytes=of_one.checkpoint_bytes, keep_bytes=of_one.keep_bytes, last=LAST - 2)
+    for entry in (Entry(bytes(10**6), LAST - 1, 1), Entry(b"\0delete", LAST, 1)):
+        stand.log.append(entry)
+    stand.log.set_commit_index(LAST)
+    stand.machine.size_bytes, stand.checkpointing.wanted_index = left_bytes, LAST
+    stand.checkpoint()
+    assert stand.checkpointing.has_large_base(LAST, left_bytes) == is_freed
+    stand.log.append(Entry(b"\0clock", LAST + 1, 1))
+    assert not stand.checkpointing.has_large_base(LAST + 1, left_bytes)
+    stand.step()
+    assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST], is_freed)
 
 
 def test_a_start_finishes_a_trim_and_cuts_no_more_than_that():
@@ -283,7 +301,7 @@ def test_the_machine_may_go_on_between_two_blocks():
         pytest.param(0, 1 << 20, 7, id="no tail: the two base entries stay"),
         pytest.param(3, 1 << 20, 7, id="the log beyond the checkpoint is tail enough"),
         pytest.param(6, 1 << 20, 5, id="a tail by count"),
-        pytest.param(6, 9, 6, id="a tail by bytes, without the entry that exceeds them"),
+        pytest.param(6, 4 * 9, 6, id="a tail by bytes, without the entry that exceeds them"),
         pytest.param(6, 0, 7, id="no bytes: the two base entries stay"),
         pytest.param(1 << 30, 1 << 20, 0, id="everything"),
     ],
