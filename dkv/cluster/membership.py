@@ -111,7 +111,9 @@ class Membership:
         self._addresses: dict[NodeId, str] = {}
         self._former: dict[NodeId, tuple[str, float]] = {}
         self._removed: set[NodeId] = set()
-        """The members that this node has removed, and that gossip does not yet count as left."""
+        """The members that were removed, and that gossip does not yet count as left. Every node keeps them, since the
+        leader may restart meanwhile.
+        """
         self._closed = False
         self._record_not_alone = record_not_alone
         self._value_bytes_max = value_bytes_max
@@ -127,8 +129,11 @@ class Membership:
     def follow(self) -> None:
         """Update the directory and the links from the applied system rows. Cheap if the rows have not changed."""
         if self._replica.machine.system is not self._rows:
+            self._removed.update(member.identity for member in members_in(self._rows))
             self._rows = self._replica.machine.system
+            self._removed.difference_update(member.identity for member in members_in(self._rows))
             self._directory.follow(members_in(self._rows), complete=False)
+            self._force_leave()
             self.refresh()
 
     def on_gossip_change(self) -> None:
@@ -384,8 +389,7 @@ class Membership:
             await self._store.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
             progress.took_effect(effect)
         log.info("%s is no member any more", identity)
-        self._removed.add(identity)
-        self._force_leave()
+        self.follow()
 
     def _force_leave(self) -> None:
         """Mark the removed members that have failed as left in gossip, so that it stops trying to reach them.

@@ -9,10 +9,11 @@ import pytest
 
 from dkv.cluster import autopilot
 from dkv.cluster import membership as membership_module
-from dkv.directory import MemberInfo
+from dkv.directory import MemberInfo, key_of
 from dkv.errors import Busy, MembershipRefused, NoLeader, NotLeader, NotReady, RouteNotFound, Timeout, UnknownOutcome
 from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features
+from dkv.kv.commands import Command, Op
 from tests.dkv.membership_stage import N1, N2, N3, N4, Cluster, member
 
 
@@ -357,6 +358,18 @@ async def test_a_member_that_is_removed_before_it_has_failed_leaves_gossip_then(
     for _ in range(2):
         cluster.membership.on_gossip_change()
     assert cluster.gossip.gone == gone
+
+
+@pytest.mark.asyncio
+async def test_a_member_that_another_node_has_removed_leaves_gossip_too(cluster) -> None:
+    cluster.gossip.see(N3)
+    cluster.membership.on_gossip_change()
+    await cluster.membership._store.write([Command(Op.DELETE, key_of(N3.identity))], deadline=cluster.inside.soon())
+    cluster.membership.follow()
+    for each in (N2, N3):
+        cluster.gossip.see(each, Status.FAILED)
+    cluster.membership.on_gossip_change()
+    assert cluster.gossip.gone == ["n3"]
 
 
 @pytest.mark.asyncio
