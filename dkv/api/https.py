@@ -7,11 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from typing import Final
 
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Complaints, Reminders
 from dkv.runtime.tls import Pacer, TlsLayer
+
+RESERVE_SHARE: Final = 0.15
+"""The part of its time in which a full and busy node begins handshakes with further clients, most of which it will
+refuse. One handshake costs as much as dozens of gets, and the rest of a refusal costs as much again.
+"""
 
 
 class Https:
@@ -19,13 +25,15 @@ class Https:
 
     def __init__(self, certificates: Certificates, clock: Clock) -> None:
         self._certificates, self._clock = certificates, clock
-        self._pacer, self._reminders = Pacer(), Reminders()
+        self._pacer, self._reserve_pacer, self._reminders = Pacer(), Pacer(RESERVE_SHARE), Reminders()
         self._complaints = Complaints(logging.getLogger("dkv.api"))
 
-    def wrap(self, protocol: asyncio.Protocol) -> asyncio.Protocol:
+    def wrap(self, protocol: asyncio.Protocol, *, is_full: bool) -> asyncio.Protocol:
         """Wrap a new connection's protocol in TLS, with the newest certificate."""
-        context = self._certificates.contexts.serving
-        return TlsLayer(protocol, context, on_refusal=self._refused, takes_plain=True, pacer=self._pacer)
+        context, first = self._certificates.contexts.serving, self._reserve_pacer if is_full else None
+        return TlsLayer(
+            protocol, context, on_refusal=self._refused, takes_plain=True, pacer=self._pacer, first_pacer=first
+        )
 
     def _refused(self, host: str, why: str) -> None:
         self._certificates.refusals += 1

@@ -275,7 +275,7 @@ class ApiServer:
         lanes = self._lanes = Lanes(self._hot, places, self._limits, loop, full, self._turn_away, self._no_place)
 
         def accept() -> asyncio.Protocol:
-            return lanes.lane() if self._https is None else self._https.wrap(lanes.lane())
+            return lanes.lane() if self._https is None else self._https.wrap(lanes.lane(), is_full=places.are_all_taken)
 
         try:
             if host == "::" and socket.has_dualstack_ipv6():  # The event loop's own socket would accept IPv6 only.

@@ -49,6 +49,11 @@ STEPS_S: Final = 0.002
 10 ms, so hundreds at once would stall Raft long enough to cause elections.
 """
 
+REST_GROWTH: Final = 1.5
+"""A pacer rests at most this many times as long as other work took since its last pass. So its rests grow while other
+work fills them, and vanish at a node with time to spare.
+"""
+
 
 @mypyc_attr(native_class=False)
 class TlsRefused(OSError):
@@ -77,9 +82,13 @@ class Pacer:
 
     Hosts take turns, so that a storm of connections from one does not delay the handshakes of another. A connection is
     queued here at most once, so the limit on connections bounds the queues.
+
+    While other work wants all of the time, the steps take only ``share`` of it, because a rest follows each pass.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, share: float = 1.0) -> None:
+        self._rest_factor = 1 / share - 1
+        self._rests_until = self._ended = 0.0
         self.buffers = Buffers()
         self._waiting: dict[str, deque[Callable[[], None]]] = {}
         self._soon: asyncio.Handle | None = None
@@ -106,19 +115,25 @@ class Pacer:
     def add(self, step: Callable[[], None], host: str = "") -> None:
         self._waiting.setdefault(host, deque()).append(step)
         if self._soon is None:
-            self._soon = asyncio.get_running_loop().call_soon(self._pass)
+            self._soon = self._next_pass()
+
+    def _next_pass(self) -> asyncio.Handle:
+        loop, rest_s = asyncio.get_running_loop(), self._rests_until - time.monotonic()
+        return loop.call_later(rest_s, self._pass) if rest_s > 0 else loop.call_soon(self._pass)
 
     def _pass(self) -> None:
-        until = time.thread_time() + STEPS_S
+        began = time.thread_time()
         for _ in range(STEPS_PER_PASS):
             host = next(iter(self._waiting))
             steps = self._waiting.pop(host)
             if len(steps) > 1:
                 self._waiting[host] = steps
             steps.popleft()()
-            if not self._waiting or time.thread_time() > until:
+            if not self._waiting or time.thread_time() > began + STEPS_S:
                 break
-        self._soon = asyncio.get_running_loop().call_soon(self._pass) if self._waiting else None
+        others_s, self._ended = began - self._ended, time.thread_time()
+        self._rests_until = time.monotonic() + min((self._ended - began) * self._rest_factor, REST_GROWTH * others_s)
+        self._soon = self._next_pass() if self._waiting else None
 
 
 class TlsLayer(asyncio.Protocol):
@@ -126,7 +141,7 @@ class TlsLayer(asyncio.Protocol):
 
     Like uvloop's transports, it has the methods of ``asyncio.Transport`` without being a subclass. If ``takes_plain``
     is true, the other side may begin without TLS, and bytes then pass through unchanged. ``on_refusal(host, reason)``
-    is called when a handshake fails.
+    is called when a handshake fails. ``first_pacer`` takes the handshake's first step in place of ``pacer``.
     """
 
     def __init__(
@@ -137,7 +152,9 @@ class TlsLayer(asyncio.Protocol):
         on_refusal: Callable[[str, str], None],
         takes_plain: bool = False,
         pacer: Pacer | None = None,
+        first_pacer: Pacer | None = None,
     ) -> None:
+        self._first_pacer = first_pacer
         self._protocol, self._on_refusal, self._takes_plain, self._pacer = protocol, on_refusal, takes_plain, pacer
         self._buffers = buffers = Buffers() if pacer is None else pacer.buffers
         self._tls = context.wrap_bio(buffers.incoming, buffers.outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
@@ -183,7 +200,8 @@ class TlsLayer(asyncio.Protocol):
                 self._handshake()
             else:
                 self._raw.pause_reading()
-                self._pacer.add(self._resume_handshake, self._host)
+                pacer, self._first_pacer = self._first_pacer or self._pacer, None
+                pacer.add(self._resume_handshake, self._host)
         elif not self._takes_plain:
             self._refuse(NoTls("the other side speaks no TLS: give it a certificate, or see --plain-peers"))
         else:

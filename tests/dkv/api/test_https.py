@@ -7,6 +7,7 @@ import ssl
 from contextlib import aclosing
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -125,6 +126,18 @@ async def test_slow_handshakes_get_a_pass_each_and_hosts_take_turns(monkeypatch)
     for count in range(1, 6):
         await asyncio.sleep(0)
         assert "".join(done) == "abaaa"[:count]
+
+
+@pytest.mark.parametrize(("others_s", "rest_s"), [(9000, 3000), (200, 300)])
+async def test_a_pacer_with_a_share_rests_as_far_as_other_work_needs_the_time(monkeypatch, others_s, rest_s):
+    monkeypatch.setattr(tls.time, "thread_time", lambda: others_s + 1000.0 * len(done))
+    pacer, done, rests_s = tls.Pacer(0.25), [], []
+    pacer.add(lambda: done.append(1))
+    await asyncio.sleep(0)
+    with monkeypatch.context() as patch:
+        patch.setattr(tls.asyncio, "get_running_loop", lambda: Mock(call_later=lambda s, _: rests_s.append(s)))
+        pacer.add(lambda: done.append(2))
+    assert (done, rests_s) == ([1], [pytest.approx(rest_s, abs=100)])
 
 
 async def test_handshakes_take_turns_with_everything_else(monkeypatch):
