@@ -86,14 +86,22 @@ class Configured(Forkable):
 
         ``rng`` is left out, or two clients would draw the same idempotency ids.
         """
-        base = _base_of(type(self))
-        usual = vars(base(DEFAULT_NODES)).keys() | {"_renewals"}  # That one is made on first use.
-        added = {name: value for name, value in vars(self).copy().items() if name not in usual}
-        return _remake, (type(self), self._session.settings(), os.getpid()), added
+        return _remake, (type(self), self._session.settings(), os.getpid()), self._added(self.__getstate__())
+
+    def _added(self, state: Any) -> Any:
+        """Take the client's own attributes out of a result of ``__getstate__``, which with slots is a pair."""
+        if type(state) is tuple and state:
+            return (self._added(state[0]), *state[1:])
+        if type(state) is not dict:
+            return state
+        usual = vars(_base_of(type(self))(DEFAULT_NODES)).keys() | {"_renewals"}  # That one is made on first use.
+        return {name: value for name, value in state.copy().items() if name not in usual}
 
     def __copy__(self) -> Self:
         """Return a shallow copy, which shares the session. ``copy`` would otherwise use ``__reduce__``."""
-        twin = object.__new__(type(self))
+        twin, state = object.__new__(type(self)), object.__getstate__(self)
+        for name, value in (state[1] if isinstance(state, tuple) else {}).items():  # A subclass's slots.
+            setattr(twin, name, value)
         vars(twin).update(vars(self))
         return twin
 

@@ -59,6 +59,7 @@ class AsyncWatch:
         self._ends_at = time.monotonic() + timeout_s
         self._is_served = False
         """Whether a node has accepted the watch. Until then it has ``GRACE_S`` more, and ends with an error."""
+        self._first_used_at = math.inf
         self._reading = asyncio.Lock()
         self._reader = StreamReader()
         self._received: deque[tuple[str, WatchEvent | None]] = deque()
@@ -121,7 +122,11 @@ class AsyncWatch:
             self._response.close_soon()
 
     def _left_s(self) -> float:
-        return self._ends_at + (0.0 if self._is_served else GRACE_S) - time.monotonic()
+        now = time.monotonic()
+        if self._is_served:
+            return self._ends_at - now
+        self._first_used_at = min(self._first_used_at, now)  # No node was asked before, so none has failed.
+        return max(self._ends_at, self._first_used_at) + GRACE_S - now
 
     async def _end(self) -> None:
         """Close the watch because its time is over, unless it is closed. Raises if no node has ever served it."""

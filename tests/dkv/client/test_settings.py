@@ -90,6 +90,22 @@ def test_a_subclass_with_other_arguments_can_be_pickled_and_copied():
     assert vars(copy.copy(client)) == vars(client)
 
 
+class WithSlot(Client):
+    __slots__ = ("colour",)
+
+
+class WithState(Client):
+    def __getstate__(self):
+        return {name: value for name, value in vars(self).items() if name != "stream"}
+
+
+@pytest.mark.parametrize(("kind", "stream"), [(WithSlot, None), (WithState, sys.stdout)], ids=["slots", "state"])
+def test_a_subclass_decides_what_is_pickled_of_it(kind, stream):
+    client = kind("a:1")
+    client.colour, client.stream = "green", stream
+    assert pickle.loads(pickle.dumps(client)).colour == copy.copy(client).colour == "green"
+
+
 def test_a_pickle_keeps_tls_or_is_refused():
     assert pickle.loads(pickle.dumps(Client("https://a")))._session.tls is not None
     with pytest.raises(TypeError, match="ca="):

@@ -146,6 +146,10 @@ def test_tasks_of_several_loops_take_turns_and_may_be_cancelled(store, seed):
     judge_grants(store, lock, grants)
 
 
+async def acquire_as_another_task(lock):
+    await lock.acquire()
+
+
 def test_with_one_user_the_object_answers_any_thread_and_with_several_only_the_holder(client):
     lock = client.lock("a")
     with lock as first:
@@ -173,7 +177,7 @@ def test_the_timeout_covers_the_wait_in_the_queue(store, client, timeout):
     async def in_loop():
         async with AsyncClient(store.address, PATIENCE_S) as aio, aio.lock("a", timeout=timeout) as held:
             with pytest.raises(Locked, match="timeout="):
-                await asyncio.create_task(held.acquire())
+                await asyncio.create_task(acquire_as_another_task(held))
 
     with lock, pytest.raises(Locked, match="timeout=") as refused:
         in_thread(lock.acquire)
@@ -231,6 +235,9 @@ async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it
 
         for token in (1, 2):
             await asyncio.create_task(work(token))
+        async with lock:
+            with pytest.raises(BadArgument, match="not reentrant"):
+                await asyncio.wait_for(lock.acquire(), PATIENCE_S)
 
 
 GREENLETS = """
@@ -261,7 +268,7 @@ def test_closing_the_client_ends_the_wait_in_the_queue(store, client):
     async def in_loop():
         aio = AsyncClient(store.address, PATIENCE_S)
         async with aio.lock("a") as held:
-            waiter = asyncio.create_task(held.acquire())
+            waiter = asyncio.create_task(acquire_as_another_task(held))
             await asyncio.sleep(0)
             await aio.close()
             with pytest.raises(ClientClosed):

@@ -91,6 +91,16 @@ def watched(request, node):
     return keys
 
 
+@pytest.mark.asyncio
+async def test_a_watch_that_is_first_read_after_its_timeout_ends_without_an_error(node, monkeypatch):
+    monkeypatch.setattr("dkv.client.watches.watch_aio.GRACE_S", PATIENCE_S)
+    node.script = [raw(HEAD + CHUNKED + chunks(EVENT))]
+    async with AsyncClient(node.address, PATIENCE_S) as client:
+        watch = client.watch(timeout=PATIENCE_S)
+        watch._ends_at -= 3 * PATIENCE_S
+        assert [event async for event in watch] == []
+
+
 @pytest.mark.slow
 def test_a_watch_ends_at_its_timeout(node, watched):
     node.script = [raw(HEAD + CHUNKED + chunks(EVENT))]
