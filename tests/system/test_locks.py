@@ -15,6 +15,7 @@ import psutil
 import pytest
 
 from dkv.client import AsyncClient, Client, Locked, LockLost
+from dkv.client.locking import locks
 from tests.free_ports import free_pair
 from tests.system.commands import dkv
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
@@ -72,6 +73,18 @@ def test_one_holder_at_a_time_while_leaders_die(start: Start) -> None:
     left = [node for node in nodes if node is not leader]
     digests = [node.ask("GET", "/hashkv").json for node in left]
     assert len({each["digest"] for each in digests if each["index"] == digests[0]["index"]}) == 1
+
+
+def test_a_follower_forwards_a_batch_of_renewals(start: Start) -> None:
+    nodes = cluster(start, 2, "--groups", "2", "--on-follower", "forward")
+    with Client([address(node) for node in nodes], PATIENCE_S) as client:
+        tokens = {name: client._ask(locks.ask(name, "me", 600, 0, "", name), PATIENCE_S).token for name in "abc"}
+        client.unlock("b")
+        call = locks.renew_several([locks.renew(name, "me", 3600, token) for name, token in tokens.items()])
+        for node in nodes:
+            first, revoked, last = client._run(call, address(node), PATIENCE_S)
+            assert (first.token, type(revoked), last.token) == (tokens["a"], LockLost, tokens["c"])
+        assert [client.lock_state(name).holder.ttl > 600 for name in "abc"] == [True, False, True]
 
 
 def test_a_holder_that_dies_is_followed_when_its_time_is_over(start: Start) -> None:
