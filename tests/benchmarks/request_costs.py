@@ -91,7 +91,7 @@ def under_locust(build, rate, seconds):
         meter.write_text(METER.format(pids=[node["pid"] for node in nodes], rate=rate, seconds=seconds))
         locust = [*python_of(build), "-m", "locust", "-f", f"{LOADTESTS},{meter}", "--headless"]
         events = ["--dkv-rate", rate, "--dkv-event-time", seconds + 1, "--dkv-events", "heal"]
-        told = output_of(*locust, "--dkv-run-dir", run_dir, *events)
+        told = output_of(*locust, "--dkv-run-dir", run_dir, *events, "MixedUser")  # Older builds mix differently.
     assert "measured " in told, told
     requests, nodes_s, locust_s = json.loads(told.partition("measured ")[2].partition("\n")[0])
     quiet = next(line for line in told.splitlines() if line.split()[:1] == ["quiet"])

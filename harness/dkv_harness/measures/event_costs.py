@@ -183,7 +183,7 @@ class Cost:
     outside: Mapping[str, Cost] = field(default_factory=dict)
     """The rows WARM_UP and REST, if they have requests. The quiet row holds them, since they have no numbers."""
     waiting_ms: Mapping[bool, float] = field(default_factory=dict)
-    """For writes (True) and reads: the longest wait in this window that had not ended when the test did."""
+    """For writes (True) and reads: this window's longest wait that never ended, or that was a stream's pause."""
 
     @property
     def command(self) -> str:
