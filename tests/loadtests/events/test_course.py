@@ -13,7 +13,14 @@ from tests.loadtests.verdict.test_judging import RESTART, plan_of
 
 @pytest.mark.parametrize(
     ("required", "answered_s", "ended_s", "held"),
-    [("", 10, 10, True), ("", 10.5, 10.5, True), ("", math.inf, 25, False), ("failures=0", math.inf, 11.25, False)],
+    [
+        ("", 10, 10, True),
+        ("", 10.5, 10.5, True),
+        ("", math.inf, 25, False),
+        ("failures=0", math.inf, 11.25, False),
+        ("rate>0.2", 11, 11, False),
+        ("rate>0.1", 11, 11, True),
+    ],
 )
 def test_a_request_that_is_open_at_the_end_of_a_list_is_answered_or_fails(
     monkeypatch: pytest.MonkeyPatch, required: str, answered_s: float, ended_s: float, held: bool
@@ -23,6 +30,7 @@ def test_a_request_that_is_open_at_the_end_of_a_list_is_answered_or_fails(
 
     def collect() -> None:
         now_s = ledger.window.ended_s = sum(slept_s)
+        ledger.note(now_s, 0.01, "GET", "other", "")  # The load of the wait must make up for no missed term.
         begun_s = [now_s, 9] if now_s < answered_s else [now_s]
         ledger.users["only"] = Users([Wait(at_s, now_s - at_s, "GET", "look") for at_s in begun_s])
 

@@ -175,6 +175,7 @@ class Course:
         run, ended_s = self._run, time.time()
         events = self._events.disturbances(ended_s)
         run.collect()
+        run.ledger.prolong()
         while time.monotonic() < until_s and failures.are_undecided(run.ledger, events, run.plan, ended_s):
             sleep(OVERTIME_POLL_S)
             run.collect()

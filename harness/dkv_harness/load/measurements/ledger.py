@@ -64,6 +64,8 @@ class Ledger:
         """The requests whose users Locust has stopped, with their ages then."""
         self.reset_s = 0.0
         self.is_stopping = False
+        self.at_list_end: Ledger | None = None
+        """The ledger whose window and open requests are those of ``prolong``."""
         self._frozen: Ledger | None = None
         self._stopped: Ledger | None = None
         self.require(())
@@ -112,6 +114,11 @@ class Ledger:
 
     def _keeps_pause(self, age_s: float) -> bool:
         return self.keeps_requests or age_s >= PAUSE_S_MIN
+
+    def prolong(self) -> None:
+        """Note that the measurement goes on beyond its list of events."""
+        ended = self.at_list_end = copy(self)
+        ended.window, ended.users, ended.abandoned = deepcopy(self.window), {**self.users}, [*self.abandoned]
 
     def freeze(self) -> None:
         """End what is ``measured``, although the load goes on."""

@@ -13,8 +13,8 @@ from dataclasses import dataclass, replace
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.measurements import requirement
 from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.load.measurements.requirement import FAILURES, Finding
-from dkv_harness.load.measurements.window import BY_LOCUST, STREAMS
+from dkv_harness.load.measurements.requirement import FAILURES, Finding, Term
+from dkv_harness.load.measurements.window import BY_LOCUST, STREAMS, Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
@@ -55,17 +55,14 @@ class Happened:
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
     """Judge a finished test. ``code_on_error`` is Locust's ``--exit-code-on-error``: 0 excuses failed requests."""
     measured = ledger.measured
-    window, waiting = deepcopy(measured.window), list[Request]()
-    for row, method, request in failures.open_requests(measured, happened.events, plan):
-        window.latencies.waiting(row.name, request.took_s, method)
-        waiting.append(request)
-        if request.code:
-            window.latencies.failed(row.name, request.code, method)
+    window, waiting = _with_open(measured, happened.events, plan)
     costs = table.rows(measured, waiting, happened.windows)
     if plan.finds_limit:
         findings = limit.findings(happened.steps, plan.terms)
     else:
         findings = requirement.judge(plan.terms, window.latencies, window.seconds, costs)
+        earlier = _missed_at_list_end(ledger, happened.events, plan)
+        findings = [earlier.get(finding.term, finding) if finding.held else finding for finding in findings]
     reasons = [*happened.troubles, *_of_events(measured, costs, happened, plan)]
     if any(reason.cause is Cause.USERS_STOPPED for reason in reasons):
         findings = [finding for finding in findings if finding.value is not None]
@@ -82,6 +79,27 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons.append(Reason(Cause.OWN_EXIT_CODE, f"it has set the exit code {happened.own_exit_code}"))
     verdict = Verdict(plan, window, reasons, findings, costs, happened.steps, happened.history, happened.lost_users_s)
     return replace(verdict, code_on_error=code_on_error, overtime_s=ledger.window.ended_s - window.ended_s)
+
+
+def _with_open(ledger: Ledger, events: Disturbances, plan: Plan) -> tuple[Window, list[Request]]:
+    """Return a copy of the ledger's window that counts the open requests too, and those requests."""
+    window, waiting = deepcopy(ledger.window), list[Request]()
+    for row, method, request in failures.open_requests(ledger, events, plan):
+        window.latencies.waiting(row.name, request.took_s, method)
+        waiting.append(request)
+        if request.code:
+            window.latencies.failed(row.name, request.code, method)
+    return window, waiting
+
+
+def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
+    """Return the terms on the whole test that were missed before the wait for answers, whose load dilutes shares."""
+    if ledger.at_list_end is None:
+        return {}
+    window, _ = _with_open(ledger.at_list_end, events, plan)
+    findings = requirement.judge([term for term in plan.terms if term.event is None], window.latencies, window.seconds)
+    missed = [finding for finding in findings if finding.value is not None and not finding.held]
+    return {finding.term: finding._replace(where=" when the list ended") for finding in missed}
 
 
 def _of_events(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
