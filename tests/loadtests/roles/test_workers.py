@@ -82,8 +82,8 @@ def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize(
     ("fate", "is_ending", "waited_s", "unfinished"),
-    [("quits", True, 9, ""), ("running", True, 32, "a"), ("missing", True, 9, "a"), ("missing", False, 9, "")],
-    ids=["is slow", "hangs", "dies in on_stop", "was dead before"],
+    [("quits", True, 9, ""), ("running", True, 32, "a"), ("missing", True, 32, "a"), ("missing", False, 9, "")],
+    ids=["is slow", "hangs", "is silent in on_stop", "was dead before"],
 )
 def test_a_master_hears_a_workers_ending_or_knows_that_it_has_not(
     monkeypatch: pytest.MonkeyPatch, fate: str, is_ending: bool, waited_s: int, unfinished: str
@@ -107,3 +107,25 @@ def test_a_master_hears_a_workers_ending_or_knows_that_it_has_not(
     listeners[workers.REPORT](SimpleNamespace(node_id="a", data={"is_ending": is_ending}))
     master.dismiss(stop_timeout_s=2)
     assert (clock.now_s, master.unfinished()) == (waited_s, set(unfinished))
+
+
+def test_a_master_that_quits_upon_a_message_still_hears_its_workers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.roles import workers
+    from gevent.pool import Group
+    from locust.runners import WorkerNode, WorkerNodes
+
+    def quit_upon_each_farewell() -> None:
+        while clients:
+            clients.popitem()
+            master.quit(lambda: unheard.append(master.unfinished()))
+
+    clients, unheard = WorkerNodes(), list[set[str]]()
+    clients.update({name: WorkerNode(name, "running") for name in "abc"})
+    runner = SimpleNamespace(clients=clients, client_listener=quit_upon_each_farewell, greenlet=Group())
+    runner.stop = runner.send_message = runner.register_message = lambda *_, **__: None
+    runner.environment = SimpleNamespace(stop_timeout=0)
+    monkeypatch.setattr(workers, "ENDING_S_MAX", 1)
+    master = workers.Workers(runner, lambda _: None)
+    runner.greenlet.spawn(runner.client_listener).get()
+    assert unheard == [set()]

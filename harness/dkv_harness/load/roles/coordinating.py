@@ -7,7 +7,7 @@ import math
 import sys
 import time
 from abc import abstractmethod
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum, auto
 from functools import partial
@@ -504,12 +504,7 @@ class MasterRun(CoordinatingRun):
         hooks.worker_report.add_listener(self.receive)
         hooks.worker_connect.add_listener(self._brief)
         runner = self.environment.runner
-        runner.quit = partial(self._quit, runner.quit)
-
-    def _quit(self, quit_runner: Callable[[], None]) -> None:
-        """Let the workers end and report, before Locust stops listening to them."""
-        self._workers.dismiss(self.environment.stop_timeout or 0)
-        quit_runner()
+        runner.quit = partial(self._workers.quit, runner.quit)
 
     def _reset_everywhere(self) -> None:
         super()._reset_everywhere()

@@ -78,6 +78,7 @@ class Workers:
         """For each worker: the time up to which its users are accounted for, as running or in ``lost_users_s``."""
         self._reported_s: dict[str, float] = {}
         self._quit_by_s: float | None = None
+        self._quits_under_way = 0
         self._dismissed: set[str] = set()
         self._ending: set[str] = set()
         """The workers that have begun to stop or to quit, and have yet to report how that went."""
@@ -149,6 +150,23 @@ class Workers:
         while monotonic() < until_s and any(self._answered.get(worker, -1) < question for worker in asked):
             gevent.sleep(POLL_S)
 
+    def quit(self, quit_runner: Callable[[], None]) -> None:
+        """Let the workers end and report, before Locust stops listening to them.
+
+        The listener of a message runs in the greenlet that hears the workers, so another must hear them while it waits.
+        """
+        runner = self._runner
+        if getattr(gevent.getcurrent(), "_run", None) == runner.client_listener:
+            if self._quits_under_way:
+                return
+            runner.greenlet.spawn(runner.client_listener)
+        self._quits_under_way += 1
+        try:
+            self.dismiss(runner.environment.stop_timeout or 0)
+            quit_runner()
+        finally:
+            self._quits_under_way -= 1
+
     def dismiss(self, stop_timeout_s: float) -> None:
         """Stop the test, tell the workers to quit, and wait until they have.
 
@@ -158,11 +176,14 @@ class Workers:
         if self._quit_by_s is None:
             self._quit_by_s, self._dismissed = monotonic() + ENDING_S_MAX + stop_timeout_s, self._alive()
             self._runner.send_message("quit")
-        while self._dismissed & self._alive() and monotonic() < self._quit_by_s:
+        while self.unfinished() and monotonic() < self._quit_by_s:
             gevent.sleep(POLL_S)
 
     def unfinished(self) -> set[str]:
-        """Return the workers that ``dismiss`` gave up on. One that was dead before has only lost its load."""
+        """Return the dismissed workers whose ending was not heard. One that was dead before has only lost its load.
+
+        One that falls silent while it ends may just be busy, since a listener that computes holds up the heartbeat.
+        """
         return self._dismissed & (self._alive() | self._ending.intersection(self._runner.clients))
 
     def _on_report(self, msg: Any, **_: Any) -> None:
