@@ -324,4 +324,5 @@ def test_a_frequent_route_that_its_users_give_up_has_not_recovered(
     for at_s, code in [*((number / 5, "") for number in range(successes)), (5.1, "HTTP_500"), *[(11, "")] * is_back]:
         worker.note(at_s, 0.01, "POST", name, code)
     ledger.add(json.loads(json.dumps(worker.take())))
-    assert judge(ledger, Happened(events=Disturbances(4.75, [5.5, 9.5])), Plan()).held is held
+    judged = judge(ledger, Happened(events=Disturbances(4.75, [5.5, 9.5])), Plan())
+    assert (judged.held, f"({name} never succeeded again)" in str(judged.reasons)) == (held, not held)

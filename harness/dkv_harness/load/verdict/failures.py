@@ -107,7 +107,7 @@ def lasting(ledger: Ledger, events: Disturbances, plan: Plan, chance: float = CH
         if counts and not _have_ended(failed_s := _of_last_change(sorted(counts), events), ledger.window, writes):
             reported += sum(counts[at_s] for at_s in failed_s)
         else:
-            reported += sum(counts.get(at_s, 0) for at_s in _given_up_at(ledger.window, writes, chance))
+            reported += sum(counts.get(at_s, 0) for at_s in {*_given_up_at(ledger.window, writes, chance).values()})
     return Count(reported, sum(at_s >= events.first_s for at_s in _unanswered_at(ledger, events, plan)))
 
 
@@ -137,7 +137,12 @@ def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool
     return max(answered_s.values(), default=0) - failed_s[-1] > max([ENDED_S_MIN, *gaps_s])
 
 
-def _given_up_at(window: Window, writes: bool, chance: float) -> set[float]:
+def given_up(window: Window) -> list[str]:
+    """Return the frequent names that have not come again since they failed."""
+    return sorted({name for writes in (False, True) for name in _given_up_at(window, writes, CHANCE_TO_FAIL)})
+
+
+def _given_up_at(window: Window, writes: bool, chance: float) -> dict[str, float]:
     """Return when each name last failed that used to succeed too often to have stayed away since then by ``chance``.
 
     Users that back off or stop make no more failures, although their route is dead. If a name came evenly, each of its
@@ -152,7 +157,7 @@ def _given_up_at(window: Window, writes: bool, chance: float) -> set[float]:
         if window.began_s <= answered_s.get(name, math.inf) < at_s < served_s
     }
     names = [name for name, share in shares.items() if share ** window.answered[name, writes] < chance / len(failed_s)]
-    return {round(failed_s[name], 1) for name in names}
+    return {name: round(failed_s[name], 1) for name in names}
 
 
 def _last_s(window: Window, writes: bool, *, has_failed: bool) -> dict[str, float]:

@@ -133,7 +133,10 @@ def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan
         waited = f", {before.unanswered:,} of them without an answer" if before.unanswered else ""
         yield Reason(Cause.FAILURES, f"{failed:,}{share} failed{when}{waited}; {ALLOW}")
     if failed := sum(lasting):
-        yield Reason(Cause.NO_RECOVERY, f"{failed:,} failed after an event, and the failures did not end; {ALLOW}")
+        name = next((f" ({name} never succeeded again)" for name in failures.given_up(ledger.window)), "")
+        yield Reason(
+            Cause.NO_RECOVERY, f"{failed:,} failed after an event, and the failures did not end{name}; {ALLOW}"
+        )
 
 
 def _are_allowed(failed: int, requests: int, plan: Plan) -> bool:
