@@ -233,6 +233,7 @@ class Watching:
         self._nodes, self._retry, self._rng = nodes, retry, rng
         self._probes = probes or Probes(nodes)
         self._deadline = now + first_s
+        self._unused_since: float | None = now
         self._asked_at, self._opened_before = now, nodes.watches_opened
         self._was_excluded = False
         nodes.watches.add(self)
@@ -258,6 +259,8 @@ class Watching:
         return self._opened_at is not None and now - self._opened_at >= WELL_S
 
     def next_step(self, now: float) -> Connect | Wait | Raise:
+        if self._unused_since is not None:  # An asynchronous watch may be read long after it was made.
+            self._deadline, self._unused_since = self._deadline + now - self._unused_since, None
         if self._survey is not None and self._nodes.follow_wipe(self._survey):
             self._survey, self._clusters_seen, self._must_wait = self._nodes.survey(), ClustersSeen(), False
         if strangers := self._clusters_seen.strangers(self._nodes.known, now):

@@ -98,7 +98,9 @@ async def test_a_watch_that_is_first_read_after_its_timeout_ends_without_an_erro
     async with AsyncClient(node.address, PATIENCE_S) as client:
         watch = client.watch(timeout=PATIENCE_S)
         watch._ends_at -= 3 * PATIENCE_S
+        watch._clock = lambda clock=watch._clock: clock() + 3 * PATIENCE_S
         assert [event async for event in watch] == []
+    assert float({name.lower(): text for name, text in node.seen[0].headers.items()}["x-dkv-timeout"]) >= 1
 
 
 @pytest.mark.slow
