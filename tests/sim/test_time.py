@@ -80,6 +80,7 @@ def test_a_new_leader_that_keeps_its_own_time_expires_that_key_early():
         test_a_key_of_a_restarted_leader_lives_its_time_under_the_next_leader()
 
 
+@pytest.mark.plain
 def test_an_idle_leader_appends_small_entries_while_its_checkpoints_want_them():
     stage = TimedStage()
     stage.set(A, "large")
