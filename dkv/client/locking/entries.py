@@ -37,11 +37,6 @@ class Entry:
     """Set while the caller has the grant, even if that was lost."""
 
 
-def _would_wait_for_itself(entry: Entry, holder: Entry) -> bool:
-    """Outside a block, one task may begin several calls of ``acquire`` that other tasks run and release."""
-    return holder.user is (entry.user if holder.is_block else entry.caller)
-
-
 class Entries:
     """The entries of one lock object in one process, in the order of their arrival."""
 
@@ -68,7 +63,7 @@ class Entries:
         """Append ``entry``, unless its caller is in the queue and would wait for itself. Returns whether it joined."""
         with self._mutex:
             first = self.first
-            if entry.caller in self._callers or (first and first.lease and _would_wait_for_itself(entry, first)):
+            if entry.caller in self._callers or (first and first.lease and first.user in (entry.caller, entry.user)):
                 return False
             if self._first_user is None:
                 self._first_user = entry.user

@@ -176,6 +176,7 @@ class _KeyLease:
 
     def __init__(self, registration: Registration, on_lost: Callable[[], None] | None, late_run: Run) -> None:
         self.key: str | None = registration.key
+        self.name = registration.key
         self.ttl_s, self.late_run = registration.ttl_s, late_run
         self._registration, self._on_lost = registration, on_lost
         self._is_failing = False

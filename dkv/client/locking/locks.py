@@ -29,9 +29,9 @@ from dkv.client.open_waits import Waits
 from dkv.client.requests import arguments
 from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import Call, Kind, Steps, json_body
-from dkv.client.requests.protocol import Garbage, Reply, Request, parser
+from dkv.client.requests.protocol import Garbage, Reply, Request, parse_refusal, parser
 from dkv.client.waits import Waiting, is_outage, log_warning
-from dkv.errors import BadArgument, ClientClosed, DkvError, Locked, LockLost, MethodNotAllowed
+from dkv.errors import BadArgument, ClientClosed, DkvError, Forbidden, Locked, LockLost, MethodNotAllowed
 from dkv.runtime import linux
 
 if TYPE_CHECKING:
@@ -133,7 +133,7 @@ def ask(name: str, id: str, ttl_s: float, wait_s: float, label: str, command_id:
 def renew(name: str, id: str, ttl_s: float, token: int) -> Call[GrantReply]:
     """Renew the lock. The request has no idempotency id, so each copy that arrives may count."""
     call = _call("PUT", name, {"id": id, "ttl": _seconds(ttl_s), "token": str(token)}, _parse_grant)
-    in_batch = {"name": name, "id": id, "ttl": ttl_s, "token": token}
+    in_batch = {"name": arguments.text("name", name), "id": id, "ttl": float(ttl_s), "token": token}
     return msgspec.structs.replace(call, kind=Kind.RENEWAL, value=in_batch)
 
 
@@ -147,7 +147,7 @@ def renew_several(renewals: list[Call[GrantReply]]) -> Call[list[GrantReply | Dk
         return [grant or LockLost("The lock has expired, or was revoked.") for grant in grants]
 
     def parse_refused(reply: Reply) -> list[GrantReply | DkvError] | None:
-        if reply.status not in _NO_BATCHES:
+        if reply.status not in _NO_BATCHES or isinstance(parse_refusal(reply).error, Forbidden):
             return None
         return [MethodNotAllowed("This address renews one lock at a time.") for _ in renewals]
 
@@ -390,7 +390,7 @@ class LockLease:
 
     def __init__(self, tenure: Tenure, on_lost: Callable[[], None], late_run: Run) -> None:
         self._tenure, self._on_lost = tenure, on_lost
-        self.ttl_s, self.late_run = tenure.terms.ttl_s, late_run
+        self.name, self.ttl_s, self.late_run = tenure.terms.name, tenure.terms.ttl_s, late_run
 
     def renewing(self) -> Steps:
         return self._tenure.renewing()

@@ -67,6 +67,11 @@ with commits of 5 ms.
 LOSS_CREW: Final = _Crew(WORKERS_MAX, 32, 0.05, is_batched=False)
 """For ``on_lost``, which is rare unless the whole cluster is away."""
 
+EARLY_SHARE: Final = 1 / 6
+"""A lock joins another lock's batch if it is due within this part of its time to live. So locks fall into step, and any
+number of them take two batches in a third of their time to live.
+"""
+
 LATE_SHARE: Final = 1 / 6
 LATE_S_MIN: Final = 0.25
 """A renewal is late after this part of the time to live, when half of that is left. Further copies follow at the same
@@ -96,6 +101,7 @@ class Lease(Protocol):
     """A lock or an ephemeral key. ``key`` is None for a lock. All times are on the clock of ``Renewals``."""
 
     key: str | None
+    name: str
     ttl_s: float
     late_run: Run
     """Sends the copy of a late renewal. Leases share a batch if theirs are equal."""
@@ -207,7 +213,7 @@ class Renewals:
                     self._runner = None
                     break
                 now = self._clock()
-                for lease in [lease for lease, at in self._due.items() if at <= now]:
+                for lease in self._due_by(now):
                     self._enqueue(lease, runner, now)
                 for lease in [lease for lease, at in self._late_at.items() if at <= now]:
                     self._enqueue_late(lease, runner, now)
@@ -219,8 +225,15 @@ class Renewals:
             self._alarm.acquire(timeout=max(0.0, min(self._wake_at - self._clock(), CLOCK_POLL_S)))
         runner.close()
 
+    def _due_by(self, now: float) -> list[Lease]:
+        due = [lease for lease, at in self._due.items() if at <= now]
+        if now >= self._single_locks_until and any(lease.key is None for lease in due):
+            locks = [(lease, at) for lease, at in self._due.items() if lease.key is None]
+            due += [lease for lease, at in locks if 0 < at - now < lease.ttl_s * EARLY_SHARE]
+        return due
+
     def _enqueue(self, lease: Lease, runner: Runner, now: float) -> None:
-        due_at = self._due[lease]
+        due_at = min(self._due[lease], now)
         self._due[lease] = ends_at = lease.ends_at()  # So a loss is noticed on time, however long the renewal takes.
         if ends_at <= now:
             self._due[lease] = math.inf
@@ -305,8 +318,8 @@ class Renewals:
 
 def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvError | None]]:
     """Renew leases of one kind in step, in batches. Yields each lease when it is done, with its error."""
-    # Rights go by prefix, so in the order of keys a batch with forbidden keys is split only a few times.
-    steps = {lease: lease.renewing() for lease in sorted(leases, key=lambda lease: lease.key or "")}
+    # Rights go by prefix, so in the order of names a batch with forbidden ones is split only a few times.
+    steps = {lease: lease.renewing() for lease in sorted(leases, key=lambda lease: lease.name)}
     results: dict[Lease, Any] = dict.fromkeys(steps)
     while results:
         asked: dict[Lease, Call[Any]] = {}

@@ -195,6 +195,27 @@ def test_locks_share_one_request_and_a_lost_one_ends_alone(node, pass_time):
         last.release()
 
 
+class Name(str):
+    pass
+
+
+def test_a_lock_that_is_soon_due_joins_a_batch(node, pass_time):
+    node.script, held = [KEPT] * 3 + [conftest.Answer(body={"renewed": [KEPT.body] * 2}), KEPT], []
+    with Client(node.address) as client:
+        for taken_at in (0.0, 90.0, 110.0):
+            pass_time(taken_at)
+            held.append(client.lock(Name(taken_at), ttl=600, timeout=0).acquire())
+        pass_time(200.0)
+        eventually(lambda: [each.held_until for each in held], [800, 800, 710])
+        for each in held:
+            each.release()
+
+
+def test_a_forbidden_lock_does_not_end_the_batches():
+    call = locks.renew_several([locks.renew(name, "me", 10, 7) for name in "ab"])
+    assert call.parse_refused(reply({"error": "No.", "code": "FORBIDDEN", "outcome": "not_applied"}, 403)) is None
+
+
 @pytest.mark.parametrize("status", [301, 403, 404, 405])
 def test_locks_are_renewed_one_by_one_where_a_batch_is_refused(node, pass_time, status):
     node.script = [KEPT, KEPT, conftest.Answer(status=status, body={}), KEPT]

@@ -225,6 +225,8 @@ async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it
             assert lock.token == token
             with pytest.raises(BadArgument, match="not reentrant"):
                 await lock.acquire()
+            with pytest.raises(BadArgument, match="not reentrant"):
+                await asyncio.wait_for(lock.acquire(), PATIENCE_S)
             if token > 1:
                 with pytest.raises(BadArgument, match="has not acquired"):
                     await asyncio.create_task(release_as_another_task())
