@@ -229,7 +229,7 @@ class Checkpointing:
         """Return the allowance for entries that the last checkpoint covers but that are still kept in the log. They do
         not count towards the next checkpoint.
         """
-        return self._tail_bytes + self._held_bytes if self.index else 0
+        return max(self._tail_bytes, self._header_bytes) + self._held_bytes if self.index else 0
 
     def _begin(self, applied_index: int, machine: StateMachine) -> None:
         header = CheckpointHeader(

@@ -185,6 +185,18 @@ def test_a_deleted_value_in_a_checkpoints_header_is_freed_after_small_entries(gr
     assert (stand.indexes, stand.checkpointing.is_writing) == ([LAST], is_freed)
 
 
+def test_the_two_entries_that_a_checkpoint_keeps_do_not_count_towards_the_next():
+    stand = Stand(checkpoint_bytes=1000, keep_bytes=0, last=LAST - 2)
+    for index in (LAST - 1, LAST):
+        stand.log.append(Entry(bytes(600), index, 1))
+    stand.log.set_commit_index(LAST)
+    stand.checkpoint()
+    for index, is_due in ((LAST + 1, False), (LAST + 2, True)):
+        stand.log.append(Entry(bytes(600), index, 1))
+        stand.step()
+        assert stand.checkpointing.is_writing == is_due
+
+
 def test_a_start_finishes_a_trim_and_cuts_no_more_than_that():
     stand = Stand(index=8, checkpoints=(8,), keep_entries=4)
     for _ in range(2):
