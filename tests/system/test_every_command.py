@@ -343,6 +343,11 @@ ROWS = {
         [{}, GOT, WRITTEN],
     ),
     "refused set": Row(("PUT", "/v1/kv/KEY?cas=0", "2"), BEFORE, "CAS_MISMATCH", setting(cas=0), "CAS_MISMATCH"),
+    "batch of renewals": Row(
+        ("POST", "/v1/locks", {"renew": [{"name": "KEY", "id": "me", "ttl": HOUR_S, "token": "TOKEN"}]}),
+        ("1", 1),
+        {"renewed": [GRANT | {"ttl": 1}]},
+    ),
     "refused lock": Row(("PUT", "/v1/locks/KEY?id=you&ttl=9", None), BEFORE, "LOCKED", try_lock, "LOCKED"),
     "wait": reading("/v1/wait/KEY", GOT, lambda c, key, _: c.wait(key), VALUE),
     "watch": Row(("GET", "/v1/watch?key=KEY", None), ("2", 0), EVENT, first_event, EVENT),
@@ -397,7 +402,7 @@ class Paths:
         else:
             old = self.admin.set(key, "1", ttl=9 * HOUR_S)
         if isinstance(caller, str):
-            text = json.dumps(forms_of(row.request)["alone"])
+            text = json.dumps(forms_of(row.request)["alone"]).replace('"TOKEN"', "TOKEN")
             request = json.loads(text.replace("KEY", key).replace("STEM", key[:-1]).replace("TOKEN", str(old)))
             answer = self.by_http(path, request, key, token)
         else:
