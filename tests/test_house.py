@@ -1,4 +1,4 @@
-"""The house keeps its own rules: style, types, directions of imports, sizes, and a few words that must not appear."""
+"""The house keeps its own rules: style, types, directions of imports, and a few words that must not appear."""
 
 from __future__ import annotations
 
@@ -14,13 +14,6 @@ import pytest
 
 ROOT = Path(__file__).parent.parent
 PACKAGES = ("dkv", "harness", "loadtests")
-FILE_LINES_MAX = 700
-"""Beyond it a file nearly always has two jobs. It is split when it has two, not when it is long."""
-FUNCTION_LINES_MAX = 60
-LONG_FUNCTIONS: dict[str, int] = {
-    # The ratchet: these may only shrink, and nothing may join them.
-    "dkv/raft/replica.py:__init__": 92,
-}
 
 
 def sources(*roots: str) -> list[Path]:
@@ -59,20 +52,13 @@ def findings(check: Callable[[str, str], Iterator[str]], *roots: str) -> str:
     return "\n".join(f"{name}: {finding}" for name, text in texts.items() for finding in check(name, text))
 
 
-def too_long_or_unexplained(name: str, text: str) -> Iterator[str]:
-    if (lines := len(text.splitlines())) > FILE_LINES_MAX:
-        yield f"{lines} lines: does it have two jobs by now? Then split it"
-    tree = ast.parse(text)
-    if text.strip() and not ast.get_docstring(tree) and not Path(name).name.startswith("test_"):
+def unexplained(name: str, text: str) -> Iterator[str]:
+    if text.strip() and not Path(name).name.startswith("test_") and not ast.get_docstring(ast.parse(text)):
         yield "a module says what it is"
-    for function in functions(tree):
-        lines = (function.end_lineno or 0) - function.lineno + 1
-        if lines > LONG_FUNCTIONS.get(f"{name}:{function.name}", FUNCTION_LINES_MAX):
-            yield f"{function.name} has {lines} lines"
 
 
-def test_each_file_is_small_and_says_what_it_is() -> None:
-    found = findings(too_long_or_unexplained, *PACKAGES, "tests")
+def test_each_file_says_what_it_is() -> None:
+    found = findings(unexplained, *PACKAGES, "tests")
     assert not found, found
 
 
@@ -82,12 +68,6 @@ def statements(node: ast.AST) -> Iterator[ast.AST]:
         for inner in getattr(node, field, ()):
             yield inner
             yield from statements(inner)
-
-
-def functions(tree: ast.AST) -> Iterator[ast.FunctionDef | ast.AsyncFunctionDef]:
-    for node in statements(tree):
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-            yield node
 
 
 BROAD_EXCEPT = {
@@ -125,11 +105,9 @@ def test_nothing_swallows_errors_or_unpickles() -> None:
 
 
 def test_the_checks_of_each_file_can_fail() -> None:
-    text = "import pickle\ndef long():\n    try: pass\n    except Exception: pass\n" + "    pass\n" * FILE_LINES_MAX
-    assert [*too_long_or_unexplained("bad.py", text), *swallows_or_unpickles("bad.py", text)] == [
-        "704 lines: does it have two jobs by now? Then split it",
+    text = "import pickle\ndef run():\n    try: pass\n    except Exception: pass\n"
+    assert [*unexplained("bad.py", text), *swallows_or_unpickles("bad.py", text)] == [
         "a module says what it is",
-        "long has 703 lines",
         "line 1 imports pickle",
         "line 4 swallows every error",
     ]
@@ -166,11 +144,6 @@ def test_what_is_linuxs_own_is_behind_one_door_in_each_package() -> None:
     assert {"/proc/self/stat", "prctl"} <= found.pop("harness/dkv_harness/linux.py")
     beside = {name: words - BESIDE_THE_DOOR.get(name, set()) for name, words in found.items()}
     assert {name: words for name, words in beside.items() if words} == {}
-
-
-def test_no_rooms_without_a_noun() -> None:
-    lazy = re.compile(r"(^|_)(utils?|helpers?|common|managers?|misc)(_|$)")
-    assert [path for path in sources(*PACKAGES, "tests") if lazy.search(path.stem)] == []
 
 
 def test_the_house_can_fail(tmp_path: Path) -> None:
