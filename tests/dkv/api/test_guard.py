@@ -118,6 +118,40 @@ async def test_prefixes_hold_on_every_way_to_a_key(start_edge, key, may):
                 assert allowed or len(edge.store.writes) == written
 
 
+def requests_with_several(keys):
+    """→ those that read all the keys, and those that write them all, with an item for each."""
+    fine = [{"cmd": "set", "key": "w/fine", "val": "1"}]
+
+    def commands(name, **more):
+        return [{"cmd": name, "key": key, **more} for key in keys]
+
+    def in_each_list(items):
+        return [("/", items), ("/v1/txn", {"then": items}), ("/v1/txn", {"then": fine, "else": items})]
+
+    compares = [{"key": key, "exists": False} for key in keys]
+    reads = [*in_each_list(commands("get")), ("/v1/txn", {"compare": compares, "then": fine, "else": fine})]
+    writes = [("/v1/locks", {"renew": [{"name": key, "id": "me", "ttl": 5, "token": 1} for key in keys]})]
+    writes.append(("/", commands("incr")))
+    for items in (commands("set", val="1"), commands("set", val="1", ttl=5), commands("delete")):
+        writes += in_each_list(items)
+    return reads, writes
+
+
+@pytest.mark.parametrize("place", range(3))
+async def test_rights_are_checked_for_every_item_of_a_request(start_edge, place):
+    async with start_edge(policy=policy()) as edge:
+        headers = {**await shop(edge), "Connection": "close"}
+        for key, may in (("w/a", (True, True)), ("r/a", (True, False)), ("x", (False, False))):
+            keys = ["w/1", "w/2"]
+            keys.insert(place, key)
+            for requests, is_allowed in zip(requests_with_several(keys), may, strict=True):
+                for path, body in requests:
+                    written = len(edge.store.writes)
+                    answer = await edge.ask("POST", path, body, **headers)
+                    assert answer.status == (200 if is_allowed else 403), (body, answer.body)
+                    assert is_allowed or len(edge.store.writes) == written, body
+
+
 async def test_the_next_page_of_somebody_else_opens_nothing(start_edge):
     async with start_edge(policy=policy()) as edge:
         headers = await shop(edge)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import itertools
+
 import pytest
 from multidict import CIMultiDict
 
@@ -92,3 +94,31 @@ def test_a_mark_is_renewed_only_while_nothing_is_in_doubt():
         after(MarkExpired(""), left_s=0.0)
     assert after(LeadershipLost("")).stamp is STAMP
     assert after(MarkExpired("")) is None
+
+
+def half_done():
+    """The error of a batch of which one group has applied its part."""
+    error = NoLeader("")
+    error.details["replies"] = [{"revision": 3}, {"code": NoLeader.code, "outcome": "not_applied"}]
+    return error
+
+
+ENDS = {"refused": NoLeader(""), "old mark": MarkExpired(""), "unknown": LeadershipLost(""), "half done": half_done()}
+
+
+@pytest.mark.parametrize("age_s", [0.0, 1.0, 4.0])
+def test_doubt_lasts_through_any_sequence_of_attempts(age_s):
+    for ends in itertools.product(ENDS, repeat=4):
+        repeats = Repeats(FORWARDS, lambda floor: 9)
+        stamp = STAMP
+        may_have_run = False
+        for end in ends:
+            exchange = request(stamp=stamp)
+            attempt = repeats.next_attempt(exchange, ENDS[end], age_s=age_s, left_s=1.0, expects_leader=True)
+            may_have_run |= end in ("unknown", "half done")
+            assert repeats.is_in_doubt is may_have_run, ends
+            if may_have_run:  # Only an answer ends the doubt, and under a new mark the write could run twice.
+                assert (attempt is None) if end == "old mark" else (attempt.stamp is stamp), ends
+            if attempt is None:
+                break
+            stamp = attempt.stamp
