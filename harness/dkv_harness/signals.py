@@ -7,13 +7,15 @@ not in a shell's background job, where SIGINT is ignored.
 
 from __future__ import annotations
 
-import asyncio
 import signal
 import sys
 import time
 from collections.abc import Callable, Coroutine
 from types import FrameType, TracebackType
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    import asyncio
 
 T = TypeVar("T")
 
@@ -55,6 +57,8 @@ def _interrupt(number: int, frame: FrameType | None) -> None:
 
 def run(work: Coroutine[Any, Any, T], loop_factory: Callable[[], asyncio.AbstractEventLoop] | None = None) -> T:
     """Run ``work`` on a new loop, as ``asyncio.run`` does. Raises KeyboardInterrupt if a signal ended it."""
+    import asyncio  # Most commands have no loop, and this import would be a fifth of their start.
+
     global _cancel
     tasks: list[asyncio.Task[Any]] = []
 

@@ -2,7 +2,7 @@
 
 An encrypted ("sealed") message is ``version u8 | nonce 12 | ciphertext | tag 16``. The key's size selects AES-128, -192
 or -256. All members send version 1. Version 0, which pads to blocks (PKCS #7), is only read. No other gossip module
-imports ``cryptography``.
+imports ``cryptography``, and this one only for a keyring, so that a node without a key starts sooner.
 """
 
 from __future__ import annotations
@@ -11,9 +11,6 @@ import base64
 import binascii
 import json
 from typing import Final
-
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from dkv.gossip.wire.limits import BadPacket, NotOurKey
 
@@ -36,10 +33,14 @@ class KeyringError(ValueError):
 class Keyring:
     """An immutable list of keys. The first is the primary key and encrypts; all of them are tried to decrypt."""
 
-    __slots__ = ("_ciphers", "keys")
+    __slots__ = ("_ciphers", "_wrong_key", "keys")
 
     def __init__(self, *keys: bytes) -> None:
         """Create a keyring, dropping duplicates. Raises ``KeyringError`` for no key, too many, or a wrong size."""
+        from cryptography.exceptions import InvalidTag
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        self._wrong_key: Final = InvalidTag
         self.keys: Final = tuple(dict.fromkeys(keys))
         if not self.keys:
             raise KeyringError("Empty primary key not allowed")
@@ -95,7 +96,7 @@ class Keyring:
         for cipher in self._ciphers:
             try:
                 plain = cipher.decrypt(nonce, ciphertext, associated)
-            except InvalidTag:
+            except self._wrong_key:
                 continue
             return _unpadded(plain) if version == _PADDED else plain
         raise NotOurKey("no key of ours opens it: not encrypted, by another key, for another label, or damaged")

@@ -6,7 +6,6 @@ towards their timeouts would give false alarms.
 
 from __future__ import annotations
 
-import asyncio
 import select
 import socket
 import threading
@@ -46,11 +45,15 @@ class AwakeClock:
 
     async def beat(self) -> None:
         """Read the clock every BEAT_S until cancelled, so that a gap can only mean that the process was suspended."""
+        import asyncio  # Commands that only wait for a deadline start without it.
+
         self()
         self.lost_s = 0.0
         while True:
             await asyncio.sleep(BEAT_S)
-            self()
+            import asyncio  # Commands that only wait for a deadline start without it.
+
+        self()
 
 
 class AwakeDeadline:

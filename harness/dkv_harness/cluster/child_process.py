@@ -7,12 +7,12 @@ parent as Refused.
 Invariant: a child ends soon after its parent, however the parent ends. A thread of the child watches for that. The
 kernel's parent-death signal would not do: it belongs to the thread that forked, and leaves no time to undo faults.
 
-The blocking methods wait in ``select.poll``, so under Locust they let gevent run its other greenlets.
+The blocking methods wait in ``select.poll``, so under Locust they let gevent run its other greenlets. Only the
+other methods import asyncio, which would be a fifth of the start of each command and child.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 import pkgutil
 import select
@@ -156,6 +156,8 @@ class ChildProcess:
 
     async def receive_async(self, kind: type[Message], timeout_s: float | None = None) -> Message:
         """Like ``receive``, on an event loop. After the first message, sending is left to ``drain``."""
+        import asyncio
+
         timeout_s, loop = self._timeout_s(timeout_s), asyncio.get_running_loop()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
@@ -168,6 +170,8 @@ class ChildProcess:
 
     async def drain(self) -> None:
         """Wait until all that was sent is in the pipe, or the child has ended. Only one task may wait at a time."""
+        import asyncio
+
         loop = asyncio.get_running_loop()
         while self._unsent:
             await _until_ready(self._input.fileno(), loop.add_writer, loop.remove_writer)
@@ -220,6 +224,8 @@ class ChildProcess:
 
 
 async def _until_ready(descriptor: int, add: Callable[..., object], remove: Callable[[int], object]) -> None:
+    import asyncio
+
     ready = asyncio.Event()
     add(descriptor, ready.set)
     try:

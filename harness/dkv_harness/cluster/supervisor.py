@@ -17,14 +17,13 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
 from dkv_harness import linux
 from dkv_harness.cluster import ports, roster
 from dkv_harness.cluster.control import LINE_BYTES_MAX
-from dkv_harness.cluster.process import Child
+from dkv_harness.cluster.node_process import Child
 from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
@@ -82,8 +81,9 @@ def _contacts(roster: Roster, node: Node) -> tuple[Node, ...]:
 
 GRACE_S = 10.0
 """The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
+FOUNDER_POLL_S = 0.05
 FOUNDER_LEAD_S = 0.7
-"""The head start of the first node of a new cluster. The other nodes could only wait for it during this time.
+"""The longest head start of the first node of a new cluster. Until it is ready, the other nodes could only wait.
 
 A node needs 0.7 s of processor time to start. With five nodes on two cores, this head start brings the first write to
 about 2 s (2.4 s with one of 0.5 s), and does not delay the last voter, at 4.7 s.
@@ -214,13 +214,18 @@ class Supervisor:
         await self._start({"names": [first]})
         is_new = not self._roster.founded
         if others and is_new:
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._done.wait(), FOUNDER_LEAD_S)
+            await self._wait_for_founder(first)
         for count, name in enumerate(others):
             if is_new and self._roster.system == "dkv":
                 await self._wait_few_joining(others[:count])
             if not self._done.is_set() and name in self._children:
                 await self._start({"names": [name]})
+
+    async def _wait_for_founder(self, name: str) -> None:
+        for _ in range(round(FOUNDER_LEAD_S / FOUNDER_POLL_S)):
+            if self._done.is_set() or self._run_dir.was_ready(name):
+                return
+            await asyncio.sleep(FOUNDER_POLL_S)
 
     async def _wait_few_joining(self, started: list[str]) -> None:
         for _ in range(round(JOINING_S / POLL_S)):
