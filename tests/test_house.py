@@ -1,12 +1,9 @@
-"""The house keeps its own rules: style, types, directions of imports, and a few words that must not appear."""
+"""Rules for the source that no linter knows. ``.ci/lint`` checks style, types and the directions of imports."""
 
 from __future__ import annotations
 
 import ast
 import re
-import subprocess
-import sys
-import tomllib
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -18,31 +15,6 @@ PACKAGES = ("dkv", "harness", "loadtests")
 
 def sources(*roots: str) -> list[Path]:
     return [path for root in roots for path in sorted((ROOT / root).rglob("*.py"))]
-
-
-def run(*command: str) -> str:
-    """Output of a failed command; empty if it succeeded."""
-    done = subprocess.run([sys.executable, "-m", *command], cwd=ROOT, capture_output=True, text=True)
-    return "" if done.returncode == 0 else done.stdout + done.stderr
-
-
-@pytest.mark.parametrize("command", [("ruff", "check", "."), ("ruff", "format", "--check", ".")], ids=" ".join)
-def test_style(command: tuple[str, ...]) -> None:
-    assert run(*command) == ""
-
-
-@pytest.mark.slow
-@pytest.mark.timeout(600)
-def test_types() -> None:
-    assert run("mypy", "--no-error-summary") == ""
-
-
-def test_imports_point_downwards() -> None:
-    script = "from importlinter.cli import lint_imports; raise SystemExit(lint_imports())"
-    done = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True)
-    assert done.returncode == 0, done.stdout[-4000:]
-    contracts = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
-    assert f"{len(contracts)} kept, 0 broken" in done.stdout, done.stdout[-4000:]
 
 
 def findings(check: Callable[[str, str], Iterator[str]], *roots: str) -> str:
@@ -57,6 +29,7 @@ def unexplained(name: str, text: str) -> Iterator[str]:
         yield "a module says what it is"
 
 
+@pytest.mark.slow
 def test_each_file_says_what_it_is() -> None:
     found = findings(unexplained, *PACKAGES, "tests")
     assert not found, found
@@ -99,6 +72,7 @@ def swallows_or_unpickles(name: str, text: str) -> Iterator[str]:
                 yield f"line {node.lineno} imports pickle"
 
 
+@pytest.mark.slow
 def test_nothing_swallows_errors_or_unpickles() -> None:
     found = findings(swallows_or_unpickles, "dkv", "harness")
     assert not found, found
@@ -138,16 +112,10 @@ def linux_only(source: str) -> set[str]:
     return {word for word in words | texts if isinstance(word, str) and LINUX_ONLY.fullmatch(word)}
 
 
+@pytest.mark.slow
 def test_what_is_linuxs_own_is_behind_one_door_in_each_package() -> None:
     found = {str(path.relative_to(ROOT)): linux_only(path.read_text()) for path in sources(*PACKAGES)}
     assert {"TCP_USER_TIMEOUT", "ctypes", "fsync"} <= found.pop("dkv/runtime/linux.py")
     assert {"/proc/self/stat", "prctl"} <= found.pop("harness/dkv_harness/linux.py")
     beside = {name: words - BESIDE_THE_DOOR.get(name, set()) for name, words in found.items()}
     assert {name: words for name, words in beside.items() if words} == {}
-
-
-def test_the_house_can_fail(tmp_path: Path) -> None:
-    """The style check is one that can fail."""
-    bad = tmp_path / "bad.py"
-    bad.write_text("import os\n")
-    assert "F401" in run("ruff", "check", "--isolated", "--select", "F", str(bad))

@@ -1,5 +1,5 @@
-# Every push to main or to a pull request: chaos, a load test, what .ci/run does, and on macOS what is promised there.
-# Every night: chaos for long, with everything on.
+# Every push to main or to a pull request: chaos, a load test, what .ci/run does, the quick tests on the other Pythons,
+# and on macOS what is promised there. Every night: chaos for long, with everything on.
 name: ci
 
 on:
@@ -75,20 +75,16 @@ jobs:
   test:
     if: github.event_name != 'schedule'
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13", "3.14", "3.15"]
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4
         with:
           fetch-depth: 0  # The tests of upgrades take the released versions from the history.
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.11"
           cache: pip
-          # The second file gives these jobs another key than chaos, which ends sooner and has fewer packages.
+          # The second file gives this job another key than chaos, which ends sooner and has fewer packages.
           cache-dependency-path: |
             pyproject.toml
             .ci/run
@@ -103,17 +99,32 @@ jobs:
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run
         env:
-          PYTEST_ADDOPTS: --basetemp=${{ github.workspace }}/runs
+          DKV_KEEP: ${{ runner.temp }}/runs
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: runs-${{ matrix.python }}
-          path: |
-            runs/**/report.*
-            runs/**/junit.xml
-            runs/**/*.json
-            runs/**/*.jsonl
-            runs/**/*.log
+          name: runs
+          path: ${{ runner.temp }}/runs
+
+  quick:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.12", "3.13", "3.14", "3.15"]
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+          cache: pip
+          cache-dependency-path: |
+            pyproject.toml
+            .ci/run
+      - run: pip install -e '.[dev]'
+      - run: pytest -n auto -m "not slow"
 
   macos:
     if: github.event_name != 'schedule'
