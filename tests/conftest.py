@@ -8,9 +8,10 @@ import os
 import re
 import shlex
 import signal
-import subprocess
 import sys
+import zlib
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,14 +19,12 @@ from dkv_harness.linux import processors
 from hypothesis import HealthCheck, settings
 
 import dkv
-from tests import loopback
+from tests import fork_server, loopback
 from tests.connection_errors import connection_errors, node_logs  # noqa: F401 - fixtures of every test
 
 ONE_WORKER = "slow"
 """The xdist group of the slow tests where the workers share their ports: two clusters must not meet on a port."""
 
-SLOW_IMPORT_S = 0.7
-"""The processor time of a node's imports on a core that one worker keeps 85 % busy."""
 WORKERS_MAX = 8
 """With more, the longest files decide the time, and each worker holds all tests in memory."""
 
@@ -36,16 +35,15 @@ settings.register_profile("dev", TIMELESS)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 
-def workers_for(cores: int, import_s: float) -> int:
-    """Tests wait for timers much of the time, so a quick core has room for two workers. A slow one has not."""
-    return max(2, min(WORKERS_MAX, 2 * cores, max(cores, round(cores * SLOW_IMPORT_S / import_s))))
+def workers_for(cores: int) -> int:
+    """Tests wait for timers a third of the time, so two cores have room for three workers."""
+    return max(2, min(WORKERS_MAX, cores * 3 // 2))
 
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers() -> int:
-    """The number for ``-n auto``. The first import may have to translate its sources, so the quickest counts."""
-    command = [sys.executable, "-c", "import time, dkv.node.node; print(time.process_time())"]
-    return workers_for(processors(), min(float(subprocess.check_output(command, timeout=120)) for _ in range(3)))
+    """The number for ``-n auto``."""
+    return workers_for(processors())
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -92,8 +90,21 @@ def pytest_collectstart() -> None:
     gc.disable()
 
 
+def files_in_turn(items: Sequence[pytest.Item]) -> list[Path]:
+    """The files with slow tests come first, so that no worker is left alone with a long one at the end.
+
+    A checksum mixes the folders, so that clusters, which wait much, run beside simulations, which never do.
+    """
+    slow = {item.path for item in items if item.get_closest_marker("slow")}
+    paths = sorted({item.path for item in items})
+    return sorted(paths, key=lambda path: (path not in slow, zlib.crc32(path.name.encode())))
+
+
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """The scheduler sees no markers. With ``loadgroup`` a worker reports groups, and the ids get ``@GROUP``."""
+    if hasattr(config, "workerinput"):
+        places = {path: place for place, path in enumerate(files_in_turn(items))}
+        items.sort(key=lambda item: places[item.path])
     if hasattr(config, "workerinput") and not config.workerinput["own_loopback"]:
         config.option.loadgroup = True
         for item in items:
@@ -115,6 +126,21 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
         pytest.skip("needs the plain form")
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> None:
+    fork_server.use(not item.get_closest_marker("real_starts"))
+
+
+def pytest_unconfigure() -> None:
+    fork_server.SERVER.close()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtestloop() -> None:
+    """A pytest that a test starts must not take this run's options: with ``--basetemp`` it would delete our files."""
+    os.environ.pop("PYTEST_ADDOPTS", None)
+
+
 @pytest.fixture(scope="module", autouse=True)
 def collect_garbage() -> Iterator[None]:
     """A socket or file that was left open warns when it is collected. That is to fail the file that left it open, and
@@ -125,7 +151,7 @@ def collect_garbage() -> Iterator[None]:
 
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
-    """Tests go file by file: a module's fixtures are made once, and xdist counts all scopes after each test.
+    """Tests go file by file, so that a module's fixtures are made once.
 
     Where the workers share their ports, all slow tests go to one worker, and the quick ones run beside them.
     """
@@ -135,4 +161,10 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
         def _split_scope(self, nodeid: str) -> str:
             return ONE_WORKER if nodeid.endswith(f"@{ONE_WORKER}") else nodeid.partition("::")[0]
 
+        def _pending_of(self, workload: dict[str, dict[str, bool]]) -> int:
+            for scope in [scope for scope, tests in workload.items() if all(tests.values())]:
+                del workload[scope]  # Otherwise xdist counts through all finished tests after each report.
+            return super()._pending_of(workload)
+
+    config.option.loadscopereorder = False
     return Scheduling(config, log)

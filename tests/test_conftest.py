@@ -16,16 +16,14 @@ from tests.conftest import workers_for
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parent.parent
-VARIABLES = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
+VARIABLES = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
 CONFTEST = "from tests.conftest import *\nloopback.way = lambda: None\n"
 TESTS = "import pytest\n@pytest.mark.slow\ndef test_slow(): pass\ndef test_quick(): pass\n"
 
 
-@pytest.mark.parametrize(
-    ("cores", "import_s", "workers"), [(2, 0.1, 4), (2, 0.5, 3), (2, 0.7, 2), (4, 5, 4), (1, 0.7, 2), (64, 0.3, 8)]
-)
-def test_only_quick_cores_get_more_than_one_worker_each(cores: int, import_s: float, workers: int) -> None:
-    assert workers_for(cores, import_s) == workers
+@pytest.mark.parametrize(("cores", "workers"), [(1, 2), (2, 3), (4, 6), (64, 8)])
+def test_there_are_more_workers_than_cores_up_to_a_limit(cores: int, workers: int) -> None:
+    assert workers_for(cores) == workers
 
 
 def test_slow_tests_of_all_files_go_to_one_worker(tmp_path: Path) -> None:
@@ -88,3 +86,11 @@ def test_an_error_of_a_connection_fails_its_test_or_for_a_process_its_file(tmp_p
         command, cwd=tmp_path, env=os.environ | VARIABLES, text=True, capture_output=True, check=False
     ).stdout
     assert re.findall(r"::(\w+) ERROR", output) == ["test_inside", "test_process"], output
+
+
+def test_a_pytest_within_a_test_does_not_inherit_the_options(tmp_path: Path) -> None:
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "test_1.py").write_text("import os\ndef test_it(): assert 'PYTEST_ADDOPTS' not in os.environ\n")
+    variables = os.environ | VARIABLES | {"PYTEST_ADDOPTS": "--basetemp=data"}
+    subprocess.run([sys.executable, "-m", "pytest"], cwd=tmp_path, env=variables, check=True)
+    assert (tmp_path / "data").is_dir()

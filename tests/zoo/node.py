@@ -15,8 +15,9 @@ from dkv.errors import VerdictExit
 
 def main() -> None:
     """Exit code 64 for a mutant that there is not; else dkv's own."""
-    gc.disable()  # The mutants import the whole node. These two lines make that as quick as in ``dkv serve``.
+    gc.disable()  # These two lines make the imports as quick as in ``dkv serve``.
     os.environ.setdefault("SSL_CERT_FILE", os.devnull)
+    import dkv.node.node  # noqa: F401 - all imports precede the patches, so a forked mutant is the same as a started one
     from tests.zoo.mutant import watching
     from tests.zoo.mutants import MUTANTS
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import inf
 
 from dkv.api.events import EventStream
-from dkv.watch import contact
+from dkv.watch import contact, sharded_feed
 from dkv.watch.feed import Feed
 from tests.zoo.mutant import Mutant, edit, put
 
@@ -32,7 +32,7 @@ WATCHES = (
     Mutant(
         "deaf-watch",
         "A node that is cut off keeps its streams open: its watchers hear of nothing until the network heals.",
-        (put(contact, "CUT_OFF_BEATS", inf),),
+        (put(contact, "CUT_OFF_BEATS", inf), put(sharded_feed, "CUT_OFF_BEATS", inf)),
         faults="isolate-follower",
         workload="watch",
     ),

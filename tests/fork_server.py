@@ -1,0 +1,322 @@
+"""Starts the tests' nodes, supervisors and commands by forking a process that has imported them already.
+
+Imports are nine tenths of such a start. While ``subprocess.Popen`` is ``ForkingPopen``, the command ``python -m NAME``
+for one of ``PROGRAMS`` goes to a *fork server*. All other commands, and all options that the server cannot honour,
+get a real start. So does everything in a test with the marker ``real_starts``, and everything outside Linux.
+
+Invariant: a forked process is its caller's child, and has the command line, environment, directory, descriptors,
+session, limits and namespaces that a real start would give it. So signals, exit codes and the parent-death signal
+are the kernel's own. For that the server forks twice, and the caller adopts the orphan as a subreaper (prctl(2)).
+
+Two things differ from a real start: all modules are imported, and the processes of one server share their hash seed.
+"""
+
+from __future__ import annotations
+
+import atexit
+import ctypes
+import gc
+import importlib
+import inspect
+import io
+import json
+import os
+import re
+import runpy
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Mapping
+from fcntl import F_DUPFD, fcntl
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from dkv_harness.cluster.process import die_with_parent
+
+from dkv.runtime.linux import call_libc
+
+ROOT = Path(__file__).parent.parent
+PARENT_PROGRAMS = ("dkv_harness", "dkv_harness.cluster.supervisor")
+"""The programs that start others. Each gets a server of its own, since only an ancestor can adopt a process."""
+PROGRAMS = (*PARENT_PROGRAMS, "dkv", "dkv_harness.cluster.child_process", "tests.zoo.node")
+IMPORTED = (
+    *("dkv.cli.main", "dkv.cli.keys", "dkv.node.process", "dkv.node.node"),
+    *("dkv_harness.cli.main", "dkv_harness.chaos.commands", "rich.console", "rich.table", "psutil"),
+)
+READ_AT_START = ("PYTHON", "LC_", "LANG", "TZ", "LD_")
+"""Prefixes of the variables that Python and libc read once, when they start."""
+ARGUMENTS_BYTES_MAX = 2048
+ENVIRONMENT_BYTES_MAX = 32_768
+"""The room that a server keeps for what ``/proc`` shows of a process. A node's command line has about 600 bytes."""
+MESSAGE_BYTES_MAX = 8 * ENVIRONMENT_BYTES_MAX
+DESCRIPTORS_MAX = 253
+"""Linux passes no more in one message."""
+PR_SET_CHILD_SUBREAPER = 36
+
+RealPopen = subprocess.Popen
+
+
+class Start(NamedTuple):
+    """A request to a server. ``numbers`` are those that the descriptors which come with it get in the new process."""
+
+    command: list[str]
+    environment: dict[str, str]
+    directory: str
+    numbers: list[int]
+    has_own_session: bool
+    dies_with_parent: bool
+
+
+def program_of(command: list[str]) -> str | None:
+    """The module that the command runs with this Python, or None."""
+    match command:
+        case [sys.executable, "-m", name, *_] | [sys.executable, "-P", "-m", name, *_]:
+            return name
+    return None
+
+
+def read_at_start(environment: Mapping[str, str]) -> dict[str, str]:
+    return {name: value for name, value in environment.items() if name.startswith(READ_AT_START)}
+
+
+def inherited() -> list[str]:
+    """What a child inherits from this thread, and a ``Start`` does not carry."""
+    thread = Path("/proc/thread-self")
+    status = re.findall(r"(?m)^(?:Umask|Uid|NSpgid|SigBlk|SigIgn|Cpus_allowed):.*", (thread / "status").read_text())
+    namespaces = [os.readlink(thread / "ns" / kind) for kind in ("net", "mnt", "user")]
+    return [*status, *namespaces, (thread / "limits").read_text(), (thread / "cgroup").read_text()]
+
+
+def as_in_proc(start: Start) -> tuple[bytes, bytes]:
+    """The command line and the environment, as the kernel keeps them."""
+    variables = (f"{name}={value}" for name, value in start.environment.items())
+    return os.fsencode("\0".join(start.command)), os.fsencode("\0".join(variables))
+
+
+# ---- in the caller
+
+
+class Server:
+    """The caller's end of its fork server. The server starts at its first use, and ends when this end is closed."""
+
+    def __init__(self) -> None:
+        self._variables = read_at_start(os.environ)
+        self._lock = threading.Lock()
+        self._link: socket.socket | None = None
+        self._inherited: list[str] = []
+        self._pid = 0
+
+    def can_start(self, start: Start) -> bool:
+        directory = Path(start.directory)
+        has_other_source = directory != ROOT and any((directory / name).exists() for name in ("dkv", "dkv_harness"))
+        arguments, environment = as_in_proc(start)
+        return (
+            program_of(start.command) in PROGRAMS
+            and read_at_start(start.environment) == self._variables
+            and directory.is_dir()
+            and not has_other_source
+            and len(arguments) < ARGUMENTS_BYTES_MAX
+            and len(environment) < ENVIRONMENT_BYTES_MAX
+            and len(start.numbers) < DESCRIPTORS_MAX
+        )
+
+    def fork(self, start: Start, descriptors: list[int]) -> int:
+        """Return the new child's pid, once the child is about to run its program."""
+        child, childs_end = socket.socketpair()
+        with self._lock, child:
+            if self._inherited != inherited():
+                self._launch()
+            call_libc("prctl", PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+            try:
+                with childs_end:
+                    socket.send_fds(self._link, [json.dumps(start).encode()], [childs_end.fileno(), *descriptors])
+                assert child.recv(1), "the fork server has ended"
+            finally:
+                call_libc("prctl", PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
+            child.send(b"%d" % os.getpid())
+            pid = child.recv(16)
+        assert pid, f"the forked process ended before it ran {start.command}"
+        return int(pid)
+
+    def _launch(self) -> None:
+        self.close()
+        link, servers_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        command = [sys.executable, "-P", __file__, " " * ARGUMENTS_BYTES_MAX]
+        # Without the system's certificates, as in ``dkv serve``: importing aiohttp would read them all.
+        environment = {**self._variables, "SSL_CERT_FILE": os.devnull, "ROOM": " " * ENVIRONMENT_BYTES_MAX}
+        with servers_end:
+            as_input = (os.POSIX_SPAWN_DUP2, servers_end.fileno(), 0)
+            self.attach(link, os.posix_spawn(sys.executable, command, environment, file_actions=[as_input]))
+
+    def attach(self, link: socket.socket, pid: int) -> None:
+        """Use a server that this thread has just started."""
+        self._link = link
+        self._pid = pid
+        self._inherited = inherited()
+
+    def close(self) -> None:
+        if self._link is not None:
+            self._link.close()
+            self._link = None
+            self._inherited = []
+            os.kill(self._pid, signal.SIGKILL)
+            os.waitpid(self._pid, 0)
+
+
+SERVER = Server()
+_EXECUTE_CHILD = inspect.signature(RealPopen._execute_child)
+_PIPES = ("p2cread", "p2cwrite", "c2pread", "c2pwrite", "errread", "errwrite")
+_LEFT_AT_DEFAULT = {"executable": None, "shell": False, "close_fds": True, "umask": -1, "process_group": -1}
+_LEFT_AT_DEFAULT |= {"uid": None, "gid": None, "gids": None}
+
+
+class ForkingPopen(RealPopen):
+    """A ``Popen`` that forks where it can. Its pipes, waits and signals are those of the base class."""
+
+    is_forked = False
+
+    def _execute_child(self, *arguments: Any) -> None:
+        given = _EXECUTE_CHILD.bind(self, *arguments).arguments
+        start = _start_of(given)
+        if start is None or not SERVER.can_start(start):
+            super()._execute_child(*arguments)
+            return
+        streams = (given["p2cread"], given["c2pwrite"], given["errwrite"])
+        descriptors = [number if stream == -1 else stream for number, stream in enumerate(streams)]
+        self.pid = SERVER.fork(start, [*descriptors, *given["pass_fds"]])
+        self.is_forked = True
+        self._child_created = True
+        self._close_pipe_fds(*(given[name] for name in _PIPES))
+
+
+def _start_of(given: Mapping[str, Any]) -> Start | None:
+    """Return the request for these arguments of ``Popen``, or None if a request cannot say all of them."""
+    prepare = given["preexec_fn"]
+    if prepare is not None and getattr(prepare, "__module__", "") != die_with_parent.__module__:
+        return None
+    if not isinstance(given["args"], list | tuple) or any(given[name] != to for name, to in _LEFT_AT_DEFAULT.items()):
+        return None
+    environment = os.environ if given["env"] is None else given["env"]
+    return Start(
+        command=[os.fsdecode(word) for word in given["args"]],
+        environment={os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()},
+        directory=os.path.abspath(given["cwd"] or "."),
+        numbers=[0, 1, 2, *given["pass_fds"]],
+        has_own_session=given["start_new_session"],
+        dies_with_parent=prepare is not None,
+    )
+
+
+def use(is_wanted: bool) -> None:
+    """Let ``subprocess`` fork from now on, or start really."""
+    subprocess.Popen = ForkingPopen if is_wanted and os.path.exists("/proc/thread-self/ns/net") else RealPopen
+
+
+# ---- in the server and its forks
+
+
+def _serve(link: socket.socket) -> Start:
+    """Serve until the caller is gone. Returns only in a new process, with what that process is to run."""
+    blocked = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())  # Those to the caller's process group.
+    with open(os.devnull, "r+b", buffering=0) as nothing:  # Whoever reads the caller's output waits for its end.
+        for number in range(3):
+            os.dup2(nothing.fileno(), number)
+    while True:
+        message, descriptors, _, _ = socket.recv_fds(link, MESSAGE_BYTES_MAX, DESCRIPTORS_MAX)
+        if not message:
+            os._exit(0)
+        if (parent_pid := os.fork()) == 0:
+            break
+        os.waitpid(parent_pid, 0)
+        os.write(descriptors[0], b".")  # The caller has adopted the new process.
+        for descriptor in descriptors:
+            os.close(descriptor)
+    if os.fork():
+        os._exit(0)
+    link.close()
+    signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+    return _become(Start(*json.loads(message)), descriptors)
+
+
+def _become(start: Start, received: list[int]) -> Start:
+    """Give this new process all that ``start`` asks for, and tell the caller its pid."""
+    first_free = max(start.numbers) + 1
+    caller, *descriptors = (_moved(descriptor, first_free) for descriptor in received)
+    caller_pid = int(os.read(caller, 16))
+    if start.has_own_session:
+        os.setsid()
+    if start.dies_with_parent:
+        die_with_parent(caller_pid)()
+    is_parent = program_of(start.command) in PARENT_PROGRAMS
+    use(is_parent)
+    if is_parent:
+        link, servers_end = socket.socketpair(type=socket.SOCK_SEQPACKET)
+        if (server_pid := os.fork()) == 0:
+            for descriptor in (link.detach(), caller, *descriptors):
+                os.close(descriptor)
+            return _serve(servers_end)
+        servers_end.close()
+        SERVER.attach(socket.socket(fileno=_moved(link.detach(), first_free)), server_pid)
+        atexit.register(SERVER.close)
+    for descriptor, number in zip(descriptors, start.numbers, strict=True):
+        os.dup2(descriptor, number)
+        os.close(descriptor)
+    os.chdir(start.directory)
+    os.environ.clear()
+    os.environ.update(start.environment)
+    _show_in_proc(start)
+    os.write(caller, b"%d" % os.getpid())
+    os.close(caller)
+    return start
+
+
+def _moved(descriptor: int, least: int) -> int:
+    moved = fcntl(descriptor, F_DUPFD, least)
+    os.set_inheritable(moved, False)
+    os.close(descriptor)
+    return moved
+
+
+def _show_in_proc(start: Start) -> None:
+    """Overwrite the server's command line and environment. Tests find processes that were left behind by these."""
+    fields = Path("/proc/self/stat").read_text().rpartition(")")[2].split()
+    bounds = [int(field) for field in fields[45:49]]  # proc(5): arg_start, arg_end, env_start, env_end
+    for content, first, end in zip(as_in_proc(start), bounds[::2], bounds[1::2], strict=True):
+        ctypes.memmove(first, content.ljust(end - first, b"\0"), end - first)
+
+
+def _reopen_streams() -> None:
+    """Python's streams remember what kind of file they were opened on."""
+    for number, name in enumerate(("stdin", "stdout", "stderr")):
+        old = getattr(sys, name)
+        buffering = 0 if number and old.write_through else -1
+        binary = open(number, "wb" if number else "rb", buffering, closefd=False)  # noqa: SIM115
+        getattr(binary, "raw", binary).name = old.name
+        by_line = name == "stderr" or binary.isatty()
+        new = io.TextIOWrapper(binary, old.encoding, old.errors, "\n", by_line, old.write_through)
+        setattr(sys, name, new)
+        setattr(sys, f"__{name}__", new)
+
+
+def _main() -> None:
+    gc.disable()
+    os.chdir("/")  # In the checkout, the testbed would settle on commands without -P.
+    for name in IMPORTED:
+        importlib.import_module(name)
+    gc.freeze()
+    start = _serve(socket.socket(fileno=os.dup(0)))
+    gc.enable()
+    _reopen_streams()
+    sys.orig_argv = start.command
+    sys.argv = start.command[start.command.index("-m") + 1 :]
+    if start.command[1] != "-P":
+        sys.path.insert(0, start.directory)
+    if not hasattr(sys.modules.get(sys.argv[0]), "__path__"):  # runpy warns of a module that is imported already.
+        sys.modules.pop(sys.argv[0], None)
+    runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+
+
+if __name__ == "__main__":
+    _main()
