@@ -20,7 +20,7 @@ RUN = ("bench", "--against", "none", "--only", "set 1c", "--rounds", "1", "--sec
 def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) -> None:
     """Beside the same dkv as another build, which is a peer like any other."""
     out, other = tmp_path / "result", tmp_path / "other"
-    shutil.copytree(Path(dkv.__file__).parent, other / "dkv", ignore=shutil.ignore_patterns("__pycache__"))
+    shutil.copytree(Path(dkv.__file__).parent, other / "dkv")
     done = harness.run("-o", "json", *RUN, "--build", str(other), "--out", str(out), "--port-offset", PORT_OFFSET)
     assert done.code == 0, done.out + done.err
     samples = {line["sample"]["system"]: line["sample"] for line in done.lines if "sample" in line}

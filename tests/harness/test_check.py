@@ -199,6 +199,7 @@ def test_from_the_standard_input(stale: Path) -> None:
     assert b"n4 returned v17 for key k3" in done.stdout
 
 
+@pytest.mark.slow
 def test_who_reads_only_the_first_line_gets_the_same_exit_code(valid: Path) -> None:
     command = [sys.executable, "-m", "dkv_harness", "check", *[str(valid)] * 3]
     reader, writer = os.pipe()

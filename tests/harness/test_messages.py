@@ -120,6 +120,7 @@ def flaws(path: Path) -> list[str]:
     return wrong
 
 
+@pytest.mark.slow
 def test_what_messages_advise_exists_and_they_end_once() -> None:
     found = [f"{path.relative_to(ROOT)}: {flaw}" for path in sorted(ROOT.rglob("*.py")) for flaw in flaws(path)]
     assert not found, "\n".join(found)

@@ -8,6 +8,8 @@ from pathlib import Path
 import pytest
 from dkv_harness.cluster.process import module_command
 
+pytestmark = pytest.mark.real_starts
+
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("module", "arguments"), [("dkv_harness", ("--help",)), ("dkv", ("--help",))])

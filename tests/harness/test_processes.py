@@ -18,7 +18,7 @@ from dkv_harness.cluster import ports, security
 from dkv.errors import VerbExit
 from tests.harness.command import FAKE_NODE, PORT_OFFSET, VERB_S, Harness
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 
 def until_gone(harness: Harness) -> list[psutil.Process]:

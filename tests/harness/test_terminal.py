@@ -116,6 +116,7 @@ def run(command: str, **environ: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("environ", ASCII, ids=str)
+@pytest.mark.slow
 def test_a_folder_whose_name_is_not_ascii(environ: dict[str, str], tmp_path: Path) -> None:
     done = run(f"dkv-harness --dir '{tmp_path}/Zoë' down", **environ)
     assert (done.returncode, done.stderr) == (0, "")

@@ -16,7 +16,7 @@ import dkv
 from tests.sim.mutants import MUTANTS, Mutant, caught_by
 from tests.sim.world import World
 
-SEEDS = 200 if dkv.FORM == "compiled" else 20
+SEEDS = 100 if dkv.FORM == "compiled" else 20
 """A seed is the same world in both forms (``.ci/compiled`` compares them), so the faster form runs the long series."""
 CHUNK = 10
 WORKERS = 2

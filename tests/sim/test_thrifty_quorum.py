@@ -33,6 +33,7 @@ def busy(ask=Stage.write, voters=(A, B, C), options=OPTIONS):
 
 @ASKS
 @pytest.mark.parametrize("voters", [(A, B, C), (A, B, C, D), (A, B, C, D, E)], ids=len)
+@pytest.mark.slow
 def test_most_rounds_go_to_a_bare_majority(ask, voters):
     stage = busy(ask, voters)
     sizes = [len(round_of(stage, ask)) for _ in range(130)]

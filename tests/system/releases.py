@@ -22,6 +22,8 @@ COMMITS = {
     "0.9.0.dev0+2": "2ee573c3c96483a31a5bea1e1488296ed798c3fc",
 }
 """Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
+_UNPACKED: dict[str, Path] = {}
+"""Version → its first folder. Later tests share that, or each would compile the sources again, which takes seconds."""
 
 
 def archive(version: str, directory: Path) -> Path:
@@ -47,9 +49,14 @@ def archive(version: str, directory: Path) -> Path:
 
 def unpacked(version: str, directory: Path) -> Path:
     """A folder in ``directory`` from which Python imports that version. Skips the test as ``archive`` does."""
+    folder = directory / version
+    if version in _UNPACKED and _UNPACKED[version].exists():
+        folder.symlink_to(_UNPACKED[version])
+        return folder
     with zipfile.ZipFile(archive(version, directory)) as package:
-        package.extractall(directory / version)
-    return directory / version
+        package.extractall(folder)
+    _UNPACKED[version] = folder
+    return folder
 
 
 def released(version: str, start: Start, directory: Path) -> Start:

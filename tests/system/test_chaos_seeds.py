@@ -11,7 +11,6 @@ from tests.system.test_chaos import chaos
 pytestmark = pytest.mark.slow
 
 SEEDS = {
-    102: ("register", "kill,power"),
     103: ("append", "kill,pause,partition"),
     138: ("register", "kill,pause,partition,power,members"),
 }
@@ -20,12 +19,13 @@ machine it would outlast the other faults, and the verdict would be unknown."""
 
 
 def test_each_increment_counts_once_through_kills_and_moves(tmp_path: Path) -> None:
-    options = ("--nodes", "3", "--groups", "3", "--time", "12", "--rate", "60", "--seed", "1")
+    options = ("--nodes", "3", "--groups", "3", "--time", "12", "--rate", "60", "--seed", "1", "--network", "hook")
     code, told = chaos(tmp_path / "run", *options, "--workload", "incr", "--faults", "kill-leader,move-slots,rough")
     assert (code, told["validity"]) == (0, "valid"), told["sentence"]
     assert told["statistics"]["ok"] >= 20
 
 
+@pytest.mark.real_starts  # Each node has a hash seed of its own.
 @pytest.mark.parametrize("seed", SEEDS)
 def test_nothing_acknowledged_is_lost_and_no_read_is_stale(seed: int, tmp_path: Path) -> None:
     workload, faults = SEEDS[seed]

@@ -27,7 +27,7 @@ from dkv_harness.systems import Adapter, Connection, Node, Version
 
 from tests.harness.command import PORT_OFFSET
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 PATIENCE_S = 60.0
 

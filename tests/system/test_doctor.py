@@ -11,7 +11,7 @@ from dkv_harness.disk import mounts
 from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.injectors import faketime, network_kernel, relay
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 TIMEOUT_S = 280.0
 

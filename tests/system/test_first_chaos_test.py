@@ -6,7 +6,7 @@ import pytest
 
 from tests.system.tutorial_reader import ROOT, Reader
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 PAGE = "harness/docs/first-chaos-test.md"
 

@@ -6,7 +6,11 @@ import pytest
 
 from tests.system.tutorial_reader import Reader
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(shutil.which("curl") is None, reason="no curl on PATH")]
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(shutil.which("curl") is None, reason="no curl on PATH"),
+    pytest.mark.real_starts,
+]
 
 
 def test_the_tutorial(tmp_path):

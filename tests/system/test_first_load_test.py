@@ -12,6 +12,8 @@ from tests.system.test_locust_verdicts import SHOP, wait
 from tests.system.testbed import PATIENCE_S
 from tests.system.tutorial_reader import Reader, Step, assert_shown
 
+pytestmark = pytest.mark.real_starts
+
 RATE_PER_S = 20
 SHORTER = f"dkv-rate = {RATE_PER_S}\ndkv-event-time = 0.5\ndkv-step-time = 0.5\n"
 """For ``locust.conf``: the page's commands stay as they are, but take little time and suit any machine."""

@@ -16,7 +16,7 @@ from dkv_harness.cli.bench import LOADTESTS
 from tests.system.processes import eventually
 from tests.system.testbed import PATIENCE_S
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 
 @pytest.fixture(autouse=True)

@@ -18,7 +18,7 @@ import pytest
 
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 
 def test_one_node_keeps_its_data_and_its_identity(start: Start, tmp_path: Path) -> None:

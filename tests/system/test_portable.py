@@ -20,7 +20,7 @@ from tests.harness.command import FAKE_NODE, PORT_OFFSET, Harness
 from tests.harness.test_processes import foreground, until_gone, until_serving
 from tests.system.test_chaos import TIMEOUT_S, chaos
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 ROOT = Path(__file__).parents[2]
 THEIRS = """

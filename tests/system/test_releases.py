@@ -12,6 +12,7 @@ from tests.system.releases import COMMITS, archive, unpacked
 
 
 @pytest.mark.parametrize("version", COMMITS)
+@pytest.mark.slow
 def test_each_commit_is_of_its_version(tmp_path: Path, version: str) -> None:
     public = version.partition("+")[0]
     assert f'__version__ = "{public}"' in (unpacked(version, tmp_path) / "dkv" / "__init__.py").read_text()

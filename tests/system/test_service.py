@@ -16,7 +16,7 @@ from dkv.runtime.reload_signals import SIGNALS
 from tests.dkv.node.test_systemd import Systemd
 from tests.system.processes import PATIENCE_S, Start, cluster, eventually
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 SIGNALLED_AT_IMPORT = """
 import os, signal, sys

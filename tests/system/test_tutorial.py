@@ -22,7 +22,7 @@ from dkv_harness.pytest_plugin import MakeCluster
 
 from tests.harness.command import PORT_OFFSET
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 TUTORIAL = Path(__file__).parents[2] / "harness" / "docs" / "tutorial"
 SYSTEM = "tiny_adapter:Tiny"
@@ -53,6 +53,7 @@ def test_the_planted_bug_is_found(planted: Path, monkeypatch: pytest.MonkeyPatch
     assert "returned nothing for key colour although green" in done.stdout, done.stdout
 
 
+@pytest.mark.root
 def test_a_power_loss_finds_the_forgotten_fsync(mended: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if reason := mounts.obstacle():
         pytest.skip(f"no disk faults from outside here: {reason}")
@@ -77,7 +78,7 @@ def test_the_mended_store_passes_and_seeds_are_not_run_twice(mended: Path) -> No
 
 
 def test_locust_starts_it_and_leaves_out_what_it_lacks(mended: Path) -> None:
-    flags = f"--dkv-system {SYSTEM} --dkv-nodes 1 --headless -u 6 -r 6 -t 2s --stop-timeout 30 --json"
+    flags = f"--dkv-system {SYSTEM} --dkv-nodes 1 --dkv-keys 50 --headless -u 6 -r 6 -t 2s --stop-timeout 30 --json"
     done = python(mended, "locust", "-f", str(LOADTESTS), *flags.split())
     assert done.returncode == 0, done.stderr
     assert {row["name"]: row["num_failures"] for row in json.loads(done.stdout)} == {"kv:get": 0, "kv:set": 0}

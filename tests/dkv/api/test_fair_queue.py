@@ -118,6 +118,7 @@ def test_cheap_requests_narrow_the_window_for_a_while():
     ],
     ids=["batch", "txn", "value", "get", "page", "short page", "get in a batch", "get in a txn"],
 )
+@pytest.mark.slow
 async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(start_edge, request_, caplog):
     clock = standing_clock()
     async with start_edge(clock=clock, limits=Limits(in_flight_body_bytes_max=8_000_000)) as edge:

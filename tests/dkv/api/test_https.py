@@ -37,6 +37,7 @@ def pki(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@pytest.mark.slow
 async def test_values_of_all_sizes_and_their_events(start_edge, inside, pki, version):
     context = pki.trusting()
     context.maximum_version = version
@@ -83,6 +84,7 @@ async def test_redirects_keep_the_scheme_and_forwarding_is_encrypted(start_edge,
         ("another authority's", "no authority", "does not know the authority"),
     ],
 )
+@pytest.mark.slow
 async def test_client_and_node_say_why_there_is_no_connection(start_edge, pki, caplog, how, found, told):
     certificates = pki.spoiled("n1", how)
     async with start_edge(certificates=certificates) as edge, AsyncClient(edge.rest, 60, retry=ONCE, ca=pki.ca) as aio:
@@ -98,6 +100,7 @@ async def test_client_and_node_say_why_there_is_no_connection(start_edge, pki, c
 
 
 @pytest.mark.parametrize("plain_peers", [False, True])
+@pytest.mark.slow
 async def test_a_node_falls_back_to_plain_http_only_if_told_so(start_edge, pki, plain_peers):
     clock = MonotonicClock()
     calls = PeerCalls(clock, Egress(certificates=pki.of("n2", plain_peers=plain_peers)))
@@ -165,6 +168,7 @@ async def test_both_clients_and_other_nodes_believe_an_intermediate_alone(start_
         await calls.close()
 
 
+@pytest.mark.slow
 async def test_a_running_client_takes_up_a_changed_file_of_authorities(start_edge, inside, pki, tmp_path, monkeypatch):
     other, file = Pki(tmp_path / "other"), tmp_path / "trusted.pem"
     file.write_bytes(other.ca.read_bytes())
@@ -196,6 +200,7 @@ async def test_a_name_may_end_in_a_dot(start_edge, pki, monkeypatch):
 
 
 @pytest.mark.parametrize(("has_tls", "plain_peers"), [(True, False), (False, True), (False, False)])
+@pytest.mark.slow
 async def test_a_relay_dials_as_the_other_calls_of_a_node_do(start_edge, inside, pki, has_tls, plain_peers):
     egress = Egress(certificates=pki.of("n2", plain_peers=plain_peers))
     async with start_edge(Watched(inside), certificates=pki.of("n1") if has_tls else None) as edge:

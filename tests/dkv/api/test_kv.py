@@ -415,6 +415,7 @@ async def test_a_key_of_4096_bytes_fits_into_a_url(start_edge: Any, letter: str,
 
 
 @pytest.mark.parametrize("limit", [2**20, 1_500_000])
+@pytest.mark.slow
 async def test_a_refusal_for_size_names_the_limit_in_force(start_edge: Any, limit: int) -> None:
     def put(size: int) -> dict[str, str]:
         return {"cmd": "set", "key": f"k{size}", "val": "v" * size}

@@ -115,6 +115,7 @@ async def _outcome(asking: Any) -> str:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_connections_beyond_the_limit_are_told_so_and_places_come_back(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1)) as edge:
         first = await asyncio.open_connection("127.0.0.1", edge.port)
@@ -170,6 +171,7 @@ async def test_a_full_node_is_seen_and_managed_through_a_reserve_that_nobody_kee
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_neither_a_burst_of_clients_nor_a_slow_body_keeps_a_probe_out(start_edge: Any) -> None:
     async with start_edge(limits=Limits(connections_max=1, body_timeout_s=3600)) as edge:
         with closing((await asyncio.open_connection("127.0.0.1", edge.port))[1]):
@@ -194,6 +196,7 @@ async def test_no_probe_waits_for_an_election_in_the_reserve(start_edge: Any) ->
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_reply_that_is_not_read_gives_its_place_in_the_reserve_back(start_edge, monkeypatch) -> None:
     def free(places: Places, is_reserved: bool) -> None:
         real_free(places, is_reserved)

@@ -128,6 +128,7 @@ async def test_a_waiter_outlives_its_mark_and_a_delayed_copy_takes_nothing(start
         assert (copies[0][0].op, holder(leader)) == (Op.LOCK, None)
 
 
+@pytest.mark.slow
 async def test_a_waiter_behind_a_silent_leader_has_less_than_a_further_second(start_edge):
     async with pair(start_edge, clock=MonotonicClock()) as (leader, follower):
         leader.gate = asyncio.Event()

@@ -98,6 +98,7 @@ def visit(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(10))
+@pytest.mark.slow
 async def test_each_hears_its_own_bytes_however_records_are_cut_and_mixed(visit, seed):
     rng, visitors = random.Random(seed), await visit(5)
     sent = dict.fromkeys(visitors, b"")

@@ -348,6 +348,7 @@ def test_an_interrupted_read_ends_as_shells_expect(node: Any) -> None:
 
 
 @pytest.mark.parametrize("words", ["--help", "--version", "get --help", "serve --help"])
+@pytest.mark.slow
 def test_help_that_cannot_be_written_is_told_in_one_line(words: str) -> None:
     with Path("/dev/full").open("wb") as full:
         command = [sys.executable, "-m", "dkv", *words.split()]
@@ -382,6 +383,7 @@ def test_a_value_on_screen_is_text(node: Any) -> None:
     assert on_screen(node, "get", "k") == ["v"]
 
 
+@pytest.mark.slow
 def test_a_table_on_a_narrow_screen_keeps_addresses_whole_and_lines_up(node: Any) -> None:
     names = ("n1", "日本", "e\u0301te\u0301", "\x1b[2J")
     members = [

@@ -311,6 +311,7 @@ def test_a_killed_recovery_of_a_damaged_directory_can_be_repeated(file_format, t
 
 @pytest.mark.parametrize("name", ["level-3", "level-5-sharded"])
 @pytest.mark.parametrize("group", [1, 2])
+@pytest.mark.slow
 def test_a_sharded_cluster_keeps_the_groups_that_are_whole(name, group, tmp_path):
     unpack(KEPT / f"{name}.tar.xz", tmp_path)
     whole = answer("restore", tmp_path / "n1", "--data-dir", tmp_path / "whole")

@@ -59,6 +59,7 @@ def test_equal_nodes_share_the_reads_and_get_hardly_an_extra_request(delay_s):
 
 @pytest.mark.parametrize("delay_s", [math.inf, 0.2, 0.03])
 @pytest.mark.parametrize("seed", range(2))
+@pytest.mark.slow
 def test_a_bad_follower_is_avoided_and_gets_its_reads_back(seed, delay_s):
     cluster = Cluster(seed)
     took_s = under_load(cluster, (0.5, delay(cluster, delay_s, B)), (2.0, delay(cluster, 0.002, B)), seconds=5)
@@ -70,6 +71,7 @@ def test_a_bad_follower_is_avoided_and_gets_its_reads_back(seed, delay_s):
 @pytest.mark.parametrize("rate", [2, 600])
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("invites", [False, True])
+@pytest.mark.slow
 def test_a_paused_leader_costs_little_more_than_the_election(seed, rate, invites):
     cluster = Cluster(seed)
     cluster.invites = invites
@@ -280,6 +282,7 @@ MUTANTS = {
 
 @pytest.mark.plain
 @pytest.mark.parametrize("name", MUTANTS)
+@pytest.mark.slow
 def test_each_rule_of_second_requests_is_needed(name):
     finding, *patches = MUTANTS[name]
     with Mutant(name, name, tuple(patches)).applied(), pytest.raises(AssertionError, match=finding):

@@ -57,6 +57,7 @@ async def test_a_member_that_cannot_start_leaves_nothing_behind(tmp_path: Path) 
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_members_find_each_other_change_their_tags_and_leave(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
@@ -84,6 +85,7 @@ async def test_members_find_each_other_change_their_tags_and_leave(tmp_path: Pat
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_who_is_restarted_rejoins_alone_and_who_left_does_not(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)
@@ -106,6 +108,7 @@ async def test_who_is_restarted_rejoins_alone_and_who_left_does_not(tmp_path: Pa
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_two_sides_that_restart_while_they_are_cut_off_find_each_other_again(tmp_path: Path) -> None:
     """Serf's snapshot forgets who failed: each side would call only its own, and gossip stay two clusters for ever."""
     async with world(tmp_path) as made:
@@ -134,6 +137,7 @@ async def test_a_seed_that_comes_late_is_found(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_cut_link_is_silence_and_heals(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         faults = LinkFaults(random.Random(1))
@@ -149,6 +153,7 @@ async def test_a_cut_link_is_silence_and_heals(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_clock_that_jumps_ends_nobody(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         clock = FaultyClock(MonotonicClock())

@@ -71,6 +71,7 @@ def test_streams_without_an_end(data: bytes) -> None:
         lzw_decompress(data, 1000)
 
 
+@pytest.mark.slow
 def test_a_bomb_goes_off_at_the_limit() -> None:
     bomb = lzw_compress(bytes(3_000_000))
     assert len(bomb) < 4_000

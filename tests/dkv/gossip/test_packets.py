@@ -163,20 +163,22 @@ def peak_bytes(data: bytes) -> int:
 
 
 BOMBS = {
-    "compressed zeroes": compress(bytes(3_000_000)),
-    "many of them": loose_compound([compress(bytes(100_000))] * 90),
-    "compressed twice": compress(compress(bytes(60_000)) + bytes(3_000_000)),
-    "a struct of four thousand million fields": b"\x00\xdf\xff\xff\xff\xff" + b"\xa0\xc0" * 30_000,
-    "lists in lists": b"\x02\x81\xa1x" + b"\xdc\xff\xff" * 20_000,
-    "lists of one in lists of one": b"\x02\x81\xa1x" + b"\x91" * 60_000 + b"\xc0",
-    "a text of four gigabytes": b"\x02\x81\xa5SeqNo\xdb\xff\xff\xff\xff",
-    "compressed lists of nothing": compress(b"\x02\x81\xa1x\xdd\x00\x00\xff\x00" + b"\x90" * 60_000),
+    "compressed zeroes": lambda: compress(bytes(3_000_000)),
+    "many of them": lambda: loose_compound([compress(bytes(100_000))] * 90),
+    "compressed twice": lambda: compress(compress(bytes(60_000)) + bytes(3_000_000)),
+    "a struct of four thousand million fields": lambda: b"\x00\xdf\xff\xff\xff\xff" + b"\xa0\xc0" * 30_000,
+    "lists in lists": lambda: b"\x02\x81\xa1x" + b"\xdc\xff\xff" * 20_000,
+    "lists of one in lists of one": lambda: b"\x02\x81\xa1x" + b"\x91" * 60_000 + b"\xc0",
+    "a text of four gigabytes": lambda: b"\x02\x81\xa5SeqNo\xdb\xff\xff\xff\xff",
+    "compressed lists of nothing": lambda: compress(b"\x02\x81\xa1x\xdd\x00\x00\xff\x00" + b"\x90" * 60_000),
 }
+"""Functions, because making the data takes a second, and every worker collects every test."""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("data", BOMBS.values(), ids=BOMBS)
-def test_bombs_cost_what_they_are_not_what_they_claim(data: bytes) -> None:
+@pytest.mark.parametrize("make", BOMBS.values(), ids=BOMBS)
+def test_bombs_cost_what_they_are_not_what_they_claim(make) -> None:
+    data = make()
     assert len(data) <= DATAGRAM_BYTES_MAX
     # The bytes allowed, a table of LZW strings of theirs, and slack for Python's own objects.
     assert peak_bytes(data) < 64 * UNWRAPPED_BYTES_MAX

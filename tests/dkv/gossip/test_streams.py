@@ -155,12 +155,17 @@ def test_a_compression_inside_a_compression() -> None:
 
 
 ENDLESS = {
-    "a text that never ends": b"\x06\x81\xa1x\xdb\xff\xff\xff\xff" + b"\0" * 2 * STREAM_BYTES_MAX,
-    "a compressed text that never ends": b"\x09\x81\xa3Buf\xdb\xff\xff\xff\xff" + b"\0" * 2 * COMPRESSED_BYTES_MAX,
-    "a struct of unknown fields": b"\x06\x81\xa1x\xdd\x00\x30\x00\x00" + b"\xc0" * 0x30_0000,
-    "more compressed than is read": b"\x09" + msgpack.fields({"Buf": msgpack.raw(b"\0" * 2 * COMPRESSED_BYTES_MAX)}),
-    "a bomb": b"\x09" + msgpack.fields({"Buf": msgpack.raw(lzw_compress(bytes(2 * STREAM_BYTES_MAX)))}),
+    "a text that never ends": lambda: b"\x06\x81\xa1x\xdb\xff\xff\xff\xff" + b"\0" * 2 * STREAM_BYTES_MAX,
+    "a compressed text that never ends": lambda: (
+        b"\x09\x81\xa3Buf\xdb\xff\xff\xff\xff" + b"\0" * 2 * COMPRESSED_BYTES_MAX
+    ),
+    "a struct of unknown fields": lambda: b"\x06\x81\xa1x\xdd\x00\x30\x00\x00" + b"\xc0" * 0x30_0000,
+    "more compressed than is read": lambda: (
+        b"\x09" + msgpack.fields({"Buf": msgpack.raw(b"\0" * 2 * COMPRESSED_BYTES_MAX)})
+    ),
+    "a bomb": lambda: b"\x09" + msgpack.fields({"Buf": msgpack.raw(lzw_compress(bytes(2 * STREAM_BYTES_MAX)))}),
 }
+"""Functions, because making the data takes a second, and every worker collects every test."""
 
 
 def feed_all(reader: StreamReader, data: bytes) -> None:
@@ -169,8 +174,9 @@ def feed_all(reader: StreamReader, data: bytes) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("data", ENDLESS.values(), ids=ENDLESS)
-def test_endless_messages_end_at_the_limit(data: bytes) -> None:
+@pytest.mark.parametrize("make", ENDLESS.values(), ids=ENDLESS)
+def test_endless_messages_end_at_the_limit(make) -> None:
+    data = make()
     reader = StreamReader(dialling=False)
     tracemalloc.start()
     try:

@@ -138,6 +138,7 @@ async def test_a_long_cut_costs_the_links_in_silence_and_no_new_ones_come_about(
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_peer_that_dies_beyond_a_cut_is_not_missed_before_the_heal(pair) -> None:
     pair = await pair()
     await pair.up()

@@ -39,6 +39,7 @@ async def test_frames_arrive_and_a_dead_peer_is_noticed(net, pki):
         ("another node's", "and not for n2", "WRONG_NAME"),
     ],
 )
+@pytest.mark.slow
 async def test_both_sides_log_why_a_certificate_is_refused(net, pki, caplog, how, found, told, bad_side_dials):
     good, bad = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=pki.spoiled("n2", how))
     dialler, acceptor = (bad, good) if bad_side_dials else (good, bad)

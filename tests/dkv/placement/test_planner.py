@@ -210,6 +210,7 @@ def test_large_slots_move_a_few_at_a_time():
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.slow
 def test_hot_slots_are_spread_and_then_rest(seed):
     cluster, rng = Cluster(5), random.Random(seed)
     for rank in range(1, 2000):
@@ -285,6 +286,7 @@ def test_groups_only_grow_and_flags_undo_nothing():
 
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])
+@pytest.mark.slow
 def test_each_node_leads_one_group_with_slots_as_nodes_come_and_go(replicas):
     cluster = Cluster(1, PER_NODE, replicas)
     for nodes in (1, 2, 3, 4, 5, 7, 9, 8, 4, 3, 6):

@@ -79,6 +79,7 @@ def test_a_learner_is_not_given_up_while_it_pulls_a_snapshot():
     assert added.succeeded
 
 
+@pytest.mark.slow
 def test_no_more_is_kept_than_the_limit():
     stage = returning(catch_up_bytes=100_000)
     stage.isolate(C)

@@ -19,6 +19,7 @@ FOLLOWER, CANDIDATE = 0, 1
 
 
 @pytest.mark.parametrize("module", ["dkv.raft.pysyncobj_engine", "dkv_harness.systems.pysyncobj"])
+@pytest.mark.slow
 def test_importing_the_library_leaves_the_socket_module_whole(module):
     code = f"import socket, {module}; print(socket.inet_ntop(socket.AF_INET, bytes(4)))"
     assert subprocess.check_output([sys.executable, "-c", code], text=True, timeout=60) == "0.0.0.0\n"

@@ -115,6 +115,7 @@ def test_tokens_are_read_in_any_encoding(encoding: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["n1.pem", "n1-key.pem", "ca.pem"])
+@pytest.mark.slow
 def test_a_pem_file_may_have_a_byte_order_mark_and_utf_16_is_named(home: Path, name: str) -> None:
     dkv("certs", home, "n1")
     files, text = (home / "n1.pem", home / "n1-key.pem", home / "ca.pem"), (home / name).read_text()

@@ -289,6 +289,7 @@ def test_each_key_is_heard_once_and_in_order(seed: int, monkeypatch: pytest.Monk
         (Merge, "first_kept", lambda self, cursor: cursor),
     ],
 )
+@pytest.mark.slow
 def test_the_worlds_notice_a_rule_that_is_left_out(
     owner: object, name: str, broken: object, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -66,9 +66,12 @@ def sample(rng: Random, system: str, cell: Cell, round_: int, luck: float = 1.0,
     rate = min(rate, cell.offered_per_s) if cell.offered_per_s else rate
     histogram = HdrHistogram(1, 120_000_000, 3)
     typical_us = 1e6 * cell.connections / rate / (20 if cell.offered_per_s else 1)
-    for _ in range(150):
-        histogram.record_value(round(typical_us * math.exp(rng.gauss(0, 0.35)) + (rng.random() < 0.006) * 9e3), 800)
-    places = [histogram.get_value_at_percentile(percentile) / 1_000 for percentile in (50, 90, 99, 99.9, 100)]
+    latencies_us = [round(typical_us * math.exp(rng.gauss(0, 0.35)) + (rng.random() < 0.006) * 9e3) for _ in range(150)]
+    for latency_us in latencies_us:
+        histogram.record_value(latency_us, 800)
+    latencies_us.sort()
+    ranks = [math.ceil(len(latencies_us) * percentile / 100) for percentile in (50, 90, 99, 99.9, 100)]
+    places = [histogram.get_highest_equivalent_value(latencies_us[rank - 1]) / 1_000 for rank in ranks]
     taken = Sample(
         system=system, cell=cell, round=round_, started_s=float(round_), duration_s=5.0, generator="wrk",
         completed=round(rate * 5), failed=0, p50_ms=places[0], p90_ms=places[1], p99_ms=places[2], p999_ms=places[3],

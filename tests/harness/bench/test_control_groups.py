@@ -50,6 +50,7 @@ def test_a_group_without_the_controller_is_refused_and_removed(tmp_path: Path, m
     assert list(root.iterdir()) == []
 
 
+@pytest.mark.root
 def test_a_real_process_is_limited_and_its_group_removed() -> None:
     try:
         groups = ControlGroups()

@@ -138,6 +138,7 @@ def test_the_same_chart_gives_the_same_bytes(drawn: dict[str, Chart]) -> None:
         assert not re.search(r"<dc:date>|20\d\d-\d\d-\d\d", image)
 
 
+@pytest.mark.slow
 def test_what_never_came_is_left_out_and_not_drawn_at_infinity() -> None:
     cells = [synthetic.set_cell(connections) for connections in (64, 256)]
     samples = synthetic.samples(Random(1), 5, ("dkv", "etcd"), cells)

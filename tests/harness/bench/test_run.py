@@ -170,6 +170,7 @@ async def test_samples_of_all_rounds_are_kept_and_warm_ups_are_not(scene: Scene)
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_one_is_loaded_while_the_others_stand_still_and_all_are_stopped(scene: Scene) -> None:
     await scene.run(SET, GET)
     awake: set[str] = set()
@@ -251,6 +252,7 @@ async def test_etcd_is_measured_once_where_its_protocol_does_not_matter(scene: S
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_what_makes_no_sense_for_one_is_left_out_for_it_once(scene: Scene) -> None:
     scene.contenders["etcd"].unable = {"get"}
     found = await scene.run(GET, SET)
@@ -271,6 +273,7 @@ async def test_a_node_that_broke_is_told_and_does_not_cost_the_next_stage(scene:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_time_that_is_left_grows_less(scene: Scene) -> None:
     await scene.run(SET, GET)
     left = [left_s for _, left_s in scene.progress.begun]
@@ -425,6 +428,7 @@ SYSTEMS = ("dkv", "etcd", "zookeeper", "pysyncobj")
 
 
 @given(st.integers(1, 9), st.lists(st.sampled_from(SYSTEMS), unique=True, min_size=1))
+@pytest.mark.slow
 def test_each_cell_has_a_warm_up_and_every_round_of_every_system_that_can(rounds: int, systems: list[str]) -> None:
     stages = run.stages(matrix.full(), systems, rounds, matrix.is_able)
     found = [(block.cell, block.system, block.round) for stage in stages for block in stage.blocks]

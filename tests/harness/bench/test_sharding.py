@@ -64,6 +64,7 @@ def test_percentiles_round_up() -> None:
     assert [percentile_ms(range(1, count + 1), 99) for count in (1, 64, 200)] == [1e3, 64e3, 198e3]
 
 
+@pytest.mark.slow
 def test_the_summary_has_ratios_to_one_group_and_the_worst_round_of_errors(tmp_path: Path) -> None:
     manifest = {**part(["x"]), "ended": "interrupted", "matrix": "shards"}
     files = recording.RunFiles(tmp_path / "run", manifest)

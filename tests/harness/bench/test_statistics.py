@@ -143,6 +143,7 @@ def test_sides_of_one_are_not_told_of_one_or_two_rounds(interval: Interval, abov
     assert (interval.is_above_one, interval.is_below_one) == (above, below)
 
 
+@pytest.mark.slow
 def test_covers_the_true_ratio_as_often_as_it_says() -> None:
     """400 experiments of 15 rounds; the true ratio of medians is 2. Seeded: this is arithmetic, not luck."""
     rng, covered = Random(11), 0

@@ -157,6 +157,7 @@ def test_without_matplotlib_there_is_all_but_the_plots(tmp_path: Path, monkeypat
     assert not (directory / "plots").exists()
 
 
+@pytest.mark.slow
 def test_figures_alone_are_a_run(tmp_path: Path) -> None:
     summary.write(synthetic.write(tmp_path / "run", [], synthetic.figures(Random(1), SYSTEMS)))
     assert re.search(r"in turn: 12 single figures\. .*: dkv [\d.]+ s \(", page(tmp_path / "run"))

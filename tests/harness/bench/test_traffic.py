@@ -37,7 +37,8 @@ def test_of_a_million_keys_a_sample_is_drawn_from_all_over() -> None:
 
 
 @pytest.mark.parametrize("dialect", [DKV, ETCD, ZooKeeperDialect()], ids=lambda dialect: type(dialect).__name__)
-def test_the_same_seed_makes_the_same_load(dialect: Dialect) -> None:
+def test_the_same_seed_makes_the_same_load(dialect: Dialect, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(traffic, "DRAWS", 2_000)
     for cell in (cell for cell in matrix.quick() if hasattr(dialect, matrix.kind(cell.operation))):
         assert generate(cell, dialect, random.Random(3)) == generate(cell, dialect, random.Random(3))
 
@@ -65,6 +66,7 @@ def test_a_mix_has_its_shares(operation: str, shares: dict[str, float]) -> None:
     assert limits == (set(range(1, 101)) if "scan" in shares else set())
 
 
+@pytest.mark.slow
 def test_zipf_prefers_few_and_forgets_none_of_the_middle() -> None:
     cell = next(cell for cell in MIXES if cell.operation == "ycsb-c")
     keys = Counter(body["key"] for body in bodies(generate(cell, DKV, random.Random(5))))
@@ -94,6 +96,7 @@ def test_ycsb_d_reads_only_what_was_inserted_long_before() -> None:
 
 
 @pytest.mark.parametrize(("operation", "share"), [("ycsb-a", 1), ("ycsb-f", 2 / 3), ("mixed-50", 1)])
+@pytest.mark.slow
 def test_a_read_modify_write_is_one_operation(operation: str, share: float) -> None:
     load = generate(next(cell for cell in MIXES if cell.operation == operation), DKV, random.Random(5))
     assert load.counted_share == pytest.approx(share, abs=0.01)

@@ -66,6 +66,7 @@ def test_wrong_backups_are_found(tmp_path: Path, workload: str, bug: str, words:
     assert words in verdict.sentence
 
 
+@pytest.mark.slow
 def test_a_run_that_got_no_backup_says_so_and_claims_nothing(tmp_path: Path) -> None:
     verdict = judged(tmp_path, "refuses")
     assert "0 of 3 were taken" in verdict.sentence

@@ -23,6 +23,7 @@ from tests.harness.chaos.runs import executed, planned
         ([None], "unknown", "no digest came from n2"),
     ],
 )
+@pytest.mark.slow
 def test_copies_at_rest(of_n2: list[str | None], validity: str, told: str, tmp_path: Path) -> None:
     answers = iter(of_n2)
 
@@ -65,6 +66,7 @@ def test_a_steady_plan_for_a_system_without_cas() -> None:
 
 
 @pytest.mark.parametrize(("every_s", "is_kept"), [(5.0, True), (0.1, False)])
+@pytest.mark.slow
 def test_steady_faults_wait_for_the_nodes_and_say_so(every_s: float, is_kept: bool, tmp_path: Path) -> None:
     pair = draw(
         seed=1, duration_s=15, nodes=3, kinds=["kill-leader"], workload="write", clients=2, rate=10, every_s=every_s

@@ -112,6 +112,7 @@ def test_each_bug_is_found_and_explained(tmp_path: Path, bug: str, workload: str
         assert 1 <= len(found[check].operations) <= 8
 
 
+@pytest.mark.slow
 def test_who_left_unheard_is_not_waited_for(tmp_path: Path) -> None:
     """Killed in the midst of its leave, which was done: in one of a hundred runs of an unchanged node a false alarm."""
     verdict = executed(tmp_path / "run", planned(2, "add"), ["unheard leave"])
@@ -162,6 +163,7 @@ def test_a_directory_holds_one_run(tmp_path: Path) -> None:
         executed(tmp_path, planned(5, "", duration_s=4.0))
 
 
+@pytest.mark.slow
 def test_a_store_that_does_not_answer_is_not_valid(tmp_path: Path) -> None:
     pair = planned(1, "", duration_s=4.0)
 

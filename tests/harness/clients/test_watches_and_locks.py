@@ -28,6 +28,7 @@ from tests.harness.virtual_time import run
         ("lock", "grants twice", "linearizability: "),
     ],
 )
+@pytest.mark.slow
 def test_what_the_workloads_find(workload: str, bug: str, told: str, tmp_path: Path) -> None:
     verdict = judged(tmp_path, workload, [bug])
     assert told in verdict.sentence

@@ -14,7 +14,7 @@ import pytest
 from dkv_harness.cluster.child_process import ChildLost, ChildProcess, Parent
 from dkv_harness.errors import Refused
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 ROOT = Path(__file__).parents[3]
 
 

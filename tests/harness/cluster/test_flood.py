@@ -66,6 +66,7 @@ def nodes(tmp_path: Path) -> Iterator[list[ScriptedNode]]:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_flood_stays_at_a_busy_node_and_leaves_a_broken_or_silent_one(
     nodes: list[ScriptedNode], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

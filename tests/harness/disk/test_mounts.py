@@ -18,7 +18,7 @@ from dkv_harness.disk.operations import Faults
 
 from tests.harness.disk import random_calls
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 PATIENCE_S = 60.0
 

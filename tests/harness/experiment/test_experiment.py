@@ -51,6 +51,7 @@ def test_a_caller_that_supplies_only_clients_gets_every_check(tmp_path: Path) ->
     assert held == ["healthy before", "healthy after", "clients sequential", "testbed awake"]
 
 
+@pytest.mark.slow
 def test_a_check_that_is_left_out_is_not_run_and_is_named_with_its_reason(tmp_path: Path) -> None:
     assert conducted(tmp_path / "all", FakeSystem(3, 0, ["grudge"])).sentence.startswith("gossip converges: ")
     verdict = conducted(tmp_path / "less", FakeSystem(3, 0, ["grudge"]), {"gossip converges": "too slow"})

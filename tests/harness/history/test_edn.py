@@ -85,12 +85,14 @@ def written(value: Any) -> str:
 
 @settings(derandomize=True, max_examples=200, deadline=None)
 @given(st.lists(VALUES, max_size=5))
+@pytest.mark.slow
 def test_what_is_written_is_read(values: list[Any]) -> None:
     assert list(read_all(" ".join(map(written, values)))) == values
 
 
 @settings(derandomize=True, max_examples=500, deadline=None)
 @given(st.text(alphabet="[](){}#_:^\"\\;'a1 /.\n-N", max_size=30))
+@pytest.mark.slow
 def test_no_text_does_anything_but_read_or_be_refused(text: str) -> None:
     refusals = []
     try:

@@ -58,6 +58,7 @@ def test_a_quote_in_a_comment_or_a_character_begins_no_string(small: None) -> No
 
 
 @pytest.mark.parametrize("form", FORMATS.values(), ids=FORMATS)
+@pytest.mark.slow
 def test_the_largest_value_of_dkv_is_read(form: str) -> None:
     value = "a" * VALUE_BYTES_MOST
     assert len(json.dumps("\0" * VALUE_BYTES_MOST)) < limits.TOKEN_CHARACTERS_MAX

@@ -55,6 +55,7 @@ if relay.obstacle() is None:
 
 @pytest.mark.slow
 @pytest.mark.asyncio
+@pytest.mark.root
 async def test_cuts_of_real_connections_or_the_substitute(
     capsys: pytest.CaptureFixture[str], fakes: dict[str, FakeFaultPort], ports: FaultPorts
 ) -> None:

@@ -172,6 +172,7 @@ def test_each_seed_is_another_kind_of_day() -> None:
 
 @given(st.integers(0, 10**9))
 @settings(max_examples=30, deadline=None, derandomize=True)
+@pytest.mark.slow
 def test_a_minute_may_have_every_family(seed: int) -> None:
     epochs = drawn(seed, duration_s=60.0)[0].mix["faults"]["epochs"]
     families = {KINDS[kind].family for epoch in epochs for kind in epoch}

@@ -134,6 +134,7 @@ def test_of_a_long_log_the_lines_around_the_moment_are_kept(
     assert found.gaps == (f"{N1}: only from {first_s:.2f} s to {last_s:.2f} s",)
 
 
+@pytest.mark.slow
 def test_the_page_stays_small_whatever_is_logged(tmp_path: Path) -> None:
     texts = {N1: "<" * 20_000 + "\n", N2: "\x00é\n" * 50, "n1/messages.log": "- " + "→" * 5000 + "\n"}
     written = [(number / 100, name, text) for number in range(500) for name, text in texts.items()]

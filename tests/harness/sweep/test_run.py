@@ -99,11 +99,13 @@ def test_a_lost_write_is_blamed_on_a_crash(tmp_path: Path) -> None:
     assert 1 <= len(found) < 50, "a violation ends it"
 
 
+@pytest.mark.slow
 def test_a_sweep_has_the_final_phase_of_a_chaos_run(tmp_path: Path) -> None:
     verdict, _ = swept(tmp_path / "run", agenda((), 1, BOTH, WAYS), FakeSystem(3, 0, ["grudge"]))
     assert violated(verdict) == {"gossip converges"}
 
 
+@pytest.mark.slow
 def test_who_stays_dead_is_a_violation(tmp_path: Path) -> None:
     verdict, found = swept(tmp_path / "run", agenda((), 3, BOTH, WAYS), Sleeper(3))
     assert (verdict.validity, violated(verdict)) == (Validity.INVALID, {findings.BACK})

@@ -78,6 +78,7 @@ class Follower:
         (False, ("lost write",), "invalid", ""),
     ],
 )
+@pytest.mark.slow
 def test_a_store_that_reads_only_at_its_primary(
     reads_at_followers: bool, bugs: tuple[str, ...], validity: str, told: str, tmp_path: Path
 ) -> None:

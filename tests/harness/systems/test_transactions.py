@@ -42,6 +42,7 @@ NO_DRIVER = "no asyncpg: the extra postgresql has it"
         ("txn", "no snapshot", "serializable", "serializable: garbage read"),
     ],
 )
+@pytest.mark.slow
 def test_a_run_is_judged_by_its_promise(workload: str, bug: str, promise: str, told: str, tmp_path: Path) -> None:
     verdict = judged(tmp_path, workload, [bug], promise)
     assert told in verdict.sentence

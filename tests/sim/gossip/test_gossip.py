@@ -79,6 +79,7 @@ def test_halves_that_forgot_each_other_find_each_other_again() -> None:
     agree(world)
 
 
+@pytest.mark.slow
 def test_lost_datagrams_alone_kill_nobody_while_tcp_gets_through() -> None:
     world = World(Settings(members=12, seed=3, loss=0.15))
     world.run(90.0)
@@ -95,6 +96,7 @@ def test_lifeguard_makes_fewer_mistakes() -> None:
     assert deaths[0] < deaths[1]
 
 
+@pytest.mark.slow
 def test_gossip_reaches_all_of_a_hundred_and_ends() -> None:
     world = World(Settings(members=100, seed=5, settled=True, stream_bytes=False))
     world.run(5.0)
@@ -108,6 +110,7 @@ def test_gossip_reaches_all_of_a_hundred_and_ends() -> None:
     assert world.packets - before <= 2 * 100 * (4 + 1), "a quiet cluster pings and acks, nothing else"
 
 
+@pytest.mark.slow
 def test_the_same_seed_is_the_same_world() -> None:
     assert story_of(Settings(members=5, seed=6, loss=0.2)) == story_of(Settings(members=5, seed=6, loss=0.2))
 

@@ -8,7 +8,7 @@ import inspect
 import logging
 import sys
 import textwrap
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
@@ -53,7 +53,7 @@ class Mutant:
         finally:
             function.__code__ = code
 
-    def caught(self, seeds: range) -> tuple[int, Broken] | None:
+    def caught(self, seeds: Iterable[int]) -> tuple[int, Broken] | None:
         """By the first world that breaks the mutant's own invariant, and is whole without the mutant."""
         for seed in seeds:
             with self.applied():

@@ -25,6 +25,11 @@ EXERCISED = (
     "transactions resolved with keys held, marks expired before their write, marks expired after their write, "
     "runs of ids moved"
 )
+LATE_SEEDS = {
+    "the marks of a batch are judged after its commit": 27,
+    "a key that expired before the freeze lives again": 4,
+}
+"""Where the search for a rare mutant begins. If the worlds change, it only takes longer."""
 
 
 def test_worlds_keep_the_invariants_and_give_each_check_something_to_see() -> None:
@@ -58,7 +63,8 @@ def test_a_seed_is_the_same_world_in_every_process() -> None:
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_mutant_breaks_its_invariant(mutant: Mutant) -> None:
-    assert mutant.caught(range(100)) is not None
+    first = LATE_SEEDS.get(mutant.name, 0)
+    assert mutant.caught([*range(first, 100), *range(first)]) is not None
 
 
 def test_each_invariant_has_a_mutant() -> None:

@@ -163,6 +163,7 @@ def fill(path, leave_bytes):
     path.write_bytes(bytes(disk.f_bavail * disk.f_frsize - leave_bytes))
 
 
+@pytest.mark.root
 def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, open_storage, make_entry):
     with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
         with open_storage(disk) as storage:
@@ -201,6 +202,7 @@ def test_a_full_disk_harms_nothing_and_the_same_commit_succeeds_later(tmp_path, 
     ]
 
 
+@pytest.mark.root
 def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(tmp_path, open_storage, make_entry):
     with small_disk(tmp_path / "disk", 4 * 1024 * 1024) as disk:
         with open_storage(disk) as storage:
@@ -222,6 +224,7 @@ def test_a_journal_on_a_full_disk_takes_what_it_has_room_for_and_the_rest_later(
                 assert storage.group(1).load().entries[-1].index == last_index
 
 
+@pytest.mark.root
 def test_a_conversion_without_room_is_refused_and_changes_nothing(tmp_path, open_storage, make_entry):
     old = OldStorage(tmp_path / "old")
     old.write_identity(b"n1")
