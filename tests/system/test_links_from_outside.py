@@ -18,7 +18,7 @@ from tests import loopback
 from tests.harness.command import PORT_OFFSET
 from tests.system.test_chaos import chaos
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.root]
 
 STORE = shlex.join([sys.executable, str(Path(__file__).parents[1] / "harness/systems/maelstrom_store.py")])
 """n1 keeps all data, and the other nodes pass requests on to it."""
