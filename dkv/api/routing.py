@@ -7,9 +7,10 @@ without the body.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
+
+import msgspec
 
 from dkv.api.exchange import Exchange
 from dkv.api.response import Response
@@ -35,8 +36,7 @@ class Need(Enum):
     ADMIN = auto()
 
 
-@dataclass(frozen=True, slots=True)
-class Resource:
+class Resource(msgspec.Struct, frozen=True):
     """One path template with its methods.
 
     - ``always``: its GET is served even when the node is overloaded or shutting down, so that operators can see why.
@@ -51,8 +51,7 @@ class Resource:
     need: Need = Need.ADMIN
 
 
-@dataclass(frozen=True, slots=True)
-class Route:
+class Route(msgspec.Struct, frozen=True):
     """A resource, prepared for serving. ``allow`` is the value of its ``Allow`` header."""
 
     template: str

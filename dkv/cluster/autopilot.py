@@ -13,9 +13,10 @@ removed.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final, NamedTuple
+
+import msgspec
 
 from dkv.cluster.discovery import Sighting
 from dkv.directory import name_in
@@ -54,8 +55,7 @@ class Decision(NamedTuple):
     reason: str
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Picture:
+class Picture(msgspec.Struct, frozen=True, kw_only=True):
     """The autopilot's input: the state of the cluster as the leader ``me`` sees it.
 
     ``members``: the nodes that have a row in the directory.

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
 from typing import Final, Protocol
+
+import msgspec
 
 from dkv.directory import MemberInfo, checked
 from dkv.errors import BadRequest
@@ -26,8 +27,7 @@ IDENTITY_TAG: Final = "id"
 _NUMBER: Final = re.compile("[0-9]{1,18}")
 
 
-@dataclass(frozen=True, slots=True)
-class Sighting:
+class Sighting(msgspec.Struct, frozen=True):
     """A dkv node as gossip sees it.
 
     ``cluster``: the id of its cluster, empty while the node belongs to none.

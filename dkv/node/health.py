@@ -7,8 +7,9 @@ of ``/readyz`` that it fails. With any other trouble the node still serves, but 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Final, NamedTuple
+
+import msgspec
 
 from dkv.directory import name_in
 from dkv.raft.slowness import Slowness
@@ -92,8 +93,7 @@ class Certificate(NamedTuple):
     problem: str = ""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Condition:
+class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about a node at one moment from which ``troubles`` are derived.
 
     ``room``: which kinds of write the disk still has space for.
@@ -119,7 +119,7 @@ class Condition:
     memory: Memory | None = None
     certificate: Certificate | None = None
     groups: Sequence[GroupFigures] = ()
-    dissenters: Mapping[int, Collection[str]] = field(default_factory=dict)
+    dissenters: Mapping[int, Collection[str]] = msgspec.field(default_factory=dict)
     """For each group, the members whose digest (state hash) differs from this node's at the same log index."""
 
 

@@ -13,11 +13,12 @@ import socket
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any
 
+import msgspec
 from msgspec import to_builtins
+from msgspec.structs import asdict
 
 from dkv import FORM
 from dkv.api.connection import descriptors_for_clients
@@ -68,8 +69,7 @@ never sees why the node is not ready.
 DAMAGED = "This node's data are damaged, and it serves nothing until it has joined anew."
 
 
-@dataclass(frozen=True, slots=True)
-class Components:
+class Components(msgspec.Struct, frozen=True):
     """The components of a node, as ``Wiring.assemble`` builds them.
 
     ``replica`` and ``store`` belong to the home group, the Raft group that includes every node.

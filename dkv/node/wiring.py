@@ -6,7 +6,6 @@ import asyncio
 import random
 import time
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
@@ -52,8 +51,7 @@ from dkv.store.quota import estimate_bytes
 from dkv.watch.sharded_feed import feed_of, serve_other_nodes
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Wiring:
+class Wiring(msgspec.Struct, frozen=True, kw_only=True):
     """Builds a node's ``Components``. The fields are the dependencies that they share."""
 
     config: Config

@@ -6,7 +6,6 @@ The ``ClusterReport`` is the planner's input. A *slot* is a hash class of keys, 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Final
 
 import msgspec
@@ -57,8 +56,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     is_slow: bool = False
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ClusterReport:
+class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     """The state of the cluster, as the planner gets it.
 
     ``members`` are the voters of the home group. Of them, the ``able`` can be given replicas and leaderships, the
@@ -74,7 +72,7 @@ class ClusterReport:
     leaving: Collection[str] = ()
     slow: Collection[str] = ()
     """The slow nodes, which get no leadership just to even out the counts. They keep their replicas."""
-    zones: Mapping[str, str] = field(default_factory=dict)
+    zones: Mapping[str, str] = msgspec.field(default_factory=dict)
     load: Sequence[float] = (0.0,) * SLOTS
     wall_ms: int = 0
 

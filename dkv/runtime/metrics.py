@@ -12,9 +12,9 @@ from __future__ import annotations
 
 import platform
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
 from typing import Any, Final, Protocol
 
+import msgspec
 from prometheus_client import CollectorRegistry, ProcessCollector, disable_created_metrics
 from prometheus_client.core import (
     CounterMetricFamily,
@@ -40,8 +40,7 @@ class GossipFigures(Protocol):
     def refused(self) -> Mapping[str, int]: ...
 
 
-@dataclass(frozen=True, slots=True)
-class GroupFigures:
+class GroupFigures(msgspec.Struct, frozen=True):
     """One Raft group's metrics. The fields from ``has_leader`` on are None unless this node has a serving replica."""
 
     id: int
@@ -63,8 +62,7 @@ class GroupFigures:
     proposals_applied: int | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class Figures:
+class Figures(msgspec.Struct, frozen=True):
     """A node's metric values at the moment of a scrape. Those in ``_COUNTERS`` count from the process's start."""
 
     has_leader: bool = False
@@ -79,7 +77,7 @@ class Figures:
     applied_index: int = 0
     log_entries: int = 0
     keys: int = 0
-    peer_match_index: Mapping[str, int] = field(default_factory=dict)
+    peer_match_index: Mapping[str, int] = msgspec.field(default_factory=dict)
     """The match index by peer name. Only a leader has any."""
     gossip: GossipFigures | None = None
     """None until the node's gossip agent runs."""
@@ -93,9 +91,9 @@ class Figures:
     memory_limit_bytes: int | None = None
     certificate_expires_at_s: float | None = None
     failed_handshakes: int | None = None
-    troubles: Mapping[str, bool] = field(default_factory=dict)
+    troubles: Mapping[str, bool] = msgspec.field(default_factory=dict)
     """Whether each trouble (health problem, see ``dkv.node.health``) is present, by its code."""
-    slow: Mapping[str, bool] = field(default_factory=dict)
+    slow: Mapping[str, bool] = msgspec.field(default_factory=dict)
     """Whether the node is much slower than its peers, by cause."""
     slow_leader_transfers: int | None = None
     groups: Sequence[GroupFigures] = ()

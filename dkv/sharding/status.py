@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Callable, Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Any
@@ -118,7 +117,7 @@ def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[Gro
         figures = GroupFigures(group, table.slots.count(group), len(voters), reachable)
         if local is not None:
             status, shown = local.replica.status(), replica_status(local)
-            figures = dataclasses.replace(
+            figures = replace(
                 figures,
                 has_leader=status.leader is not None,
                 is_leader=status.leader == status.me,

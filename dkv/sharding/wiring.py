@@ -7,7 +7,8 @@ table, which means that the cluster is sharded.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass
+
+import msgspec
 
 from dkv.directory import Directory
 from dkv.kv.state_machine import KeyValue
@@ -34,8 +35,7 @@ from dkv.store.group import GroupStore
 from dkv.store.scans import HeldStates
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Dependencies:
+class Dependencies(msgspec.Struct, frozen=True, kw_only=True):
     """What ``Sharding`` needs from the rest of the node.
 
     ``recover`` opens a group's replica, and first creates its log if this node has none. For ``life`` see ``Rpc``, and

@@ -13,7 +13,6 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
 from typing import Any
 
 import msgspec
@@ -29,8 +28,7 @@ from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import Clock
 
 
-@dataclass(frozen=True, slots=True)
-class Egress:
+class Egress(msgspec.Struct, frozen=True):
     """How this node's requests to other nodes are sent.
 
     - ``source``: the local address to connect from, or None for the kernel's choice.

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
 from typing import Final
+
+import msgspec
 
 from dkv.gossip.kernel import Kernel
 from dkv.gossip.wire.internal_queries import Member, Status
 from dkv.gossip.wire.particulars import Address
 
 
-@dataclass(frozen=True, slots=True)
-class MemberView:
+class MemberView(msgspec.Struct, frozen=True):
     """One member. ``since`` is the time, by the node's clock, at which its current ``status`` was first seen."""
 
     name: str
@@ -48,8 +48,7 @@ def _since(before: MemberView | None, member: Member, now: float) -> float:
     return before.since if before is not None and before.status is member.status else now
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class GossipFigures:
+class GossipFigures(msgspec.Struct, frozen=True, kw_only=True):
     """Gossip's metrics, for ``/metrics`` and ``/status``. The first five are gauges; the others count from the start.
 
     - ``members``: the number of members that are ``alive``, ``leaving``, ``left`` and ``failed``. All four keys exist.
@@ -59,7 +58,7 @@ class GossipFigures:
     - ``packets_*`` and ``bytes_*`` count datagrams and their payloads. ``stream*`` counts TCP traffic, without RPC.
     """
 
-    members: Mapping[str, int] = field(default_factory=dict)
+    members: Mapping[str, int] = msgspec.field(default_factory=dict)
     health_score: int = 0
     suspected: int = 0
     broadcasts_queued: int = 0
@@ -74,7 +73,7 @@ class GossipFigures:
     stream_bytes_sent: int = 0
     stream_bytes_received: int = 0
     send_failures: int = 0
-    refused: Mapping[str, int] = field(default_factory=dict)
+    refused: Mapping[str, int] = msgspec.field(default_factory=dict)
     suspicions: int = 0
     refutations: int = 0
     probe_failures: int = 0
@@ -84,8 +83,7 @@ _STATUSES: Final = (Status.ALIVE, Status.LEAVING, Status.LEFT, Status.FAILED)
 _QUEUES: Final = ("intent_queue", "event_queue", "query_queue")
 
 
-@dataclass(slots=True)
-class Tally:
+class Tally(msgspec.Struct):
     """Counts the traffic on the sockets since the start. ``refused`` counts by one of a few fixed reasons."""
 
     packets_sent: int = 0
@@ -97,7 +95,7 @@ class Tally:
     stream_bytes_sent: int = 0
     stream_bytes_received: int = 0
     send_failures: int = 0
-    refused: Counter[str] = field(default_factory=Counter)
+    refused: Counter[str] = msgspec.field(default_factory=Counter)
 
 
 def figures_of(kernel: Kernel, tally: Tally, rpc_sessions: int) -> GossipFigures:

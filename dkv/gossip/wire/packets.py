@@ -12,9 +12,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final, NamedTuple
 from zlib import crc32
+
+import msgspec
 
 from dkv.gossip.wire.encryption import SEALED_OVERHEAD_BYTES, Keyring
 from dkv.gossip.wire.limits import (
@@ -41,8 +42,7 @@ _CRC = struct.Struct(">BI")
 _LABEL_BYTES_MAX = 255
 
 
-@dataclass(frozen=True, slots=True)
-class Envelope:
+class Envelope(msgspec.Struct, frozen=True):
     """The label and keyring that a cluster's members share. With a keyring, only encrypted traffic is accepted.
 
     The label separates clusters that share ports (memberlist >= 0.3; Serf's agents have none).
