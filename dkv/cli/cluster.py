@@ -11,6 +11,7 @@ import click
 from dkv.cli.commands import Options, client_command, exit_code, print_line, rows_of
 from dkv.cli.shards import shard_commands
 from dkv.cli.tolerance import ask_tolerance
+from dkv.cli.views import informed_client, rank, warn_of_view
 from dkv.client.kernel.retry import Retry
 from dkv.errors import DkvError, Unreachable
 from dkv.runtime.memory import format_size
@@ -133,9 +134,11 @@ def _status(options: Options) -> None:
         for line in remarks(rows):
             print_line(line)
         if members := [row for row in rows if row.get("voters")]:
-            witness = max(members, key=lambda row: row.get("role") == "leader")["node"]
-            with replace(options, nodes=[witness]).client(retry=Retry(max_attempts=1)) as client:
+            witness = max(members, key=rank)
+            with replace(options, nodes=[witness["node"]]).client(retry=Retry(max_attempts=1)) as client:
                 print_line(ask_tolerance(client))
+            if not witness.get("leader"):
+                warn_of_view(witness["id"])
     if len(errors) == len(rows):
         if options.where_else and all(isinstance(error, Unreachable) for error in errors):
             click.echo(options.where_else.strip(), err=True)
@@ -146,17 +149,20 @@ def _status(options: Options) -> None:
 def _nodes(options: Options) -> None:
     """List the members and voters of the cluster.
 
-    They are shown as one node sees them, with versions and limits on memory.
+    They are shown as one node sees them, with versions and limits on memory. Of --nodes, one that hears a leader is
+    preferred.
 
     \b
     Example:
       dkv nodes -o json
     """
-    with options.client() as client:
+    with informed_client(options) as client:
         nodes = client.nodes()
         options.show(nodes, rows=member_rows)
         if not options.json and "voters" in nodes:
             print_line(ask_tolerance(client))
+    if "voters" in nodes and not any(member["leader"] for member in nodes["members"]):
+        warn_of_view(nodes["node"])
 
 
 @client_command("leader")
@@ -167,7 +173,7 @@ def _leader(options: Options) -> None:
     Example:
       dkv leader
     """
-    with options.client() as client:
+    with informed_client(options) as client:
         options.show(client.leader())
 
 

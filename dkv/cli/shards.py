@@ -10,10 +10,11 @@ import click
 
 from dkv.cli.commands import Options, client_command, print_line
 from dkv.cli.tolerance import ask_tolerance
+from dkv.cli.views import informed_client, warn_of_view
 from dkv.errors import exit_codes
 from dkv.notation import counted, quoted
 from dkv.runtime.command_line import CommandsByTask
-from dkv.slots import SLOTS, slot_of
+from dkv.slots import HOME, SLOTS, slot_of
 
 DECISIONS_SHOWN = 3
 
@@ -107,6 +108,11 @@ def _remarks(table: Mapping[str, Any]) -> Iterator[str]:
         yield f"lately: {decision['decision']}, because {decision['reason']}"
 
 
+def _warn_without_leader(table: Mapping[str, Any]) -> None:
+    if any(group["id"] == HOME and group["leader"] is None for group in table["groups"]):
+        warn_of_view(table["node"])
+
+
 @client_command("show")
 def _show(options: Options) -> None:
     """List groups and nodes with their load, what is moving, and why. +n4 is getting a replica, -n2 giving one up.
@@ -115,8 +121,9 @@ def _show(options: Options) -> None:
     Example:
       dkv shards show -o json
     """
-    with options.client() as client:
+    with informed_client(options) as client:
         table = client.shards(figures=True)
+        _warn_without_leader(table)
         options.show(table, rows=_group_rows)
         if options.json:
             return
@@ -140,8 +147,9 @@ def _locate(options: Options, keys: Sequence[str]) -> None:
         slots = [slot_of(key) for key in keys]
     except UnicodeEncodeError:
         raise click.UsageError("a key must be UTF-8") from None
-    with options.client() as client:
+    with informed_client(options) as client:
         table = client.shards()
+    _warn_without_leader(table)
     groups = {group["id"]: group for group in table["groups"]}
     found = []
     for key, slot in zip(keys, slots, strict=True):

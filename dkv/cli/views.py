@@ -1,0 +1,61 @@
+"""Chooses the node whose view of the cluster a command shows.
+
+A node that is cut off knows no leader while the others serve. Its view could lead an operator to recover a cluster that
+is well, so a command prefers another node, and otherwise says whose view it shows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+import click
+
+from dkv.cli.commands import Options
+from dkv.client.kernel.retry import Retry
+from dkv.client.sync import Client
+from dkv.errors import DkvError
+from dkv.notation import quoted
+
+ASK_S: Final = 1.0
+"""How long a node may take to say whether it hears a leader. A frozen node delays the command by this much."""
+
+THREADS_MAX: Final = 32
+"""How many nodes are asked at once: all, in any usual cluster."""
+
+
+def rank(status: Mapping[str, Any]) -> tuple[bool, int, bool]:
+    """The key by which the best informed of several ``/status`` sorts last. A deposed leader has an older term."""
+    return bool(status.get("leader")), status.get("term", 0), status.get("role") == "leader"
+
+
+def informed_client(options: Options) -> Client:
+    """Return a client of the best informed of ``--nodes``, or of all of them if none hears a leader."""
+    if len(options.nodes) == 1:
+        return options.client()
+    with ThreadPoolExecutor(THREADS_MAX) as threads:
+        statuses = dict(zip(options.nodes, threads.map(partial(_status, options), options.nodes), strict=True))
+    best = max(statuses, key=lambda node: rank(statuses[node]))
+    return replace(options, nodes=[best]).client() if statuses[best].get("leader") else options.client()
+
+
+def _status(options: Options, node: str) -> dict[str, Any]:
+    """Return the node's ``/status``, or nothing. If all nodes fail, the command's own request reports why."""
+    brief = replace(options, nodes=[node], timeout=min(ASK_S, options.timeout or ASK_S))
+    try:
+        with brief.client(retry=Retry(max_attempts=1)) as client:
+            return client.status(node)
+    except DkvError:
+        return {}
+
+
+def warn_of_view(name: str) -> None:
+    """Say that the output comes from the node ``name``, which hears no leader."""
+    click.echo(
+        f"dkv: this is the view of {quoted(name)}, which hears no leader. Other nodes may still serve: "
+        "ask each of them before you take the majority for lost.",
+        err=True,
+    )

@@ -1,0 +1,58 @@
+"""Whose view the commands show that describe the cluster."""
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from dkv.cli import views
+from dkv.cli.cluster import cluster_commands
+from dkv.slots import SLOTS
+from tests.dkv.client.conftest import Answer, ScriptedNode
+
+COMMANDS = ["nodes", "status", "shards -o json", "shards locate k"]
+
+
+@pytest.fixture
+def nodes(node, other_node):
+    third = ScriptedNode()
+    yield [node, other_node, third]
+    third.stop()
+
+
+def give_view(node, name, leader, term):
+    hint = leader and {"id": leader, "rest": node.address}
+    voters = ["n1", "n2", "n3"]
+    members = [{"id": each, "leader": each == leader, "reachable": True} for each in voters]
+    group = {"id": 1, "leader": hint, "replicas": voters, "adding": [], "removing": []}
+    role = "leader" if name == leader else "follower"
+    documents = {
+        "/status": {"id": name, "leader": hint, "term": term, "role": role, "voters": voters},
+        "/nodes": {"node": name, "members": members, "voters": voters},
+        "/leader": hint,
+        "/v1/shards": {"node": name, "groups": [group], "slots": [1] * SLOTS},
+    }
+    node.answer = lambda request: Answer(body=documents[request.path.partition("?")[0]])
+
+
+def run(command, nodes):
+    words = [*command.split(), "-n", ",".join(node.address for node in nodes)]
+    return CliRunner().invoke(click.Group("dkv", commands=cluster_commands()), words, catch_exceptions=False)
+
+
+@pytest.mark.parametrize("command", [*COMMANDS, "leader"])
+def test_a_node_that_hears_the_newest_leader_is_asked(nodes, command, monkeypatch):
+    monkeypatch.setattr(views, "ASK_S", 60.0)
+    give_view(nodes[0], "n1", None, term=9)
+    give_view(nodes[1], "n2", "n2", term=2)
+    give_view(nodes[2], "n3", "n1", term=3)
+    result = run(command, nodes)
+    assert (result.exit_code, result.stderr) == (0, "")
+    assert [any(seen.path != "/status" for seen in node.seen) for node in nodes] == [False, False, True]
+
+
+@pytest.mark.parametrize("command", COMMANDS)
+def test_a_view_without_a_leader_is_named(node, command):
+    give_view(node, "n1", None, term=1)
+    result = run(command, [node])
+    assert result.exit_code == 0
+    assert "the view of 'n1', which hears no leader" in result.stderr
