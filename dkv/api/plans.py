@@ -10,6 +10,7 @@ sees an empty key, an oversized value or a number that its log cannot hold. Anyt
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from base64 import b64decode
@@ -40,6 +41,7 @@ from dkv.kv.commands import (
     Op,
     Value,
     validate,
+    validate_id,
 )
 from dkv.protocol.levels import Level, strongest
 
@@ -354,6 +356,18 @@ def one_id(in_body: str | None, in_header: str) -> str:
     return in_body or in_header
 
 
+def numbered_id(key: str, place: int) -> str:
+    """The idempotency id of the command at ``place`` in a request with this ``Idempotency-Key``, or "" without one.
+
+    A key that leaves no room for the number is replaced by its hash. Raises ``BadRequest`` if it is too long itself.
+    """
+    numbered = f"{key}/{place}" if key else ""
+    if len(numbered) <= ID_LENGTH_MAX:
+        return numbered
+    validate_id(key)
+    return f"{hashlib.sha256(key.encode()).hexdigest()}/{place}"
+
+
 def _revision(cas: int) -> int:
     if not 0 <= cas <= REVISION_MAX:
         raise BadRequest(f'cas is {str(cas)[:24]}; it must be {REVISIONS}, where 0 means "only if absent".')
@@ -496,8 +510,8 @@ def _forms(bodies: list[CommandBody]) -> Sequence[Form] | None:
 
 def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_atomic: bool) -> Plan:
     """Plan a batch. With any write in it, all commands go through the log in order. Gets alone are one read."""
-    key = exchange.header(IDEMPOTENCY_KEY)
-    commands = [to_command(body, f"{key}/{place}" if key else "") for place, body in enumerate(bodies)]
+    key = exchange.header(IDEMPOTENCY_KEY) or ""
+    commands = [to_command(body, numbered_id(key, place)) for place, body in enumerate(bodies)]
     level = strongest([exchange.level(named) for named in dict.fromkeys([body.level for body in bodies])])
     forms = _forms(bodies)
     if all(command.op is _GET for command in commands):

@@ -32,7 +32,7 @@ from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, TIMEOUT, Exchange
 from dkv.api.guard import Guard
 from dkv.api.parameters import LIFETIME, parse_duration, parse_key, parse_wait, to_ttl_ms
-from dkv.api.plans import refuse_repeated_fields, why_no_json
+from dkv.api.plans import numbered_id, refuse_repeated_fields, why_no_json
 from dkv.api.replies import check_id, encode
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
@@ -254,7 +254,7 @@ class LockRoutes:
         renewals = _parse_renewals(await exchange.body(self._store.keys.check_leader))
         await exchange.wait_for_share(self._bulk, costs.of_renewals(len(renewals)), self._timeout_s)
         commands = [
-            locks.renew_lock(each.name, each.id, to_ttl_ms(each.ttl), each.token, key and f"{key}/{place}")
+            locks.renew_lock(each.name, each.id, to_ttl_ms(each.ttl), each.token, numbered_id(key, place))
             for place, each in enumerate(renewals)
         ]
         self._guard.renew_grant(exchange)

@@ -71,6 +71,17 @@ async def test_several_are_renewed_at_once_and_those_that_are_lost_are_null(star
         assert [each["holder"]["ttl"] for each in (await edge.ask("GET", "/v1/locks")).body["locks"]] == [30]
 
 
+@pytest.mark.parametrize(
+    ("target", "body"), [("/v1/locks", {"renew": [RENEWAL] * 11}), ("/", [{"cmd": "set", "key": "k", "val": "v"}] * 11)]
+)
+async def test_several_commands_take_every_idempotency_key_that_one_takes(start_edge: Any, target, body) -> None:
+    async with start_edge() as edge:
+        for key in ("k" * 126, "k" * 128, "k" * 127 + "x", "k" * 128):
+            assert (await edge.ask("POST", target, body, Idempotency_Key=key)).status == 200
+        assert (await edge.ask("POST", target, body, Idempotency_Key="k" * 129)).status == 400
+    assert len({command.id for write in edge.store.writes for command in write}) == 3 * 11
+
+
 async def test_one_wrong_renewal_refuses_all(start_edge: Any) -> None:
     async with start_edge() as edge:
         await edge.ask("PUT", path("a", ttl=10))
