@@ -291,7 +291,7 @@ class Node:
         gc.set_threshold(GC_THRESHOLD, 20, 50)
         await components.peers.start(listeners.raft_socket)
         self._start_raft(components)
-        self._manager.ready()
+        self._spawn(components.sharding.startup.run(on_loaded=self._manager.ready))
         self._spawn(self._stop_when_replaced(storage, identity, detector))
         self._spawn(ReplacementNotifier(components, self._prove, self._clock).run())
         if stored and not await detector.may_serve():
@@ -623,7 +623,7 @@ class Node:
     async def _stop_after_delay(self, components: Components, why: str) -> None:
         """Serve as a follower until load balancers have turned away. Any other reason to stop does not wait for it."""
         log.info("stopping in %g s: %s", self._config.shutdown_delay, why)
-        self._manager.stopping()
+        self._manager.stopping(self._config.shutdown_delay)
         self._server.announce_stop()
         await asyncio.gather(self._hand_over(components), asyncio.sleep(self._config.shutdown_delay))
         self.stop(why)

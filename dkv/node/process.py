@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import faulthandler
 import gc
 import logging
 import os
 import resource
 import socket
+import sys
 from contextlib import closing, suppress
 
 import uvloop
@@ -30,6 +32,7 @@ Linux (``fs.nr_open``) and macOS (``OPEN_MAX``).
 def serve_node(config: Config) -> None:
     """Run a node until it is told to stop. Raises ``StartupError``, perhaps in an exception group."""
     reload_signals.ignore()
+    _trace_aborts()
     allow_open_files()
     check_access(config.data_dir)
     log = logs.setup(config.id, level=config.log_level)
@@ -44,6 +47,12 @@ def serve_node(config: Config) -> None:
             runner.run(_node(config, raft, manager))
     finally:
         log.stop()
+
+
+def _trace_aborts() -> None:
+    """Have a crash, or the SIGABRT of systemd's watchdog, print each thread's traceback to standard error."""
+    if sys.__stderr__ is not None:  # Otherwise its descriptor may become that of a data file.
+        faulthandler.enable(sys.__stderr__)
 
 
 def _listen_early(config: Config) -> socket.socket | None:

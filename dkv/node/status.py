@@ -350,7 +350,7 @@ class NodeOperations:
         """Run the checks of ``/readyz``, and return "ok" or the problem for each.
 
         The checks cover those troubles (health problems) of ``/status`` that keep the node from serving, and a real
-        linearizable read.
+        linearizable read. The check ``replicas`` appears only while it fails, after a start.
         """
         if self._mending is not None:
             return {"started": self._damaged(self._mending).message}
@@ -369,6 +369,8 @@ class NodeOperations:
             checks["read"] = "no majority has confirmed who leads in time for a read"
         except DkvError as error:
             checks["read"] = error.message
+        if awaited := components.sharding.startup.check():
+            checks["replicas"] = ", ".join(awaited)
         return checks
 
     def figures(self) -> Figures:

@@ -31,6 +31,9 @@ EXTENSION_S: Final = 60
 start that hangs on its disk still times out.
 """
 
+STOP_S: Final = 30
+"""The time that a stop asks for beyond its shutdown delay, to hand over and to finish the requests in flight."""
+
 WORK_S_MIN: Final = 0.001
 """The processor time in one interval from which the start counts as working."""
 
@@ -85,12 +88,13 @@ class ServiceManager:
             if is_told and not self._is_stopping:
                 self._tell("READY=1")
 
-    def stopping(self) -> None:
-        """Report that the process is about to end. Further calls have no effect."""
+    def stopping(self, delay_s: float = 0.0) -> None:
+        """Report that the process will end, after it has served for ``delay_s``. Further calls have no effect."""
         if not self._is_stopping:
             self._is_stopping = True
             self._end_start()
-            self._tell("STOPPING=1\nSTATUS=stopping")
+            extension = f"\nEXTEND_TIMEOUT_USEC={round((delay_s + STOP_S) * 1_000_000)}" if delay_s else ""
+            self._tell(f"STOPPING=1\nSTATUS=stopping{extension}")
 
     async def follow(self, describe: Callable[[], str]) -> None:
         """Feed the watchdog, and report each change of ``describe()``, until cancelled."""

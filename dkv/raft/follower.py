@@ -56,6 +56,8 @@ class Follower(Generic[M]):
         self._state, self._clock, self._send = state, clock, send
         self._answering: Judged | None = None
         self.heard_at = float("-inf")
+        self.first_commit_index = -1
+        """The commit index in the first append that this process got from a leader, or -1 before that."""
         self.was_read = False
         """Whether a client has read here since the last reply to the leader. It is a flag, because reading the clock on
         every read would cost more.
@@ -124,7 +126,7 @@ class Follower(Generic[M]):
             return
         self._guard.check_entries(message)
         self._guard.check_memory(message, self._log, self._library.term)
-        self._heard_leader()
+        self._heard_append(message)
         judged = self._guard.judge_append(message, self._log, self._library.commit_index)
         self._answering = judged  # The library replies from within deliver(), so judge() can see what it answers.
         self._library.deliver(sender, judged.message)
@@ -146,7 +148,7 @@ class Follower(Generic[M]):
             and self.heard_at - self._read_at > RECENT_READ_S
         )
         if is_idle:
-            self._heard_leader()
+            self._heard_append(message)
         return is_idle
 
     def on_snapshot_notice(self, sender: NodeId, notice: SnapshotNotice) -> None:
@@ -199,6 +201,11 @@ class Follower(Generic[M]):
         last, self._patient_reply, leader = self._patient_reply, None, self._library.leader
         if last is not None and leader is not None and last.term == self._library.term:
             self._send(leader, AppendReply(last.term, last.next_index, True, last.reset))
+
+    def _heard_append(self, message: AppendEntries) -> None:
+        if self.first_commit_index < 0:
+            self.first_commit_index = message.commit_index
+        self._heard_leader()
 
     def _heard_leader(self) -> None:
         self.heard_at = self._clock.now()

@@ -152,6 +152,8 @@ class Replica(Generic[M]):
         self._role, self._removed = Role.FOLLOWER, False
         self._durable_term = logged.term
         self._last_tick_at = clock.now()
+        self._opened_at = self._last_tick_at
+        self._stored_commit_index = start.commit_index
         self._ends: list[tuple[Ticket, Any, DkvError | None]] = []
 
         self.guard = Guard(me)
@@ -589,6 +591,24 @@ class Replica(Generic[M]):
         silent_s = self._clock.now() - self._following.heard_at
         is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
         return is_recent and is_majority({self.me, *self._up}, self._log.voters)
+
+    @property
+    def is_election_overdue(self) -> bool:
+        """Whether this replica has been open without a leader for longer than an election with one split vote takes."""
+        silent_s = self._clock.now() - max(self._following.heard_at, self._opened_at)
+        return self.leader is None and silent_s >= 2 * self._options.election_timeout_max_s
+
+    @property
+    def has_loaded(self) -> bool:
+        """Whether this replica has applied all that its disk knew to be committed."""
+        return self.applied_index >= self._stored_commit_index
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether this replica has applied the commit index that it first heard from a leader, or its own as one."""
+        if self.can_serve_reads:
+            return self.applied_index >= self._library.commit_index
+        return 0 <= self._following.first_commit_index <= self.applied_index
 
     def wants_small_entry(self) -> bool:
         """Whether one or two more entries would let a checkpoint free much of the disk."""

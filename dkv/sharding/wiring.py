@@ -27,6 +27,7 @@ from dkv.sharding.routing import Routing
 from dkv.sharding.rpc import CHANNEL, Links, Rpc
 from dkv.sharding.scans import ShardedScans
 from dkv.sharding.snapshot_reads import SnapshotReads
+from dkv.sharding.startup import Startup
 from dkv.sharding.store import ShardedStore
 from dkv.sharding.tasks import Tasks
 from dkv.sharding.two_phase_commit import Coordinator
@@ -82,6 +83,7 @@ class Sharding:
             routing, host, duties, load, tasks, self._open, dependencies.stored, dependencies.zone
         )
         self.balancer = Balancer(routing, dependencies.enable, dependencies.wall_ms, dependencies.failed_after_s)
+        self.startup = Startup(routing, host, dependencies.stored)
         self._has_begun = False
         self._when_sharded: list[Callable[[], None]] = []
         self._home_seen: tuple[bool, tuple[NodeId, ...]] = (False, ())

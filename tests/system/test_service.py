@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -42,9 +43,11 @@ def test_the_first_node_of_a_stopped_cluster_is_ready_reloads_and_stops(
 ) -> None:
     (token := tmp_path / "token").write_text("o" * 20)
     flags = ("--token-file", str(token), "--anonymous", "allow")
+    resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
     for node in cluster(start, 2, *flags):
         assert "convert" not in node.output()
-        node.end(signal.SIGKILL)
+        node.end(signal.SIGABRT)  # As the watchdog does.
+        assert "in serve_node" in node.output()
     with closing(Systemd()) as systemd:
         with monkeypatch.context() as patch:
             for name, value in {**systemd.environ, "WATCHDOG_USEC": "2000000", "DKV_LOGLEVEL": "info"}.items():
@@ -52,7 +55,8 @@ def test_the_first_node_of_a_stopped_cluster_is_ready_reloads_and_stops(
             node = start("n1", *flags, wait=False)
         systemd.hear("READY=1")
         assert systemd.heard[0].startswith("EXTEND_TIMEOUT_USEC=")
-        assert systemd.hear("STATUS=follower").endswith("no leader")
+        if "STATUS=follower, no leader" not in systemd.heard:
+            assert systemd.hear("STATUS=follower").endswith("no leader")
         systemd.hear("WATCHDOG=1")
         node.wait_ready()
         assert "the nearest is DKV_LOG_LEVEL" in node.output()

@@ -56,8 +56,8 @@ ENDPOINTS: Final = {
     "GET /docs": "this API as a page, to read and to try; /openapi.json for programs",
 }
 
-_OF_AN_ELECTION: Final = frozenset({"leader", "read"})
-"""The checks of ``/readyz`` that fail at every node during an election."""
+_OF_AN_ELECTION: Final = frozenset({"leader", "read", "replicas"})
+"""The checks of ``/readyz`` that fail at every node during an election, ``replicas`` only during the first."""
 
 FULL: Final = "this node is full: it has all the connections that it may, and refuses further clients"
 

@@ -65,7 +65,7 @@ def test_a_node_that_is_well_has_none(role: Role) -> None:
     assert troubles(Condition(name="n1", role=role, slow_commit_s=0.9, files=200, files_max=256)) == []
 
 
-def operations(inside: Inside) -> NodeOperations:
+def operations(inside: Inside, awaited: tuple[str, ...] = ()) -> NodeOperations:
     """Over the inside of ``n1``."""
     found = NodeOperations(SimpleNamespace(id="n1", data_dir=Path("/nonexistent")), "0", inside.clock, lambda why: None)  # type: ignore[arg-type]
     nobody: Any = None
@@ -80,7 +80,7 @@ def operations(inside: Inside) -> NodeOperations:
             nobody,
             nobody,
             nobody,
-            nobody,
+            SimpleNamespace(startup=SimpleNamespace(check=lambda: awaited)),
             lambda: 0,
             inside.storage,
             nobody,
@@ -100,6 +100,12 @@ async def readiness(inside: Inside) -> dict[str, str]:
 @pytest.mark.asyncio
 async def test_a_node_that_serves_is_ready(inside: Inside) -> None:
     assert await readiness(inside) == dict.fromkeys(("leader", "read", "disk", "member"), "ok")
+
+
+@pytest.mark.asyncio
+async def test_a_node_is_not_ready_before_its_replicas(inside: Inside) -> None:
+    checks = await operations(inside, ("group 2 is loading",)).readiness(inside.soon(3600))
+    assert checks["replicas"] == "group 2 is loading"
 
 
 @pytest.mark.parametrize(

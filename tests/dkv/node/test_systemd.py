@@ -71,6 +71,12 @@ def test_the_states_come_once_and_in_order(is_abstract):
         assert systemd.states() == ["READY=1", "RELOADING=1", "READY=1", "RELOADING=1", "STOPPING=1"]
 
 
+def test_a_stop_asks_for_its_shutdown_delay():
+    with closing(Systemd()) as systemd, closing(ServiceManager(systemd.environ)) as manager:
+        manager.stopping(delay_s=45.5)
+        assert systemd.hear("STOPPING=1").endswith("\nEXTEND_TIMEOUT_USEC=75500000")
+
+
 def test_a_start_that_works_is_given_more_time_while_the_main_thread_is_busy(monkeypatch):
     monkeypatch.setattr(protocol, "EXTEND_INTERVAL_S", 0.01)
     with closing(Systemd()) as systemd, closing(ServiceManager(systemd.environ)):

@@ -1,0 +1,100 @@
+"""When the start of a sharded node is over, in virtual time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+
+import pytest
+
+from dkv.kv.commands import Op
+from dkv.placement.orders import MoveOrder
+from dkv.raft.messages import AppendEntries, SnapshotChunk, decode
+from dkv.slots import slot_of
+from tests.sim.shards import peace
+from tests.sim.shards.process import Process
+from tests.sim.shards.world import World
+
+pytestmark = pytest.mark.plain
+KEY = "k/a0"
+
+
+def play(plot: Callable[[World, str], Awaitable[None]], missed_writes: int = 2) -> None:
+    """Three nodes have groups 1 and 2. The plot is given a node that was killed, and has missed writes to group 2."""
+    world = World(0, nodes=3, delay_s=0.01, copy_rows=400, failed_after_s=60.0, checkpoint_entries=15, storm_s=30.0)
+
+    async def staged() -> None:
+        await world.operator.configure(groups=2, replicas=3)
+        await world.until(lambda: not any(peace.wrongs(world)), 0.2)
+        await world.operator.configure(balance=False)
+        await world.operator.move(MoveOrder(2, [slot_of(KEY)]))
+        node = next(each for each in world.founders if each not in (world.leader(1).me, world.leader(2).me))
+        world.kill(node)
+        for _ in range(missed_writes):
+            await world.clients.send(world.clients.request([world.clients.command(Op.SET, KEY)], has_id=True))
+        await plot(world, node)
+
+    world.run(staged)
+
+
+async def restarted(world: World, node: str, loses: Callable[[int, bytes], bool]) -> Process:
+    """Start the node. Until ``del process.receive`` it loses some frames, by their group and body."""
+
+    def start() -> None:
+        world.start(node)
+        process = world.processes[node]
+        receive = process.receive
+        process.receive = lambda sender, frames: receive(sender, [each for each in frames if not loses(*each)])
+
+    world.clock.after(0, start)
+    await world.until(lambda: node in world.processes)
+    return world.processes[node]
+
+
+def has_data_of_group_2(group: int, body: bytes) -> bool:
+    message = decode(body) if group == 2 else None
+    return isinstance(message, SnapshotChunk) or (isinstance(message, AppendEntries) and bool(message.entries))
+
+
+@pytest.mark.parametrize("missed_writes", [2, 50], ids=["entries", "snapshot"])
+def test_a_start_is_not_over_before_a_replica_has_what_it_missed(missed_writes: int) -> None:
+    async def plot(world: World, node: str) -> None:
+        committed = world.replicas(2)[world.leader(2).me].applied_index
+        process = await restarted(world, node, has_data_of_group_2)
+        startup = process.sharding.startup
+        await world.until(lambda: startup.check() == ["group 2 is catching up"])
+        del process.receive
+        await world.until(lambda: not startup.check())
+        assert world.replicas(2)[node].applied_index >= committed
+
+    play(plot, missed_writes)
+
+
+def test_a_group_without_a_leader_is_excused_after_an_election_and_the_start_stays_over() -> None:
+    async def plot(world: World, node: str) -> None:
+        lost_groups = {2}
+        process = await restarted(world, node, lambda group, body: group in lost_groups)
+        startup = process.sharding.startup
+        await asyncio.sleep(world.profile.options.election_timeout_max_s)
+        assert startup.check() == ["group 2 waits for a leader"]
+        await world.until(lambda: not startup.check(), 0.1)
+        lost_groups.add(1)
+        await world.until(lambda: process.home.leader is None, 0.1)
+        assert startup.check() == []
+        del process.receive
+
+    play(plot)
+
+
+def test_a_node_that_hears_nobody_loads_its_replicas_but_its_start_is_not_over() -> None:
+    async def plot(world: World, node: str) -> None:
+        process = await restarted(world, node, lambda group, body: True)
+        sharding = process.sharding
+        loaded = []
+        sharding.tasks.spawn(sharding.startup.run(lambda: loaded.append(list(sharding.routing.local))))
+        await asyncio.sleep(3 * world.profile.options.election_timeout_max_s)
+        assert loaded == [[1, 2]]
+        assert sharding.startup.check() == ["group 1 waits for a leader"]
+        del process.receive
+
+    play(plot)
