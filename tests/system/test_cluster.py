@@ -25,6 +25,8 @@ PAUSES_S = (2.0, 4.5, 2.0, 4.5)
 """All beyond the longest election timeout (1.2 s). After the shorter ones the new leader's word lies in the sleeper's
 sockets; after the longer ones its peers have closed their links (3 s), so that it wakes up knowing nothing."""
 READS_AT_ONCE = 20
+PACE_S = 0.02
+"""With six clients, each fault still meets requests in flight."""
 
 
 def assert_nothing_lost(testbed: Testbed, load: Load) -> None:
@@ -39,7 +41,7 @@ def assert_nothing_lost(testbed: Testbed, load: Load) -> None:
 
 def test_kill_9_of_the_leader_ten_times_then_of_all_at_once(testbed: Testbed) -> None:
     testbed.up(5)
-    with Load(testbed.addresses) as load:
+    with Load(testbed.addresses, pace_s=PACE_S) as load:
         for number in range(KILLS):
             leader = testbed.healthy()
             killed_s = testbed.kill([leader.name])
@@ -56,7 +58,7 @@ def test_kill_9_of_the_leader_ten_times_then_of_all_at_once(testbed: Testbed) ->
 
 def test_a_leader_that_wakes_up_deposed_never_answers_from_the_past(testbed: Testbed) -> None:
     testbed.up(5)
-    with Load(testbed.addresses) as load:
+    with Load(testbed.addresses, pace_s=PACE_S) as load:
         for pause_s in PAUSES_S:
             leader = testbed.healthy()
             others = [address for address in testbed.addresses if address != leader.rest]
@@ -101,7 +103,7 @@ class Impatient:
 
 def test_two_nodes_come_and_two_go_while_clients_write(testbed: Testbed) -> None:
     testbed.up(5)
-    with Load(testbed.addresses) as load:
+    with Load(testbed.addresses, pace_s=PACE_S) as load:
         for gone in ("leave", "remove"):
             known = testbed.survey().names
             testbed.verb("add")

@@ -7,6 +7,7 @@ import dataclasses
 import json
 from collections import Counter
 from collections.abc import AsyncIterator
+from contextlib import closing
 from pathlib import Path
 from random import Random
 
@@ -24,6 +25,7 @@ from dkv_harness.system import NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Connection, Node
 
 from tests.harness.command import PORT_OFFSET, Harness
+from tests.system.processes import Process
 
 
 class Store:
@@ -239,11 +241,23 @@ def test_a_real_run_in_two_parts(harness: Harness, tmp_path: Path) -> None:
     """All nodes stand still for a window of a second, so every client must show a stall of about that length."""
     out, harness = tmp_path / "result", dataclasses.replace(harness, timeout_s=2 * harness.timeout_s)
     run = ("bench", "--matrix", "events", "--events", "pause all; resume all", "--seconds", "1", "--rounds", "1")
-    for words in (("--out", str(out), "--clients", "common"), ("--into", str(out), "--clients", "common,Client")):
+    for words in (("--out", str(out), "--clients", "common"), ("--into", str(out), "--clients", "common,AsyncClient")):
         done = harness.run(*run, "--against", "none", "--port-offset", PORT_OFFSET, *words)
         assert done.code == 0, done.out + done.err
     assert "the run has 1 of 2 rounds" in done.out
     (table,) = tables.tables_of(recording.read(out).events)
-    assert (table.systems, len(table.rows)) == (["dkv", "dkv Client"], 6)
+    assert (table.systems, len(table.rows)) == (["dkv", "dkv AsyncClient"], 6)
     assert all((table.median(1, system, "stall_ms") or 0) > 900 for system in table.systems)
     assert not list((out / "nodes").iterdir())
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_the_blocking_client_sends_sets_and_gets(tmp_path: Path) -> None:
+    """Not at the load's rate: a starved machine never catches up with hundreds of threads."""
+    with closing(Process(tmp_path, "n1")) as node:
+        host, port = node.wait_ready().ready["rest"].split(":")
+        job = steady_load.Job("dkv", [Node(1, host, int(port))], steady_load.Via.CLIENT, 0.0)
+        async with steady_load._sender(job, []) as send:
+            await send("k", True)
+            assert await send("k", False) == steady_load.VALUE
