@@ -133,7 +133,7 @@ class Nemesis:
         give_up, has_waited = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0), False
         while self.clock() < give_up:
             survey = self.world.survey
-            if any(sample.role == Role.MEMBER for sample in survey.samples.values()):
+            if survey.is_leaderless:
                 return
             if any(
                 sample.role == Role.LEADER for name, sample in survey.samples.items() if name not in injection.nodes

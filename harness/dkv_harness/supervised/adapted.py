@@ -196,7 +196,9 @@ class AdaptedSystem(Supervised):
         """
         copies, processes = dict(self._copies), await self._processes()
         answers = await ask_adapter(self.adapter, self.layout, processes.running)
-        survey = survey_of(processes.members, answers, is_adapted=True)
+        survey = survey_of(
+            processes.members, answers, is_adapted=True, declares_majority=self.adapter.elects_by_majority
+        )
         for name in survey.statuses.keys() & copies.keys():
             self._copies.pop(name, None)  # The node serves again, and may have acknowledged writes that the copy lacks.
         return survey

@@ -87,7 +87,9 @@ class AdaptedCluster(Cluster):
         processes = observe.processes(self.run_dir, "tcp")
         answers = asyncio.run(ask_adapter(self._adapter, tuple(self._nodes.values()), processes.running))
         answers = observe.with_usage(processes.members, answers) if detailed else answers
-        return survey_of(processes.members, answers, is_adapted=True)
+        return survey_of(
+            processes.members, answers, is_adapted=True, declares_majority=self._adapter.elects_by_majority
+        )
 
     def start_named(self, names: Sequence[str]) -> list[str]:
         """Start these nodes, and wait until each answers and is not a candidate. Raises Undecided without a quorum."""

@@ -123,7 +123,7 @@ class Survey:
     ``cuts`` has (sender, receiver) of every cut link. ``strangers`` are the other members that gossip knows.
     ``autopilot`` has the leader's decisions (at, member, decision, reason). In a sharded cluster the leader, the term
     and the voters are those of group 1. ``is_adapted`` says that the system is not dkv, so that its nodes report only
-    roles, terms and indexes.
+    roles, terms and indexes. ``declares_majority`` says that its adapter has ``elects_by_majority``.
     """
 
     members: tuple[Member, ...]
@@ -132,6 +132,12 @@ class Survey:
     autopilot: tuple[Mapping[str, Any], ...] = ()
     table: Table | None = None
     is_adapted: bool = False
+    declares_majority: bool = False
+
+    @property
+    def needs_majority(self) -> bool:
+        """Whether a leader is known to need a majority. If not, ``can_lose`` has no meaning."""
+        return self.declares_majority or not self.is_adapted
 
     @cached_property
     def statuses(self) -> dict[str, NodeStatus]:
@@ -204,16 +210,21 @@ class Survey:
 
     @property
     def is_unanimous(self) -> bool:
-        """Whether one node leads and all others follow. A new node of dkv is a follower before it knows a leader."""
+        """Whether one node leads and all others follow, or have no part in that, as a witness.
+
+        A new node of dkv is a follower before it knows a leader.
+        """
         return self.leader is not None and all(
-            member.status is not None and member.status.role == "follower" and (self.is_adapted or member.status.leader)
+            member.status is not None
+            and member.status.role in ("follower", "member")
+            and (self.is_adapted or member.status.leader)
             for member in self.members
             if member.name != self.claimant
         )
 
     def _is_cut_off_leader(self, member: Member) -> bool:
         """Whether the node answers as leader although cuts keep it from a majority. It takes a second to notice."""
-        if not self.cuts or member.status is None or member.status.role != "leader":
+        if not self.cuts or not self.needs_majority or member.status is None or member.status.role != "leader":
             return False
         voters = member.status.voters or self.names
         return self._reach(member.name, voters) < quorum(len(voters))
@@ -333,6 +344,7 @@ def survey_of(
     cuts: frozenset[tuple[str, str]] = frozenset(),
     *,
     is_adapted: bool = False,
+    declares_majority: bool = False,
 ) -> Survey:
     """Combine what is known of the nodes' processes with their answers.
 
@@ -343,7 +355,7 @@ def survey_of(
     members = (
         _with_answers(each, answers.get(each.name, Answers()), seen.nodes.get(each.name, {})) for each in processes
     )
-    survey = Survey(tuple(members), cuts, seen.strangers, is_adapted=is_adapted)
+    survey = Survey(tuple(members), cuts, seen.strangers, is_adapted=is_adapted, declares_majority=declares_majority)
     leader = survey.leader.name if survey.leader else None
     table = newest((its.table for its in heard.values()), leader)
     return replace(survey, autopilot=decisions(heard[leader].gossip) if leader else (), table=table)
@@ -383,7 +395,7 @@ def health(survey: Survey) -> Health:
         return Health.DOWN
     if survey.is_leaderless:
         return Health.HEALTHY if all(member.status for member in survey.members) else Health.DEGRADED
-    if survey.can_lose < 0:
+    if survey.needs_majority and survey.can_lose < 0:
         return Health.NO_QUORUM
     if survey.leader is None or survey.stopped_groups:
         return Health.NO_LEADER
@@ -406,10 +418,10 @@ def serves(survey: Survey) -> bool:
 
 
 def quorum_runs(survey: Survey) -> bool:
-    """Whether a quorum of healthy voters is running, even if they do not answer yet. Without one no node can lead."""
+    """Whether enough healthy voters run for one to lead, even if they do not answer yet. A standby may lead alone."""
     voters = [m for m in survey.members if m.name in survey.voters and m.state is State.RUNNING and not m.damage]
     running = [voter for voter in voters if voter.status is None or not voter.status.is_silent]
-    return len(running) >= quorum(len(survey.voters))
+    return len(running) >= (quorum(len(survey.voters)) if survey.needs_majority else 1)
 
 
 def electing(survey: Survey) -> bool:

@@ -38,7 +38,9 @@ def headline(survey: Survey, *figures: str) -> str:
         parts.append(f"term {survey.term}")
     if state is Health.NO_LEADER:
         parts.append("an election is running, or the nodes cannot hear one another")
-    if state in (Health.NO_QUORUM, Health.DOWN):
+    if not survey.needs_majority:
+        parts.append(f"{len(survey.statuses)} of {voters} nodes answer")
+    elif state in (Health.NO_QUORUM, Health.DOWN):
         back = "be heard again or come back" if survey.cuts else "come back"
         parts.append(f"{-survey.can_lose} of {voters} voters must {back} before it can serve")
     else:

@@ -139,6 +139,7 @@ class Nats(Adapter):
     program = ("nats-server",)
     install_hint = "Debian has it in nats-server"
     clocks = ()  # libfaketime has no effect: Go gets the time from the kernel, and not from the C library.
+    elects_by_majority = True
     operations = ("read", "write", "cas", "delete")
     ordered_tokens = True
     recovery_s = 60.0  # An election waits for up to 9 s, and the streams' leaders are elected after the cluster's.

@@ -50,6 +50,7 @@ class PySyncObj(Adapter):
 
     program = module_command("dkv_harness.systems.pysyncobj_node")
     clocks = ("monotonic",)  # With Debian 12's libfaketime, time.sleep fails if only the wall clock is faked.
+    elects_by_majority = True
     operations = ("read", "write", "cas", "delete")
     recovery_s = 40.0  # It waits 5 s between attempts to connect, and each of the final reads takes 0.2 s.
     durability = "none against power loss: its journal is a memory map that it never flushes; it survives kill -9"

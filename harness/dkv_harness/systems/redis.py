@@ -74,6 +74,7 @@ class Redis(Adapter):
     program = ("redis-server",)
     install_hint = "Debian and conda-forge have it in redis-server"
     clocks = ()  # Redis hangs at its start under libfaketime.
+    elects_by_majority = True
     operations = ("read", "write", "cas", "delete")
     fault_settings: ClassVar[Mapping[str, int]] = {"down_after_milliseconds": 500, "failover_timeout": 2000}
     # A Sentinel that was paused does nothing for 30 s (TILT), and demotes a former primary after 8 s.

@@ -10,6 +10,7 @@ from importlib.metadata import entry_points
 
 from dkv.notation import counted
 from dkv_harness.errors import AdapterBug, Refused, UsageError, how_to_install
+from dkv_harness.system import Ability
 from dkv_harness.systems.adapter import Adapter
 
 DKV = "dkv"
@@ -43,7 +44,7 @@ def find(system: str | type[Adapter]) -> type[Adapter]:
         raise UsageError(f"{name} lacks the methods {', '.join(sorted(found.__abstractmethods__))}")
     if not set(Adapter.operations) <= set(found.operations) <= set(OPERATIONS):
         raise UsageError(f"{name}.operations must have read and write, and may have {', '.join(OPERATIONS[2:])}")
-    if beyond := found.abilities - Adapter.abilities:
+    if beyond := found.abilities - Adapter.abilities - {Ability.DAMAGE}:
         raise UsageError(f"{name}.abilities has {', '.join(sorted(beyond))}, which only dkv's nodes can be told to do")
     return found
 

@@ -97,6 +97,7 @@ class ZooKeeper(Adapter):
     program = ("java", "-Xmx1000m")
     install_hint = "Debian has one in default-jre-headless"
     clocks = ("wall",)  # ZooKeeper elects no leader if libfaketime fakes the monotonic clock.
+    elects_by_majority = True
     operations = ("read", "write", "cas", "delete")
     ordered_tokens = True
     fault_settings: ClassVar[Mapping[str, int]] = {"tickTime": 200, "initLimit": 25, "maxSessionTimeout": SESSION_MS}

@@ -10,7 +10,8 @@ from dkv_harness.fixtures.fault_blocks import has_recovered
 from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.survey.shards import Leader, Replica
 from dkv_harness.survey.status import Damage, Digest, NodeStatus
-from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
+from dkv_harness.survey.survey import Answers, Member, State, Survey, electing, serves, survey_of
+from dkv_harness.survey.wording import headline
 
 NAMES = ("n1", "n2", "n3")
 PROCESSES = [Member(name, "", State.RUNNING) for name in NAMES]
@@ -99,8 +100,21 @@ def test_another_systems_node_is_kept_with_the_only_leader_of_its_term():
         (surveyed("leader:2 follower:2 -", is_adapted=True), False, True),
         (surveyed("leader:2 follower:2 candidate:2", is_adapted=True), False, True),
         (surveyed("member:0 member:0 member:0", is_adapted=True), True, True),
+        (surveyed("leader:0 follower:0 member:0", is_adapted=True), True, True),
         (surveyed("member:0 member:0 -", is_adapted=True), False, True),
     ],
 )
 def test_when_a_test_goes_on_after_a_fault_of_n3(survey, after_last, after_another):
     assert [has_recovered(survey, ("n3",), is_last=is_last) for is_last in (True, False)] == [after_last, after_another]
+
+
+@pytest.mark.parametrize("declares_majority", [False, True])
+def test_a_standby_may_lead_alone_unless_its_adapter_declares_a_majority(declares_majority: bool) -> None:
+    def pair(role: str) -> Survey:
+        processes = [Member("n1", "", State.KILLED), Member("n2", "", State.RUNNING)]
+        answers = {"n2": Answers(NodeStatus(role))}
+        return survey_of(processes, answers, is_adapted=True, declares_majority=declares_majority)
+
+    assert electing(pair("follower")) is not declares_majority
+    assert serves(pair("leader")) is not declares_majority
+    assert (headline(pair("leader")) == "DEGRADED · leader n2 · 1 of 2 nodes answer") is not declares_majority
