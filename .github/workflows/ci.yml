@@ -37,7 +37,7 @@ jobs:
           pip install -e .
       - name: Random faults under load
         run: |
-          dkv-harness chaos --nodes 5 --network kernel --time 30 --rate 150 --seeds 1-3 --out runs/chaos
+          dkv-harness chaos --budget 10m --network kernel --out runs/chaos
       - if: always() && hashFiles('runs/chaos/summary.md') != ''
         run: cat runs/chaos/summary.md >> "$GITHUB_STEP_SUMMARY"
       - if: always()

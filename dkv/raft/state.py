@@ -507,6 +507,7 @@ class State(Generic[M]):
         self._retiring.append(self.machine.retire())
         self.machine = snapshot.machine
         self._machine_index = self._installed = snapshot.header.last.index
+        log.info("installed a snapshot of group %d up to index %d", snapshot.header.group, self._installed)
 
     def _send_if(self, node: NodeId, message: Message | None) -> None:
         if message is not None:

@@ -45,6 +45,8 @@ UNKNOWN, TROUBLE, WRONG = 2, 3, 64
         "chaos --network hook --system pysyncobj --faults points",
         "chaos --every soon",
         "chaos --every 1ms",
+        "chaos --budget 0",
+        "chaos --budget 1m --seeds 1",
         "chaos --seeds 9-1",
         "chaos --seeds 1-999999999999",
         "chaos --seeds 1-3 --seed 2",

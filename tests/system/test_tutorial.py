@@ -73,7 +73,7 @@ def test_the_mended_store_passes_and_seeds_are_not_run_twice(mended: Path) -> No
     first, again = python(mended, *chaos.split()), python(mended, *chaos.split())
     assert first.returncode == 0, first.stdout + first.stderr
     assert json.loads(first.stdout.splitlines()[0])["faults"] == 1
-    assert (again.stdout, "was run before" in again.stderr) == (first.stdout, True)
+    assert json.loads(again.stdout.splitlines()[-1]) == json.loads(first.stdout.splitlines()[-1]) | {"kept": 1}
     assert "holds a run with other options" in python(mended, *chaos.split(), "--rate", "21").stdout
 
 

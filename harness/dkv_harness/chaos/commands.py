@@ -1,11 +1,10 @@
-"""Implements ``dkv-harness chaos``: one run, many seeds, a replay, or the shrinking of a failed run.
+"""Implements ``dkv-harness chaos``: one run, many seeds, a budget, a replay, or the shrinking of a failed run.
 
 Progress is shown as a few lines that update in place on a terminal, and as an occasional line elsewhere.
 """
 
 from __future__ import annotations
 
-import asyncio
 import json
 import logging
 import math
@@ -14,9 +13,10 @@ import re
 import shlex
 import shutil
 import sys
+import tempfile
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, chdir, contextmanager
 from dataclasses import dataclass, fields, replace
 from datetime import UTC, datetime
@@ -25,9 +25,12 @@ from typing import Any
 
 from dkv.errors import NodeExit
 from dkv.notation import counted
-from dkv_harness.chaos import origin, seeds
+from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
+from dkv_harness.chaos.coverage import Coverage, Scope
+from dkv_harness.chaos.fingerprint import fingerprint
 from dkv_harness.chaos.run import Controller, Progress, Run
+from dkv_harness.chaos.seeds import Attempt
 from dkv_harness.chaos.shrink import Candidate, Outcome, Shrinker
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.cluster import flood
@@ -35,7 +38,7 @@ from dkv_harness.cluster.process import module_command
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.spec import OF_DKV, ClusterSpec
 from dkv_harness.disk import mounts
-from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
+from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided, UsageError
 from dkv_harness.exits import VERDICTS
 from dkv_harness.experiment.command import STYLE, present, run_to_end
 from dkv_harness.experiment.files import (
@@ -60,10 +63,12 @@ from dkv_harness.faults.catalog import EVERYTHING, KINDS, needs_disks
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.masking import MASK
+from dkv_harness.plan.dealing import Deal, Dealer, Size
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
 from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
+from dkv_harness.system import Ability
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.terminal import clean
@@ -163,14 +168,14 @@ def _lines(progress: Progress) -> Any:
 
 
 NODES = 5
-ROUGH = "rough"
-"""The word of ``--faults`` for rough callers. They are clients for the whole run, and so no kind of fault."""
 REFUSED_SETTING = "--setting names something that the nodes refuse"
 REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
 """Matches the log line in which etcd, NATS, PostgreSQL or Redis refuses a setting."""
 REFUSAL_LINES = 500
 """How many of a log's last lines are searched for a refusal. A program may print its whole help after that line."""
 SEEDS = 2**31
+BUDGET_SEEDS = 10**6
+"""A budget draws a shorter seed, because the seeds of its runs have three more digits."""
 
 
 @dataclass(frozen=True)
@@ -189,9 +194,15 @@ class Setting:
     flood: str | None = None
     within_s: float = math.inf
     """The time after which a run is given up with TimeoutError."""
+    fingerprint: str = ""
+    shows_progress: bool = False
+    """Whether a run shows its progress in spite of ``as_json``, by which a series silences its runs."""
 
 
-_RECORDED = {each.name for each in fields(Setting)} & {each.name for each in fields(Manifest)} - {"cluster"}
+_RECORDED = {each.name for each in fields(Setting)} & {each.name for each in fields(Manifest)} - {
+    "cluster",
+    "fingerprint",
+}
 
 
 def _recorded(source: Setting | Manifest) -> dict[str, Any]:
@@ -204,6 +215,7 @@ def chaos(*, as_json: bool, **options: Any) -> int:
 
     A violation in the system under test is not an error: it is reported by the exit code.
     """
+    began_s = time.monotonic()
     given = options["replay"] or options["shrink"]
     former = load_manifest(given) if given else None
     setting = _setting(options, former, as_json)
@@ -220,7 +232,13 @@ def chaos(*, as_json: bool, **options: Any) -> int:
             return _shrink(options, out, setting)
         if options["seeds"]:
             return _many(options, out, setting)
-        pair = _load_earlier_plan(options["replay"], setting) if options["replay"] else _drawn(options, setting)
+        if options["budget_s"]:
+            return _spend(options, out, setting, began_s)
+        if options["replay"]:
+            pair = _load_earlier_plan(options["replay"], setting)
+        else:
+            pair = _drawn(options, setting)
+            seeds.warn_of(_scope(options, setting).unavailable)
         out = options["out"] or Path(f"{out}-{pair[0].seed}")
         verdict = execute(pair, out, setting)
         flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
@@ -294,7 +312,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     chosen = _recorded(former) if former else {}
     chosen |= {name: value for name, value in options.items() if value and name not in ("system", "nodes")}
     chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse"))) or math.inf
-    usual_backups = former.backups if former else backups_for(options["duration_s"]) if system == "dkv" else 0
+    usual_backups = former.backups if former else backups_for(options["duration_s"] or 0) if system == "dkv" else 0
     chosen["backups"] = usual_backups if options["backups"] is None else options["backups"]
     wanted = former.network if former and options["network"] == "auto" else options["network"]
     chosen["network"] = network = {"auto": "hook" if obstacle() else "kernel"}.get(wanted, wanted)
@@ -333,33 +351,73 @@ def _means(system: str, setting: Setting) -> Means:
     return means_of(system, None if setting.kernel else obstacle() or "`--network hook` was given")
 
 
-def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
-    """Draw a new plan from the options, with a random seed if none was given."""
+def _nodes(options: dict[str, Any]) -> int:
+    """Return the number of nodes that was asked for, or the default. Raises UsageError if the system has fewer."""
     system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
-    nodes = options["nodes"] or min(NODES, (adapter and adapter.nodes_max) or NODES)
+    nodes: int = options["nodes"] or min(NODES, (adapter and adapter.nodes_max) or NODES)
     if adapter is not None:
         registry.check_count(system, adapter, nodes)
+    return nodes
+
+
+def _scope(options: dict[str, Any], setting: Setting) -> Scope:
+    size = Size(_nodes(options), setting.cluster.layout)
+    return offers.scope_of(_means(options["system"], setting), options["faults"], [size], [options["workload"]])
+
+
+def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
+    """Draw a new plan from the options, with a random seed if none was given."""
+    means = _means(options["system"], setting)
+    size = Size(_nodes(options), setting.cluster.layout)
     seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS)
-    words = [word.strip() for word in options["faults"].split(",")]
-    if ROUGH in words and adapter is not None:
-        raise UsageError(f"--faults {ROUGH}: rough callers speak dkv's HTTP API, which {system} does not")
-    is_everything, faults = EVERYTHING in words, ",".join(word for word in words if word != ROUGH)
-    return draw(
+    is_everything = EVERYTHING in offers.words_of(options["faults"])
+    return _draw(
+        options,
+        options["workload"],
         seed=seed,
         duration_s=options["duration_s"],
-        nodes=nodes,
-        kinds=_means(system, setting).kinds(faults, nodes, setting.cluster.layout, seed),
-        workload=options["workload"],
+        nodes=size.nodes,
+        rough_callers=offers.has_rough_callers(options["faults"], options["system"]),
+        kinds=offers.kinds_for(means, options["faults"], size, seed),
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
+        default_clients=means.adapter is None and is_everything and is_plain(options["workload"]),
+    )
+
+
+def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
+    """Draw the plan of one run of a budget."""
+    return _draw(
+        options,
+        deal.workload,
+        deal.settings,
+        seed=deal.seed,
+        duration_s=deal.duration_s,
+        nodes=deal.size.nodes,
+        rough_callers=deal.rough_callers,
+        kinds=deal.kinds,
+        clients=deal.clients,
+        rate=deal.rate,
+        default_clients="client" in deal.beside,
+        beside=deal.beside,
+        is_dealt=True,
+    )
+
+
+def _draw(options: dict[str, Any], workload: str, settings: Mapping[str, int] | None = None, **more: Any) -> Pair:
+    """Call ``draw`` with what all plans of a command share. Settings that the user gave override ``settings``."""
+    system = options["system"]
+    adapter = None if system == "dkv" else registry.find(system)
+    usual = adapter.fault_settings if adapter else settings or {}
+    return draw(
+        workload=workload,
         system=system,
-        settings={**(adapter.fault_settings if adapter else {}), **_settings(options["settings"], system)},
+        settings={**usual, **_settings(options["settings"], system)},
         every_s=options["every_s"],
         lasting_s=options.get("lasting_s"),
-        default_clients=adapter is None and is_everything and is_plain(options["workload"]),
-        rough_callers=adapter is None and (is_everything or ROUGH in words),
-        without=lacking(adapter, options["workload"]) if adapter else (),
+        without=lacking(adapter, workload) if adapter else (),
+        **more,
     )
 
 
@@ -394,6 +452,7 @@ def execute(
         pair,
         out,
         kernel=setting.kernel,
+        fingerprint=setting.fingerprint,
         versions={"system": adapter.version()} if adapter else {},
         started_in=str(Path.cwd()) if origin.relative_names(plan.system, spec.node_command) else None,
         **{name: getattr(setting, name) for name in _RECORDED},
@@ -401,7 +460,8 @@ def execute(
     target, setting = replace(target, promise=promise), replace(setting, promise=promise)
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)
-    with watching(as_json=setting.as_json) as watch, _blaming_settings(files.cluster, () if is_dkv else plan.settings):
+    is_silent = setting.as_json and not setting.shows_progress
+    with watching(as_json=is_silent) as watch, _blaming_settings(files.cluster, () if is_dkv else plan.settings):
         return _run(target, pair, files, watch, setting, make_controller(target) if make_controller else None)
 
 
@@ -423,32 +483,86 @@ def _run(
             flood=setting.flood,
             controller=controller,
         )
-        async with asyncio.timeout(setting.within_s if setting.within_s < math.inf else None):
-            return await run.run()
+        return await run.run(setting.within_s)
 
     return run_to_end(body())
 
 
 def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
-    """Do one run per seed. A seed that has a verdict in ``out`` is skipped, so an interrupted command can resume."""
+    """Do one run per seed."""
 
-    def verdict_of(seed: int, path: Path) -> Verdict:
-        pair = _drawn({**options, "seed": seed}, setting)
-        if (former := load_manifest(path)) is not None:
-            if _recorded(former) != _recorded(setting) or to_json(load_plan(path)[0]) != to_json(pair[0]):
-                raise UsageError(f"{path} holds a run with other options: give --out another directory")
-            if (verdict := load_verdict(path)) is not None:
-                print(f"{path} was run before: its verdict is kept", file=sys.stderr)
-                return verdict
-            shutil.rmtree(path)
-        verdict = execute(pair, path, replace(setting, as_json=True))
+    def attempt(seed: int) -> Attempt:
+        return _attempt(_drawn({**options, "seed": seed}, setting), out / f"seed-{seed}", setting)
+
+    series = seeds.of_seeds(options["seeds"], attempt, Coverage(_scope(options, setting)))
+    return seeds.run_all(series, options["known"], out, as_json=setting.as_json)
+
+
+def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float) -> int:
+    """Do runs that differ until the budget, which counts from ``began_s``, is spent."""
+
+    def attempt(deal: Deal, path: Path, within_s: float) -> Attempt:
+        cluster = replace(setting.cluster, layout=deal.size.layout, tls=deal.tls, tokens=deal.tokens)
+        varied = replace(setting, cluster=cluster, backups=deal.backups, within_s=within_s)
+        return _attempt(_dealt(options, deal), path, varied)
+
+    system = options["system"]
+    means = _means(system, setting)
+    if Ability.DISK in means.on_request and (reason := mounts.obstacle()):
+        means = means.without(Ability.DISK, reason)
+    adapter = None
+    if means.adapter is not None:
+        settings = _settings(options["settings"], system)
+        adapter = adapter_for(system, options["workload"] or "register", setting.cluster.node_command, settings)
+    offer, scope = offers.for_budget(options, means, adapter)
+    seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(BUDGET_SEEDS)
+    spending = budget.Budget(
+        options["budget_s"], Dealer(offer, seed), Coverage(scope), out, attempt, lambda: time.monotonic() - began_s
+    )
+    return seeds.run_all(spending.series(), options["known"], out, as_json=setting.as_json)
+
+
+def _attempt(pair: Pair, path: Path, setting: Setting) -> Attempt:
+    """Do one run of a series, unless ``path`` has its verdict already. So an interrupted command can resume."""
+    plan = pair[0]
+    command = setting.cluster.node_command
+    try:
+        adapter = None if plan.system == "dkv" else adapter_for(plan.system, plan.workload, command, plan.settings)
+        setting = replace(setting, fingerprint=fingerprint(adapter, command))
+        if (verdict := _kept_verdict(plan, path, setting)) is not None:
+            print(f"{path} was run before: its verdict is kept", file=sys.stderr)
+            return Attempt(plan.seed, path, verdict, kept=True)
+        shows_progress = not setting.as_json and sys.stderr.isatty()
+        verdict = execute(pair, path, replace(setting, as_json=True, shows_progress=shows_progress))
         reports.write(path)
         if verdict.validity is Validity.VALID:
             # Delete the nodes' data, which would take hundreds of megabytes for each seed.
             shutil.rmtree(path / CLUSTER)
-        return verdict
+    except UsageError:
+        raise
+    except (HarnessError, OSError) as error:
+        return Attempt(plan.seed, path, error)
+    return Attempt(plan.seed, path, verdict)
 
-    return seeds.run_all(options["seeds"], options["known"], out, verdict_of, as_json=setting.as_json)
+
+def _kept_verdict(plan: Plan, path: Path, setting: Setting) -> Verdict | None:
+    """Return the verdict in ``path`` if it is of the same programs. Otherwise make room for a new run.
+
+    A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for another plan.
+    """
+    if (former := load_manifest(path)) is None:
+        return None
+    if _recorded(former) != _recorded(setting) or to_json(load_plan(path)[0]) != to_json(plan):
+        raise UsageError(f"{path} holds a run with other options: give --out another directory")
+    verdict = load_verdict(path)
+    if verdict is not None and former.fingerprint == setting.fingerprint:
+        return verdict
+    if verdict is not None and verdict.validity is Validity.INVALID:
+        aside = path.rename(tempfile.mkdtemp(prefix=f"{path.name}-before-", dir=path.parent))
+        print(f"{path} failed with another version of the system, and is kept as {aside}", file=sys.stderr)
+    else:
+        shutil.rmtree(path)
+    return None
 
 
 def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:

@@ -11,17 +11,22 @@ import asyncio
 import itertools
 import math
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, suppress
 from dataclasses import asdict, dataclass
 from functools import partial
 from typing import Protocol
 
+import msgspec
+
+from dkv_harness.chaos import coverage
 from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.flooding import Flooding
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.shard_audit import ShardAudit
 from dkv_harness.clients.dkv_default_clients import DefaultClients
+from dkv_harness.clients.dkv_rough import RoughClient
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
@@ -137,18 +142,19 @@ class Run:
         self._clients = Clients(recorder, plan.model, target.client, plan.timeout_s, plan.duration_s, experiment.known)
         self._clients.own_client = self._own_client
         self._default_clients: DefaultClients | None = None
+        self._rough_clients: list[Client] = []
         self._assumptions: list[Assumption] = []
         self._readers: set[asyncio.Task[list[str]]] = set()
         self._group = asyncio.TaskGroup()
         self._watchers: Watchers | None = None
-        if plan.workload == "watch":
+        if "watch" in plan.workloads:
             assert target.watch is not None, "the watch workload was planned for a system without watches"
             self._watchers = Watchers(target.watch, lambda: target.system.nodes, clock)
         self._pipelines: Pipelines | None = None
-        if plan.workload == "pipeline":
+        if "pipeline" in plan.workloads:
             assert target.pipeliner is not None, "the pipeline workload was planned for a system without pipelining"
             self._pipelines = Pipelines(target.pipeliner, plan.seed, clock, plan.duration_s)
-        self._counts = Counts(target.shards, plan, clock) if plan.workload == "count" and target.shards else None
+        self._counts = Counts(target.shards, plan, clock) if "count" in plan.workloads and target.shards else None
         self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
         self._audit: ShardAudit | None = None
         if target.shards and (target.shards.spec.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
@@ -162,10 +168,25 @@ class Run:
         if backups and target.backups is not None:
             self._backups = BackupTaker(target.backups, world, plan, backups, files.path, clock)
 
-    async def run(self) -> Verdict:
-        """Execute the plan and return the verdict. Raises HarnessError if the system does not start."""
+    async def run(self, within_s: float = math.inf) -> Verdict:
+        """Execute the plan and return the verdict. Raises HarnessError if the system does not start.
+
+        After ``within_s`` the run is given up with TimeoutError, unless it has found a violation by then.
+        """
+        async with asyncio.timeout(within_s if within_s < math.inf else None) as limit, self._experiment.running():
+            try:
+                return await self._execute()
+            except asyncio.CancelledError:
+                if limit.expired() and self._experiment.stop_if_violated():
+                    return self._verdict()
+                raise
+            finally:
+                if not limit.expired():
+                    limit.reschedule(None)  # The nodes must be ended in any case.
+
+    async def _execute(self) -> Verdict:
         experiment = self._experiment
-        async with experiment.running(), self._group, AsyncExitStack() as beside:
+        async with self._group, AsyncExitStack() as beside:
             await self._prepare(beside)
             async with experiment.observing():
                 await experiment.run_workload(self._workload(), keep_going=self._keep_going)
@@ -245,13 +266,16 @@ class Run:
         return [*(self._audit.violations if self._audit else ()), *self._workload_checks()]
 
     def _workload_checks(self) -> list[Check]:
+        found = [] if self._counts is None else [self._counts.answers.check()]
         if self._target.leases is not None:
-            return [self._target.leases.check(wrong_clock_spans(self._plan.faults, self._experiment.faults))]
-        return [] if self._counts is None else [self._counts.answers.check()]
+            found.append(self._target.leases.check(wrong_clock_spans(self._plan.faults, self._experiment.faults)))
+        return found
 
     def _own_client(self, number: int) -> Client | None:
         if self._target.rough_client is not None and self._plan.is_rough(number):
-            return self._target.rough_client(self._plan.timeout_s, f"dkv-rough {self._plan.seed} {number}")
+            client = self._target.rough_client(self._plan.timeout_s, f"dkv-rough {self._plan.seed} {number}")
+            self._rough_clients.append(client)
+            return client
         if self._target.default_clients is None or not self._plan.has_defaults(number):
             return None
         self._default_clients = self._default_clients or self._target.default_clients()
@@ -313,8 +337,30 @@ class Run:
             "late": asdict(punctuality) | {"latest_s": round(punctuality.latest_s, 3)},
             "succeeded_per_s": assumptions.per_s(punctuality.succeeded, experiment.elapsed_s),
             "network": self._target.network.name if self._target.network else "",
+            coverage.KEY: msgspec.to_builtins(self._covered(due)),
         }
         return experiment.verdict(own, [*self._assumptions, assumptions.fired(due), rate], statistics)
+
+    def _covered(self, due: assumptions.Due) -> coverage.Covered:
+        experiment = self._experiment
+        invariants = experiment.observer.invariants
+        states = {}
+        if invariants.leaders:
+            groups = (invariants, *invariants.groups.values())
+            states[coverage.NEW_LEADER] = sum(max(0, len(group.leaders) - 1) for group in groups)
+        if self._target.shards is not None:
+            repeats = sum(each.repeated_writes for each in self._rough_clients if isinstance(each, RoughClient))
+            states[coverage.SNAPSHOT] = self._target.shards.installed_snapshots()
+            states[coverage.REPEAT] = repeats + (self._audit.repeats if self._audit else 0)
+            states[coverage.MOVE] = self._audit.moved_slots if self._audit else 0
+        succeeded = Counter[str]()
+        for event in experiment.events:
+            succeeded[event.f] += event.type is EventType.OK
+        fired = Counter[str]()
+        for fault, why_not in due:
+            fired[fault.kind] += why_not == ""
+        workloads = dict.fromkeys(self._plan.workloads, int(experiment.work.validity is Validity.VALID))
+        return coverage.Covered(workloads=workloads, operations=dict(succeeded), faults=dict(fired), states=states)
 
     async def _read_at(self, nodes: Sequence[str]) -> None:
         """Start recorded reads of the most recently used keys at these nodes, without waiting for the answers."""

@@ -1,18 +1,22 @@
-"""Runs many seeds in one command.
+"""Runs a *series*: the many runs of ``--seeds`` or ``--budget``.
 
 It prints a line for each seed and rewrites the summary files, so they are up to date if the command is interrupted.
 """
 
 from __future__ import annotations
 
+import shlex
 import sys
-from collections.abc import Callable, Sequence
+import textwrap
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 
 import msgspec
 
 from dkv.notation import counted
 from dkv_harness.chaos import triage
+from dkv_harness.chaos.coverage import Coverage, faults_by_reason
 from dkv_harness.chaos.triage import Known, KnownFile, Result, Row
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.exits import Results
@@ -24,51 +28,148 @@ from dkv_harness.terminal import clean
 ROWS, SUMMARY, JUNIT = "seeds.jsonl", "summary.md", "junit.xml"
 TROUBLES_MAX = 3
 """The command stops after this many consecutive seeds that could not be run: the rest would fail in the same way."""
+WIDTH = 120
+"""The width at which the coverage is wrapped."""
 
 
-def run_all(
-    seeds: Sequence[int],
-    known_file: Path | None,
-    out: Path,
-    verdict_of: Callable[[int, Path], Verdict],
-    *,
-    as_json: bool,
-) -> int:
-    """Run all seeds and return the exit code. ``verdict_of`` runs one seed into a directory."""
-    known = load_known(known_file) if known_file else ()
-    rows, reports, results = list[Row](), dict[int, str](), Results()
+@dataclass(frozen=True)
+class Attempt:
+    """One run of a series, with its verdict or the error that prevented one. See ``Row`` for the other fields."""
+
+    seed: int
+    path: Path
+    outcome: Verdict | HarnessError | OSError
+    kept: bool = False
+    varied: str = ""
+
+
+@dataclass(frozen=True)
+class Series:
+    """The runs of one command. Each is done when ``attempts`` is asked for it."""
+
+    title: str
+    attempts: Iterable[Attempt]
+    coverage: Coverage
+    place: Callable[[Sequence[Row]], str]
+    """Returns the start of the last row's line, which says how far the series has come."""
+    planned: int | None = None
+    """The number of seeds. A budget has none, and ends at its first new violation."""
+    seed: int | None = None
+    """The seed of a budget."""
+
+
+def of_seeds(seeds: Sequence[int], attempt: Callable[[int], Attempt], coverage: Coverage) -> Series:
+    """Return the series that has one run for each seed."""
+
+    def place(rows: Sequence[Row]) -> str:
+        return f"{len(rows):>{len(str(len(seeds)))}}/{len(seeds)}  seed {rows[-1].seed:<{len(str(max(seeds)))}}"
+
+    return Series(f"{counted(len(seeds), 'seed')}, a line after each", map(attempt, seeds), coverage, place, len(seeds))
+
+
+def run_all(series: Series, known_file: Path | None, out: Path, *, as_json: bool) -> int:
+    """Do the runs of a series, and return the exit code."""
+    summary = _Summary(series, load_known(known_file) if known_file else (), out)
+    rows = summary.rows
+    results = Results()
     if not as_json:
-        print(f"{counted(len(seeds), 'seed')}, a line after each; everything goes to {out}", file=sys.stderr)
-    for seed in seeds:
-        try:
-            rows.append(triage.row_of(seed, verdict_of(seed, out / f"seed-{seed}"), known))
-        except KeyboardInterrupt:
-            if rows and not as_json:
-                with results.writing("the totals"):
-                    print(_totals(rows, seeds, known, out))
-            raise
-        except UsageError:
-            raise
-        except (HarnessError, OSError) as error:
-            rows.append(Row(seed, Result.TROUBLE, str(error)))
-        with results.writing("the summary"):
-            if rows[-1].result is not Result.VALID and (report := out / f"seed-{seed}" / TEXT).is_file():
-                reports[seed] = report.read_text("utf-8", "replace")
-            out.mkdir(parents=True, exist_ok=True)
-            (out / ROWS).write_bytes(msgspec.json.Encoder().encode_lines(rows))
-            (out / SUMMARY).write_text(triage.markdown(rows, len(seeds), known), "utf-8")
-            (out / JUNIT).write_text(triage.junit(rows, reports), "utf-8")
-            print(msgspec.json.encode(rows[-1]).decode() if as_json else _line(rows, seeds))
-        if [row.result for row in rows[-TROUBLES_MAX:]] == [Result.TROUBLE] * TROUBLES_MAX:
-            break
-    code = triage.exit_code(rows)
+        print(f"{series.title}; everything goes to {out}", file=sys.stderr)
+    warn_of(series.coverage.scope.unavailable)
+    try:
+        for attempt in series.attempts:
+            with results.writing("the summary"):
+                summary.add(attempt)
+                summary.write()
+                print(msgspec.json.encode(rows[-1]).decode() if as_json else summary.last_line())
+            if [row.result for row in rows[-TROUBLES_MAX:]] == [Result.TROUBLE] * TROUBLES_MAX:
+                break
+            if series.planned is None and rows[-1].result is Result.NEW:
+                break
+    except KeyboardInterrupt:
+        if rows and not as_json:
+            with results.writing("the totals"):
+                print(summary.text())
+        raise
+    with results.writing("the summary"):
+        summary.write()
     with results.writing("the totals"):
-        if as_json:
-            counts = {str(result): sum(row.result is result for row in rows) for result in Result}
-            print(msgspec.json.encode({"ok": code == 0, "run": str(out), **counts}).decode())
+        print(summary.json() if as_json else summary.text())
+    return results.code(triage.exit_code(rows))
+
+
+def warn_of(unavailable: Mapping[str, str]) -> None:
+    """Name the kinds of fault that this machine cannot inject, with the remedies."""
+    for sentence in faults_by_reason(unavailable):
+        print(f"WARNING: left out on this machine: {clean(sentence)}", file=sys.stderr)
+
+
+class _Summary:
+    """The results of a series so far, as files and as output."""
+
+    def __init__(self, series: Series, known: Sequence[Known], out: Path) -> None:
+        self.rows: list[Row] = []
+        self._series = series
+        self._coverage = series.coverage
+        self._known = known
+        self._out = out
+        self._reports: dict[int, str] = {}
+
+    def add(self, attempt: Attempt) -> None:
+        if isinstance(attempt.outcome, Verdict):
+            row = triage.row_of(attempt.seed, attempt.outcome, self._known)
+            self._coverage.add(attempt.outcome)
         else:
-            print(_totals(rows, seeds, known, out))
-    return results.code(code)
+            row = Row(attempt.seed, Result.TROUBLE, str(attempt.outcome))
+        folder = attempt.path.name if attempt.varied else ""
+        self.rows.append(msgspec.structs.replace(row, kept=attempt.kept, varied=attempt.varied, folder=folder))
+        if row.result is not Result.VALID and (report := attempt.path / TEXT).is_file():
+            self._reports[row.seed] = report.read_text("utf-8", "replace")
+
+    def write(self) -> None:
+        self._out.mkdir(parents=True, exist_ok=True)
+        (self._out / ROWS).write_bytes(msgspec.json.Encoder().encode_lines(self.rows))
+        (self._out / SUMMARY).write_text(triage.markdown(self.rows, self._totals(), self._coverage), "utf-8")
+        (self._out / JUNIT).write_text(triage.junit(self.rows, self._reports), "utf-8")
+
+    def last_line(self) -> str:
+        row = self.rows[-1]
+        why = ", ".join(row.known) if row.result is Result.KNOWN else row.sentence
+        words = clean(": ".join(filter(None, (row.varied, why))))
+        place = self._series.place(self.rows)
+        return f"{place}  {row.result:<7} {row.ok:>7} ok {row.faults:>3} faults  {words}".rstrip()
+
+    def text(self) -> str:
+        table = self._coverage.table()
+        width = max(len(title) for title, _ in table)
+        lines = ["", *(_wrapped(f"{title:<{width}}  ", counts) for title, counts in table)]
+        if left_out := self._coverage.left_out():
+            lines += ["", "Left out:", *(_wrapped("- ", sentence) for sentence in left_out)]
+        lines += ["", *self._totals()]
+        if (last := self.rows[-1]).result is Result.NEW and last.folder:
+            run = shlex.quote(str(self._out / last.folder))
+            lines += [f"  dkv-harness chaos {flag} {run}" for flag in ("--replay", "--shrink")]
+        return "\n".join([*lines, f"  {self._out / SUMMARY}"])
+
+    def json(self) -> str:
+        totals = {
+            "ok": triage.exit_code(self.rows) == 0,
+            "run": str(self._out),
+            **{str(result): sum(row.result is result for row in self.rows) for result in Result},
+            "kept": sum(row.kept for row in self.rows),
+            "covered": self._coverage.total,
+            "left_out": self._coverage.left_out(),
+            **({} if self._series.seed is None else {"budget_seed": self._series.seed}),
+        }
+        return msgspec.json.encode(totals).decode()
+
+    def _totals(self) -> list[str]:
+        totals = triage.totals(self.rows, self._series.planned or len(self.rows), self._known)
+        return totals if self._series.seed is None else [*totals, f"The budget had --seed {self._series.seed}."]
+
+
+def _wrapped(start: str, words: str) -> str:
+    indent = " " * len(start)
+    return textwrap.fill(clean(words), WIDTH, initial_indent=start, subsequent_indent=indent, break_on_hyphens=False)
 
 
 def load_known(path: Path) -> tuple[Known, ...]:
@@ -79,16 +180,3 @@ def load_known(path: Path) -> tuple[Known, ...]:
         raise UsageError(
             f"{path} cannot be read ({error}): each [[known]] has a name, a list of checks, and may have a sentence"
         ) from None
-
-
-def _totals(rows: Sequence[Row], seeds: Sequence[int], known: Sequence[Known], out: Path) -> str:
-    return "\n".join([*triage.totals(rows, len(seeds), known), f"  {out / SUMMARY}"])
-
-
-def _line(rows: Sequence[Row], seeds: Sequence[int]) -> str:
-    row = rows[-1]
-    why = ", ".join(row.known) if row.result is Result.KNOWN else row.sentence
-    return (
-        f"{len(rows):>{len(str(len(seeds)))}}/{len(seeds)}  seed {row.seed:<{len(str(max(seeds)))}}  {row.result:<7}"
-        f" {row.ok:>7} ok {row.faults:>3} faults  {clean(why)}"
-    ).rstrip()

@@ -94,11 +94,15 @@ class ShardAudit:
     _epochs: Epochs = field(default_factory=Epochs)
     _markers: list[Marker] = field(default_factory=list)
     _violation: Check | None = None
-    _repeats: int = 0
+    repeats: int = 0
 
     @property
     def violations(self) -> list[Check]:
         return [check for check in (self._epochs.violation, self._violation) if check]
+
+    @property
+    def moved_slots(self) -> int:
+        return int(self._epochs.check().detail.get("slots_moved", 0))
 
     async def run(self) -> None:
         async with self.system.session(self.system.nodes, REQUEST_TIMEOUT_S) as client, asyncio.TaskGroup() as group:
@@ -128,7 +132,7 @@ class ShardAudit:
     def checks(self) -> list[Check]:
         if not self._markers and self._violation is None:
             return [self._epochs.check()]  # No marker's write was acknowledged, so there is nothing to call valid.
-        detail = {"keys": len(self._markers), "repeated_after_a_move": self._repeats}
+        detail = {"keys": len(self._markers), "repeated_after_a_move": self.repeats}
         return [self._epochs.check(), self._violation or Check(name=NAME, validity=Validity.VALID, detail=detail)]
 
     async def _poll(self, node: str) -> None:
@@ -181,7 +185,7 @@ class ShardAudit:
                 marker.epoch = self._epoch(marker.key)
                 if self.clock() < marker.written_s + REMEMBERED_S:
                     for answer in await _answers(client, [marker.command]):
-                        self._repeats += 1
+                        self.repeats += 1
                         self._note(marker, marker.repeated(answer.revision))
 
     async def _read(self, client: AsyncClient, markers: Sequence[Marker]) -> bool:

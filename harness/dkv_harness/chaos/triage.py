@@ -13,7 +13,7 @@ import msgspec
 
 from dkv.errors import VerdictExit
 from dkv.notation import counted
-from dkv_harness.experiment.checks import HARM
+from dkv_harness.chaos.coverage import Coverage, covered_by
 from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.terminal import clean
 
@@ -74,7 +74,8 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
     """One seed's line in seeds.jsonl.
 
     ``found_s`` is when the violation was found, counted from the start of the load. ``ok`` is the number of operations
-    that succeeded.
+    that succeeded. ``assumptions`` are those that did not hold. ``kept`` marks the verdict of an earlier command. In a
+    budget, ``varied`` says how the run differs from the others, and ``folder`` names its directory.
     """
 
     seed: int
@@ -84,6 +85,10 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
     found_s: float | None = None
     ok: int = 0
     faults: int = 0
+    assumptions: tuple[str, ...] = ()
+    kept: bool = False
+    varied: str = ""
+    folder: str = ""
 
 
 def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
@@ -92,10 +97,11 @@ def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
     It counts as known only if every violated check is known, so that an old bug cannot hide a new one.
     """
     figures = verdict.statistics
-    fired = [check.detail["fired"] for check in verdict.checks if check.name == HARM and check.detail]
-    ok, faults = figures["ok"], fired[0] if fired else sum(figures["faults"].values())
+    ok = figures["ok"]
+    faults = sum(covered_by(verdict).faults.values())
     if verdict.validity is Validity.VALID:
-        return Row(seed, Result.VALID, ok=ok, faults=faults)
+        failed = tuple(f"{each.name}: {each.sentence}" for each in verdict.assumptions if not each.held)
+        return Row(seed, Result.VALID, ok=ok, faults=faults, assumptions=failed)
     if verdict.validity is Validity.UNKNOWN:
         return Row(seed, Result.UNKNOWN, verdict.sentence, ok=ok, faults=faults)
     violated = [check for check in verdict.checks if check.validity is Validity.INVALID]
@@ -121,6 +127,11 @@ def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[st
         f"{seeds}: {', '.join(f'{counts[result]} {WORDS[result]}' for result in Result if counts[result])}.",
         f"{sum(row.ok for row in rows):,} operations succeeded under {faults}.",
     ]
+    if kept := sum(row.kept for row in rows):
+        lines.append(f"Not run now: {counted(kept, 'seed')} with a verdict kept from before.")
+    if failed := Counter(each.partition(":")[0] for row in rows for each in row.assumptions):
+        names = ", ".join(f'"{name}" in {count}' for name, count in failed.most_common())
+        lines.append(f"Assumptions that did not hold in valid runs: {names}.")
     if times_s := [row.found_s for row in rows if row.found_s is not None]:
         lines.append(f"Median time to a violation, of the runs that found one: {median(times_s):.1f} s.")
     for name in dict.fromkeys(entry.name for entry in known):
@@ -129,15 +140,24 @@ def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[st
     return lines
 
 
-def markdown(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> str:
-    """Render a CI job's summary: the totals, and every run that was not valid."""
-    lines = ["## Chaos", "", *(f"- {line}" for line in totals(rows, planned, known))]
+def markdown(rows: Sequence[Row], sentences: Sequence[str], coverage: Coverage) -> str:
+    """Render a CI job's summary: the totals, the runs that were not valid, the coverage, and failed assumptions."""
+    lines = ["## Chaos", "", *(f"- {sentence}" for sentence in sentences)]
     if shown := [row for result in Result for row in rows if row.result is result is not Result.VALID]:
         lines += ["", "| seed | result | why |", "|---|---|---|"]
-        for row in shown:
-            why = re.sub(r"([\\|<`*\[])", r"\\\1", clean(" ".join(row.sentence.split())))
-            lines.append(f"| {row.seed} | {row.result} | {why} |")
+        lines += [f"| {row.seed} | {row.result} | {_escaped(row.sentence)} |" for row in shown]
+    lines += ["", "| covered | how often |", "|---|---|"]
+    lines += [f"| {title} | {_escaped(counts)} |" for title, counts in coverage.table()]
+    if left_out := coverage.left_out():
+        lines += ["", "Left out:", "", *(f"- {_escaped(sentence)}" for sentence in left_out)]
+    if doubted := [row for row in rows if row.assumptions]:
+        lines += ["", "| valid seed | assumptions that did not hold |", "|---|---|"]
+        lines += [f"| {row.seed} | {_escaped('; '.join(row.assumptions))} |" for row in doubted]
     return "\n".join(lines) + "\n"
+
+
+def _escaped(text: str) -> str:
+    return re.sub(r"([\\|<`*\[])", r"\\\1", clean(" ".join(text.split())))
 
 
 def junit(rows: Sequence[Row], reports: Mapping[int, str]) -> str:

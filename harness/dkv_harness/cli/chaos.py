@@ -25,6 +25,7 @@ PLANNED = (
     "duration_s",
     "seed",
     "seeds",
+    "budget_s",
     "faults",
     "every_s",
     "lasting_s",
@@ -35,6 +36,8 @@ PLANNED = (
     "settings",
 )
 """The options that are stored in a run's plan. ``--replay`` and ``--shrink`` read them from that plan."""
+VARIED = ("duration_s", "faults", "workload", "rate")
+"""The options whose defaults do not hold under ``--budget``."""
 WORKLOADS = (
     *("register", "write", "txn", "store", "bank", "list-append"),
     *("watch", "pipeline", "client", "lock", "append", "set", "counter", "incr", "count"),
@@ -86,6 +89,13 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 
 
 @click.command("chaos", epilog=exit_codes("dkv-harness chaos"))
+@click.option(
+    "--budget",
+    "budget_s",
+    type=Time(0.0, LONGEST_S, min_open=True),
+    help="Spend this time, such as 10m, on short runs that differ in workload, cluster, settings and faults. "
+    "Options that you give stay fixed. It ends early at the first new violation.",
+)
 @click.option("--nodes", type=click.IntRange(1, 15), help="Default: 5, or as many as the system can have.")
 @click.option(
     "--groups",
@@ -103,7 +113,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--known",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="With --seeds: a TOML file of known violations. Only other ones make the exit code 1.",
+    help="With --seeds or --budget: a TOML file of known violations. Only other ones make the exit code 1.",
 )
 @click.option(
     "--every",
@@ -226,6 +236,7 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
 
     \b
     Examples:
+      dkv-harness chaos --budget 10m
       dkv-harness chaos --time 20s --seed 7
       dkv-harness chaos --system etcd --nodes 3 --faults kill-follower --every 1s
       dkv-harness chaos --system postgresql --workload list-append --setting isolation=repeatable-read
@@ -237,8 +248,12 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
         raise click.UsageError("--seed and --hold are for one run, --seeds is for many.")
     if (options["lasting_s"] or 0) >= (options["every_s"] or math.inf):
         raise click.UsageError("--lasting must be shorter than --every, whose faults come one at a time.")
-    if options["known"] and not options["seeds"]:
-        raise click.UsageError("--known needs --seeds, which may be a single one.")
+    if options["budget_s"] and (options["seeds"] or options["hold"]):
+        raise click.UsageError("--budget chooses its own runs: it takes one --seed, but neither --seeds nor --hold.")
+    if options["known"] and not (options["seeds"] or options["budget_s"]):
+        raise click.UsageError("--known needs --seeds, which may be a single one, or --budget.")
+    if options["budget_s"]:
+        options |= {name: None for name in VARIED if context.get_parameter_source(name) is ParameterSource.DEFAULT}
 
     def work(as_json: bool) -> int:
         from dkv_harness.chaos import (

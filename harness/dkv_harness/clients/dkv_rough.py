@@ -44,6 +44,10 @@ class RoughClient(DkvClient):
         self.rng, self._timeout_s = random.Random(), timeout_s
         self._caller = RoughCaller(self.rng, addresses, name_of, credentials)
 
+    @property
+    def repeated_writes(self) -> int:
+        return self._caller.repeated_writes
+
     async def read(self, key: str) -> Version:
         result = await self._ask(Request("GET", f"/v1/kv/{key}?level={self.rng.choice(('linearizable', 'strong'))}"))
         return ABSENT if result.code else Version(result.body["val"], result.body["revision"])

@@ -62,6 +62,8 @@ class RoughCaller:
         self._rng, self._addresses, self._name_of = rng, [*addresses], name_of
         self._headers, self._tls = credentials.headers, credentials.context()
         self._leader, self._mark = "", 0
+        self.repeated_writes = 0
+        """How many writes were answered after an attempt that may have taken effect."""
         self._connections: set[asyncio.Task[None]] = set()
         """The open connections, each of which ends within seconds."""
 
@@ -88,6 +90,7 @@ class RoughCaller:
             body = await self._attempt(address, routed, wait_s, 0.0 if trusts else ROUGH_SHARE)
             code = body.get("code", "") if isinstance(body, dict) else ""
             if not code or (code in RESULTS and (body["outcome"] == "not_applied" or "replies" in body)):
+                self.repeated_writes += is_in_doubt and request.method != "GET"
                 return Result(code, body, node, sent_s)
             is_in_doubt |= body["outcome"] != "not_applied"
             if "error" in body and code != "NOT_LEADER":

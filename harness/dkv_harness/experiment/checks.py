@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import NOT_APPLICABLE, Assumption, Check, NodeSample, Validity, Verdict
 from dkv_harness.report.logs import CRASH_OFFSETS
+from dkv_harness.workloads.operations import CAS_MISMATCH
 
 PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
 MENDED = "damage mended"
@@ -26,6 +27,8 @@ SUCCESSES_MIN = 10
 """The number of successes that even a short run needs. A run with few operations needs only a quarter of them."""
 SUCCESSES_ENOUGH = 1000
 """This many successes always suffice, however far the planned rate exceeds what the machine can do."""
+TRIES_MIN = 20
+"""A kind of operation that was tried this often must have been answered at least once."""
 
 
 def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statistics: Mapping[str, Any]) -> Verdict:
@@ -182,9 +185,29 @@ def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
     changed = any(event.type is EventType.OK and not _only_reads(event) for event in events)
     if check.validity is Validity.VALID and not changed:
         return Check(name=WORK, validity=Validity.UNKNOWN, sentence="only reads succeeded, so nothing could be lost")
+    if check.validity is Validity.VALID and (unanswered := _unanswered(events)):
+        return Check(name=WORK, validity=Validity.UNKNOWN, sentence="; ".join(unanswered))
     if check.validity is Validity.UNKNOWN and (errors := Counter(event.error for event in events if event.error)):
         return replace(check, sentence=f"{check.sentence}; the commonest error was {errors.most_common(1)[0][0]}")
     return check
+
+
+def _unanswered(events: Sequence[Event]) -> list[str]:
+    """Return a sentence for each kind of operation that was often tried, and never got a success or a mismatch.
+
+    Where nearly everything fails, a rare kind may lack an answer by chance. So a kind counts only if it would have had
+    SUCCESSES_MIN answers at the lowest share of answers among the other kinds.
+    """
+    ends = [event for event in events if event.type is not EventType.INVOKE]
+    tries = Counter(event.f for event in ends)
+    answers = Counter(event.f for event in ends if event.type is EventType.OK or event.error == CAS_MISMATCH)
+    share = min(answers[f] / tries[f] for f in answers)
+    sentences = []
+    for f, count in tries.items():
+        if f not in answers and count >= TRIES_MIN and count * share >= SUCCESSES_MIN:
+            error = Counter(event.error for event in ends if event.f == f).most_common(1)[0][0]
+            sentences.append(f"{f} was not tested, since none of {count} tries succeeded (commonest error: {error})")
+    return sentences
 
 
 def _only_reads(event: Event) -> bool:

@@ -276,6 +276,15 @@ class Experiment:
         found = (*judged, *self.own_violations(), *self.observer.invariants.violations.values(), self.order.violation)
         return [check for check in found if check is not None and check.validity is Validity.INVALID]
 
+    def stop_if_violated(self) -> bool:
+        """Prepare the verdict of a run that was cancelled, and return whether it had found a violation by then."""
+        judged = self._checker.report.checks if self._checker else ()
+        self.checks += [check for check in judged if check.validity is Validity.INVALID and check not in self.checks]
+        self.elapsed_s = self.elapsed_s or self.clock()
+        has_failed = any(check.validity is Validity.INVALID for check in self.checks)
+        self.is_stopped = has_failed or bool(self.violations() or self.target.system.crashes())
+        return self.is_stopped
+
     def note_violation(self) -> None:
         """Record that a violation was just seen. This ends ``run_workload``, unless it has ``keep_going``."""
         if self._violated_at_s is None:

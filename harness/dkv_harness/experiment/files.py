@@ -60,6 +60,8 @@ class Manifest:
     """The working directory, if the user's node command or adapter may be relative to it."""
     flood: str | None = None
     """The flood beside the clients, such as ``batches 256``."""
+    fingerprint: str = ""
+    """In a series, a digest of the programs under test, by which a kept verdict is known to be about the same."""
 
 
 def new_manifest(

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from dkv_harness.cluster.layout import Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.faults.catalog import KINDS, asked
+from dkv_harness.faults.catalog import EVERYTHING, KINDS, asked, possible
 from dkv_harness.faults.fault import Family
+from dkv_harness.faults.process import Kill, KillFollower, KillLeader
 from dkv_harness.faults.shaping import Duplicate
 from dkv_harness.injectors import faketime, relay
 from dkv_harness.supervised.adapted import CLOCKS, abilities_of, on_request_of
@@ -35,11 +36,13 @@ class Means:
     reasons: Mapping[Ability, str]
     limits: Mapping[Ability, str]
 
-    def kinds(self, faults: str, nodes: int, layout: Layout, seed: int) -> tuple[str, ...]:
+    def kinds(self, faults: str | None, nodes: int, layout: Layout, seed: int) -> tuple[str, ...]:
         """Return the fault kinds that a plan of this seed may have, given the text of ``--faults``.
 
-        Raises UsageError.
+        None selects all that this machine can inject and that the system is meant to survive. Raises UsageError.
         """
+        if faults is None:
+            return self._offered(nodes, layout, seed)
         kinds = asked(
             faults, self.usual, nodes, layout, on_request=self.on_request, reasons=self.reasons, limits=self.limits
         )
@@ -55,6 +58,34 @@ class Means:
         if len(clocks := clocks_of(kinds)) > 1:
             kinds = tuple(kind for kind in kinds if clocks_of([kind]) != [clocks[seed % 2]])
         return kinds if self.adapter.survives_restarts else _without_unasked_restarts(kinds, words)
+
+    def _offered(self, nodes: int, layout: Layout, seed: int) -> tuple[str, ...]:
+        if not possible(KINDS, self.usual | self.on_request, nodes, layout):
+            return ()
+        kinds = replace(self, reasons={}).kinds(EVERYTHING, nodes, layout, seed)
+        if Kill.name in kinds:
+            kinds += possible((KillLeader.name, KillFollower.name), self.usual, nodes)
+        if Ability.DAMAGE in self.usual:
+            return kinds
+        return tuple(kind for kind in kinds if KINDS[kind].family is not Family.CORRUPTION)
+
+    def without(self, ability: Ability, reason: str) -> Means:
+        """Return these means without an on-request ability that this machine lacks."""
+        return replace(self, on_request=self.on_request - {ability}, reasons={**self.reasons, ability: reason})
+
+    def unavailable(self, faults: str | None, nodes: int, layout: Layout) -> dict[str, str]:
+        """Return the kinds that ``faults`` would select on a machine that lacks nothing, but not here.
+
+        Each has its reason, which names the remedy.
+        """
+        usual = self.adapter.abilities if self.adapter else frozenset(Ability)
+        whole = replace(self, usual=usual, on_request=self.on_request.union(self.reasons), reasons={})
+        return {
+            kind: self.reasons[min(missing)]
+            for seed in range(len(CLOCKS))
+            for kind in whole.kinds(faults, nodes, layout, seed)
+            if (missing := KINDS[kind].needs.intersection(self.reasons))
+        }
 
     def require(self, kind: str, what: str) -> None:
         """Raise a UsageError that begins with ``what``, unless the system supports this kind of fault."""

@@ -35,6 +35,7 @@ from dkv_harness.faults.links import Links
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, Kernel, World
 from dkv_harness.injectors.network_kernel import KernelNetwork
 from dkv_harness.injectors.split_network import SplitNetwork
+from dkv_harness.plan.operations import WORKLOADS
 from dkv_harness.plan.plan import Pair
 from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.supervised.base import OperatedNetwork
@@ -200,8 +201,15 @@ def adapter_for(
 
 
 def _workloads(adapter: type[Adapter]) -> str:
+    return ", ".join(workloads_of(adapter))
+
+
+def workloads_of(adapter: type[Adapter] | None) -> list[str]:
+    """Return the workloads that an adapter's system can run, or with None those of dkv."""
+    if adapter is None:
+        return [*WORKLOADS]
     able = [name for name in NEEDS if NEEDS[name] in adapter.operations and (adapter.cas_creates or name not in BY_CAS)]
-    return ", ".join(["register", "write", *able])
+    return ["register", "write", *able]
 
 
 def lacking(adapter: type[Adapter], workload: str) -> set[str]:

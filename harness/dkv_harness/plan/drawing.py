@@ -2,7 +2,7 @@
 
 Faults are drawn as in swarm testing. Each seed has its own pace, and divides the run into *epochs*. An epoch uses only
 some of the allowed kinds of fault, with weights of its own. So different seeds stress different combinations instead of
-one average mix, and yet a minute of any seed has every family of faults.
+one average mix, and the families take turns. A run of a budget has a few kinds instead, which ``dealing`` chooses.
 
 Invariant: the faults together never take more voters than the cluster can spare. The exception is a total outage, which
 is short, comes alone, and has healthy time before and after it.
@@ -11,6 +11,7 @@ is short, comes alone, and has healthy time before and after it.
 from __future__ import annotations
 
 import random
+from collections import deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -24,7 +25,7 @@ from dkv_harness.faults.process import Pause
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
-from dkv_harness.plan.plan import DEFAULTS_EVERY, ROUGH_EVERY, Plan, PlannedOperation, described
+from dkv_harness.plan.plan import BESIDE, DEFAULTS_EVERY, ROUGH_EVERY, Plan, PlannedOperation, described
 
 if TYPE_CHECKING:
     import random
@@ -160,8 +161,46 @@ def schedule(
         elif is_due:
             due.insert(0, kind)  # Try it again later.
         now = milli(now + max(0.05, rng.expovariate(1.0 / mix.gap_s)))
-    faults.sort(key=lambda fault: fault.start_s)
-    return tuple(msgspec.structs.replace(fault, number=number) for number, fault in enumerate(faults, 1))
+    return _numbered(faults)
+
+
+def _numbered(faults: Sequence[Fault]) -> tuple[Fault, ...]:
+    ordered = sorted(faults, key=lambda fault: fault.start_s)
+    return tuple(msgspec.structs.replace(fault, number=number) for number, fault in enumerate(ordered, 1))
+
+
+def dealt_schedule(
+    rng: random.Random,
+    kinds: Sequence[str],
+    cluster: ClusterShape,
+    end_s: float,
+    fixed: Sequence[Fault] = (),
+    lasting_s: float | None = None,
+) -> tuple[Fault, ...]:
+    """Place a fault of each kind in turn, as early as it fits, and go round again until the run is full.
+
+    A kind that takes no voter would always fit, and slow the whole run down. So it comes once, at a drawn time. Only
+    moves go on throughout, because they should meet every other fault.
+    """
+    faults = list(fixed)
+    waiting = deque(kinds)
+    while waiting:
+        kind = waiting.popleft()
+        draft = KINDS[kind].draw(rng, cluster)
+        lost = KINDS[kind].lost(draft, cluster)
+        duration_s = min(lasting_s or draft.duration_s, TOTAL_S_MAX if lost > cluster.spare else end_s)
+        recurs = lost > 0 or isinstance(KINDS[kind], Moves)
+        start_s = max((fault.end_s for fault in faults if fault.kind == kind), default=WARM_UP_S)
+        start_s += rng.uniform(*GAP_S) if recurs else rng.uniform(0, max(0, end_s - start_s - duration_s))
+        while end_s - start_s >= max(SHORTEST_S, min(duration_s, end_s) / 2):
+            fault = _placed(draft, kind, 0, milli(start_s), milli(min(duration_s, end_s - start_s)))
+            if fits(fault, faults, cluster):
+                faults.append(fault)
+                if recurs:
+                    waiting.append(kind)
+                break
+            start_s += SHORTEST_S
+    return _numbered(faults)
 
 
 def steady_schedule(
@@ -304,13 +343,16 @@ def draw(
     lasting_s: float | None = None,
     default_clients: bool = False,
     rough_callers: bool = False,
+    beside: Sequence[str] = (),
+    is_dealt: bool = False,
 ) -> tuple[Plan, list[PlannedOperation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
 
     ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``). ``settings`` replace
     the nodes' drawn settings, ``every_s`` the drawn pace of faults, and ``lasting_s`` their drawn durations.
     ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
-    settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead.
+    settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead. ``beside``
+    names workloads that share the run. With ``is_dealt``, each of ``kinds`` comes in turn (``dealt_schedule``).
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     duration_s, rate = milli(float(duration_s)), milli(float(rate))  # So that 60 and 60.0 give the same plan.
@@ -319,18 +361,31 @@ def draw(
         random.Random(f"dkv-plan {seed} {part}") for part in ("faults", "operations", "clients", "settings")
     )
     quiet_s = milli(min(max(duration_s * QUIET_SHARE, QUIET_S[0]), QUIET_S[1], duration_s / 2))
+    if is_dealt:
+        quiet_s = min(quiet_s, QUIET_S[0])
     chaos_s = milli(duration_s - quiet_s)
+    cluster = ClusterShape(nodes)
     if every_s is None:
-        faults_mix = draw_mix(for_faults, kinds, chaos_s)
-        faults = _mixed(for_faults, faults_mix, ClusterShape(nodes), chaos_s, lasting_s, system, workload, kinds)
+        fixed = _stranding((workload, *beside), kinds, chaos_s, is_dealt=is_dealt)
+        if (system, workload) == ("dkv", "lock") and Pause.name in kinds and cluster.spare and lasting_s is None:
+            fixed += _outlasting(chaos_s)
+        if is_dealt:
+            faults_mix = Mix(0.0, chaos_s, (dict.fromkeys(kinds, 1.0),))
+            faults = dealt_schedule(for_faults, kinds, cluster, chaos_s, fixed, lasting_s)
+        else:
+            faults_mix = draw_mix(for_faults, kinds, chaos_s)
+            faults = schedule(for_faults, faults_mix, cluster, chaos_s, fixed, lasting_s)
+        if system != "dkv" and lasting_s is None:  # The drawn durations outlast only dkv's fast elections.
+            faults = until_failovers(faults, chaos_s)
     else:
         faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
-        faults = steady_schedule(for_faults, kinds, ClusterShape(nodes), chaos_s, every_s, lasting_s)
+        faults = steady_schedule(for_faults, kinds, cluster, chaos_s, every_s, lasting_s)
     work_mix = workloads.draw_mix(for_operations, workload, without)
     drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
     pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}
     pace |= {DEFAULTS_EVERY: 3} if default_clients else {}
     pace |= {ROUGH_EVERY: 4} if rough_callers else {}
+    pace |= {BESIDE: list(beside)} if beside else {}
     plan = Plan(
         seed=seed,
         system=system,
@@ -349,29 +404,15 @@ def draw(
     return plan, drawn
 
 
-def _mixed(
-    rng: random.Random,
-    mix: Mix,
-    cluster: ClusterShape,
-    chaos_s: float,
-    lasting_s: float | None,
-    system: str,
-    workload: str,
-    kinds: Sequence[str],
-) -> tuple[Fault, ...]:
-    """Schedule the faults of ``mix`` around those that the workload needs."""
-    fixed = _stranding(workload, kinds, chaos_s)
-    if (system, workload) == ("dkv", "lock") and Pause.name in kinds and cluster.spare and lasting_s is None:
-        starts_s = range(1, int(chaos_s - OUTLASTING_S), OUTLASTING_EVERY_S)
-        fixed += [_placed(Draft(OUTLASTING_S, ("leader",)), Pause.name, 1, float(at), OUTLASTING_S) for at in starts_s]
-    faults = schedule(rng, mix, cluster, chaos_s, fixed, lasting_s)
-    if system != "dkv" and lasting_s is None:  # The drawn durations outlast only dkv's fast elections.
-        return until_failovers(faults, chaos_s)
-    return faults
+def _outlasting(chaos_s: float) -> list[Fault]:
+    starts_s = range(1, int(chaos_s - OUTLASTING_S), OUTLASTING_EVERY_S)
+    return [_placed(Draft(OUTLASTING_S, ("leader",)), Pause.name, 1, float(at), OUTLASTING_S) for at in starts_s]
 
 
-def _stranding(workload: str, kinds: Sequence[str], chaos_s: float) -> list[Fault]:
-    if workload != "watch" or IsolateFollower.name not in kinds or chaos_s < STRANDED_CHAOS_S_MIN:
+def _stranding(names: Sequence[str], kinds: Sequence[str], chaos_s: float, *, is_dealt: bool) -> list[Fault]:
+    """Return the long cut of a run with watchers. A dealt run may spend all its time on that, since others follow."""
+    least_s = WARM_UP_S + STRANDED_S if is_dealt else STRANDED_CHAOS_S_MIN
+    if "watch" not in names or IsolateFollower.name not in kinds or chaos_s < least_s:
         return []
     return [_placed(Draft(STRANDED_S, (IsolateFollower.target,)), IsolateFollower.name, 1, WARM_UP_S, STRANDED_S)]
 

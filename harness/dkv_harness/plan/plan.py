@@ -23,6 +23,8 @@ DEFAULTS_EVERY = "default_clients_every"
 """The key in ``Plan.mix`` whose value ``n`` means that every n-th client has default settings (``has_defaults``)."""
 ROUGH_EVERY = "rough_callers_every"
 """The same for rough callers (``is_rough``). A plan without it has none."""
+BESIDE = "workloads_beside"
+"""The key in ``Plan.mix`` that lists the workloads whose own clients run beside those of ``Plan.workload``."""
 
 
 class PlannedOperation(msgspec.Struct, frozen=True, array_like=True):
@@ -76,6 +78,11 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def is_steady(self) -> bool:
         """Whether the faults come one at a time, at a fixed interval that the user asked for."""
         return "every_s" in self.mix
+
+    @property
+    def workloads(self) -> tuple[str, ...]:
+        """The workload of the planned operations, and those that share the run with it."""
+        return (self.workload, *self.mix.get(BESIDE, ()))
 
     @property
     def model(self) -> str:

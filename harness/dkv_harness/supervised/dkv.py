@@ -241,6 +241,10 @@ class DkvSystem(Supervised):
         template = "{} reported damage, although the testbed had not damaged these files: {}"
         return [*(template.format(name, whats[0]) for name, whats in uncaused.items() if whats), *super().crashes()]
 
+    def installed_snapshots(self) -> int:
+        """Count the snapshots that present and former members have installed, by their logs."""
+        return sum(self._log(home.name).count(b"installed a snapshot") for home in self.run_dir.path.glob("nodes/*"))
+
     # ---- faults.world.DataFiles
 
     async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:

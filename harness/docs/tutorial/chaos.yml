@@ -36,18 +36,14 @@ jobs:
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
           pip install "$DKV"
       # Build or install your store here.
-      - name: Run the seeds
+      - name: Random faults under load
         timeout-minutes: 60
-        env:
-          PART: ${{ matrix.part }}
         # With --network kernel the job fails if it cannot cut links, instead of passing without partitions.
         run: |
-          first=$((GITHUB_RUN_NUMBER * 200 + PART * 50))
-          seeds=$first-$((first + 49))
-          if [ "$GITHUB_EVENT_NAME" = pull_request ]; then seeds=1-5; fi
+          budget=50m
+          if [ "$GITHUB_EVENT_NAME" = pull_request ]; then budget=5m; fi
           touch known.toml
-          dkv-harness chaos --system "$SYSTEM" --network kernel --nodes 3 --time 20 --rate 50 \
-            --seeds "$seeds" --known known.toml --out runs/ci
+          dkv-harness chaos --system "$SYSTEM" --network kernel --budget "$budget" --known known.toml --out runs/ci
       - if: always() && hashFiles('runs/ci/summary.md') != ''
         run: cat runs/ci/summary.md >> "$GITHUB_STEP_SUMMARY"
       - if: always()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Collection
 from pathlib import Path
 
@@ -45,6 +46,7 @@ def executed(
     keep_going: bool = False,
     shown: list[Progress] | None = None,
     backups: int = 0,
+    within_s: float = math.inf,
     target: Callable[[FakeSystem], Target] = FakeSystem.target,
 ) -> Verdict:
     async def body() -> Verdict:
@@ -55,7 +57,7 @@ def executed(
         checker = LocalChecker(pair[0].model)
         verdict = await Run(
             target(system), *pair, files, checker, watch, keep_going=keep_going, backups=backups, now=clock
-        ).run()
+        ).run(within_s)
         assert not system.running, "no process outlives a run"
         return verdict
 

@@ -100,7 +100,7 @@ def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.Mon
     class Run:
         def __init__(self, *_: object, **__: object) -> None: ...
 
-        async def run(self) -> str:
+        async def run(self, within_s: float) -> str:
             told.append("ran")
             return "a verdict"
 

@@ -207,3 +207,21 @@ def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monke
     verdict = executed(tmp_path / "run", planned(1, "", duration_s=6.0), shown=shown)
     assert verdict.statistics["ok"] > 0
     assert (verdict.validity, failed(verdict)) == (Validity.UNKNOWN, [checks.WORK])
+
+
+def test_a_run_out_of_time_has_a_verdict_only_if_it_found_a_violation(tmp_path: Path) -> None:
+    with pytest.raises(TimeoutError):
+        executed(tmp_path / "sound", planned(2, "kill"), within_s=2)
+    verdict = executed(tmp_path / "broken", planned(2, "kill"), ["lost write"], keep_going=True, within_s=11)
+    assert verdict.validity is Validity.INVALID
+    assert verdict.statistics["elapsed_s"] <= 11
+
+
+@pytest.mark.parametrize("faults", ["", "kill-leader"])
+def test_a_verdict_counts_what_the_run_covered(faults: str, tmp_path: Path) -> None:
+    pair = planned(2, faults, rate=20)
+    statistics = executed(tmp_path, pair).statistics
+    covered = statistics["covered"]
+    assert sum(covered["operations"].values()) == statistics["ok"]
+    assert sum(covered["faults"].values()) == len(pair[0].faults)
+    assert bool(covered["states"]["new leader"]) == bool(faults)

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
 from dkv_harness.chaos import seeds
+from dkv_harness.chaos.coverage import Coverage, Scope
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.exits import ended
 from dkv_harness.experiment import checks, figures
@@ -25,6 +27,14 @@ RUNS = {
 }
 
 
+def series(numbers: Sequence[int], out: Path, outcome_of: Callable[[int, Path], Verdict | Refused]) -> seeds.Series:
+    def attempt(seed: int) -> seeds.Attempt:
+        path = out / f"seed-{seed}"
+        return seeds.Attempt(seed, path, outcome_of(seed, path))
+
+    return seeds.of_seeds(numbers, attempt, Coverage(Scope()))
+
+
 @pytest.mark.parametrize(
     ("runs", "results", "code"),
     [
@@ -39,15 +49,15 @@ RUNS = {
 def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
     names, expected = runs.split(), results.split()
 
-    def verdict_of(seed: int, run: Path) -> Verdict:
+    def verdict_of(seed: int, run: Path) -> Verdict | Refused:
         if names[seed] == "trouble":
-            raise Refused("no ports")
+            return Refused("no ports")
         run.mkdir()
         (run / "report.txt").write_text(f"seed\n<{seed}>\n")
         return checks.verdict(RUNS[names[seed]], [], figures.figures({}, {}, 5.0, [], []))
 
     (known := tmp_path / "known.toml").write_text(KNOWN)
-    assert seeds.run_all(range(len(names)), known, tmp_path, verdict_of, as_json=False) == code
+    assert seeds.run_all(series(range(len(names)), tmp_path, verdict_of), known, tmp_path, as_json=False) == code
     assert [json.loads(line)["result"] for line in (tmp_path / "seeds.jsonl").read_text().splitlines()] == expected
     suite = ElementTree.parse(tmp_path / "junit.xml").getroot()
     assert [int(suite.attrib[name]) for name in ("failures", "skipped")] == [*map(expected.count, ("new", "known"))]
@@ -74,7 +84,10 @@ def test_ctrl_c_tells_what_was_judged_before(tmp_path: Path, capsys: pytest.Capt
         return checks.verdict(RUNS["valid"], [], figures.figures({}, {}, 5.0, [], []))
 
     with pytest.raises(SystemExit) as end:
-        ended(lambda as_json: seeds.run_all([1, 2, 3], None, tmp_path, verdict_of, as_json=as_json), False)
+        ended(
+            lambda as_json: seeds.run_all(series([1, 2, 3], tmp_path, verdict_of), None, tmp_path, as_json=as_json),
+            False,
+        )
     out, err = capsys.readouterr()
     assert end.value.code == 130
     assert "1 of 3 seeds: 1 valid." in out

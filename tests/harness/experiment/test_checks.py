@@ -228,3 +228,24 @@ def test_a_run_needs_some_successes(succeeded: int, asked: int, f: str, sentence
     check = checks.worked([Event(process=0, type=EventType.OK, f=f, key="k", time_s=0.0)], succeeded, asked)
     assert check.validity is (Validity.UNKNOWN if sentence else Validity.VALID)
     assert sentence in check.sentence
+
+
+@pytest.mark.parametrize(
+    ("end", "error", "tries", "lost_writes", "validity"),
+    [
+        (INFO, "status 501", 20, 0, Validity.UNKNOWN),
+        (FAIL, "unsupported", 20, 0, Validity.UNKNOWN),
+        (FAIL, "CAS_MISMATCH", 20, 0, Validity.VALID),
+        (INFO, "status 501", 19, 0, Validity.VALID),
+        (INFO, "timeout", 20, 180, Validity.VALID),
+        (INFO, "status 501", 100, 180, Validity.UNKNOWN),
+    ],
+)
+def test_an_operation_that_is_never_answered_was_not_tested(
+    end: EventType, error: str, tries: int, lost_writes: int, validity: Validity
+) -> None:
+    events = operation(0, OK, "write", "a") * 20 + operation(1, INFO, "write", "b") * lost_writes
+    events += [Event(process=2, type=end, f="cas", key="k", error=error)] * tries
+    check = checks.worked(events, 20, 300)
+    assert check.validity is validity
+    assert check.sentence.startswith("cas was not tested") == (validity is Validity.UNKNOWN)

@@ -1,0 +1,133 @@
+"""A ``Budget`` is a series that spends a given time on the runs that a ``Dealer`` chooses.
+
+Invariant: no run goes on past the budget. A run that the end leaves without a decision is named as left out. It makes
+the series undecided only if it was the first or hung, or else the exit code would depend on where the end falls.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from statistics import median
+
+from dkv_harness.chaos.coverage import Coverage, covered_by
+from dkv_harness.chaos.seeds import Attempt, Series
+from dkv_harness.chaos.triage import Row
+from dkv_harness.errors import Undecided, UsageError
+from dkv_harness.experiment import checks
+from dkv_harness.experiment.files import PLAN, load_plan
+from dkv_harness.history.records import Check, Validity, Verdict
+from dkv_harness.plan.dealing import Deal, Dealer
+from dkv_harness.terminal import clean
+
+RESERVE_S = 7.0
+"""The part of a budget that no run may use: for the command's own start, ending the last nodes, and the summary."""
+FIRST_OVERHEAD_S = 15.0
+"""The time allowed for a run's start and final checks, until a run has shown how long they take here."""
+OVERHEAD_MARGIN = 1.5
+"""The last run is planned for this multiple of the median overhead, so that it is seldom cut off."""
+HUNG_S = 120.0
+"""A run that had this much time beyond two tries, and still no verdict, was not merely begun too late."""
+
+
+@dataclass
+class Budget:
+    """Spends ``budget_s`` on runs under ``out``. Raises UsageError if that is too short for one run."""
+
+    budget_s: float
+    dealer: Dealer
+    coverage: Coverage
+    out: Path
+    attempt: Callable[[Deal, Path, float], Attempt]
+    """Does a run in a directory. Its outcome is a TimeoutError if the given seconds were not enough."""
+    spent_s: Callable[[], float]
+    _overheads_s: list[float] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        least_s = math.ceil(self.dealer.shortest_s + FIRST_OVERHEAD_S + RESERVE_S)
+        if self.budget_s < least_s:
+            raise UsageError(
+                f"--budget {self.budget_s:g}s is too short for one run of {self.dealer.shortest_s:g} s with its start "
+                f"and its checks: give at least --budget {least_s}s"
+            )
+
+    def series(self) -> Series:
+        title = f"a budget of {_minutes(self.budget_s)} with --seed {self.dealer.seed}, a line after each run"
+        return Series(title, self._attempts(), self.coverage, self._place, seed=self.dealer.seed)
+
+    def _place(self, rows: Sequence[Row]) -> str:
+        whole = _minutes(self.budget_s)
+        return f"{_minutes(self.spent_s()):>{len(whole)}}/{whole}  seed {rows[-1].seed}"
+
+    def _attempts(self) -> Iterator[Attempt]:
+        is_first = True
+        while is_first or self._longest_s() >= self.dealer.shortest_s:
+            path = self.out / f"seed-{self.dealer.next_seed}"
+            # A command that resumes must deal the same run again, also the one that was shortened to fit.
+            longest_s = load_plan(path)[0].duration_s if (path / PLAN).exists() else self._longest_s()
+            deal = self.dealer.deal(max(longest_s, self.dealer.shortest_s))
+            has_ample_time = self._left_s() > 2 * deal.duration_s + HUNG_S
+            attempt, why_unjudged = self._try_twice(deal, path)
+            if why_unjudged:
+                self.coverage.unjudged.append(f"seed {deal.seed} ({deal}): {why_unjudged}")
+                if is_first or has_ample_time:
+                    check = Check(name="budget", validity=Validity.UNKNOWN, sentence=why_unjudged)
+                    yield replace(attempt, outcome=checks.verdict([check], [], {"ok": 0}))
+                return
+            self.dealer.report(deal, _fired(attempt))
+            yield attempt
+            is_first = False
+
+    def _try_twice(self, deal: Deal, path: Path) -> tuple[Attempt, str]:
+        """Do a run, and again with less load if it is undecided. Also return why time prevented a decision, or ""."""
+        first = self._timed(deal, path)
+        if self._was_cut_off(first):
+            return first, "the budget ended before its verdict"
+        if not (doubt := _doubt(first)):
+            return first, ""
+        if self._left_s() > deal.duration_s:
+            print(f"seed {deal.seed} is undecided, and is tried once more: {clean(doubt)}", file=sys.stderr)
+            second = self._timed(self.dealer.slower(deal), path.with_name(f"{path.name}-again"))
+            if not self._was_cut_off(second):
+                self.coverage.unjudged.append(f"the first try of seed {deal.seed}, which was undecided: {doubt}")
+                return second, ""
+        return first, f"undecided, with no time for a second try: {doubt}"
+
+    def _timed(self, deal: Deal, path: Path) -> Attempt:
+        began_s = self.spent_s()
+        attempt = self.attempt(deal, path, self._left_s())
+        if (overhead_s := self.spent_s() - began_s - deal.duration_s) > 0:
+            self._overheads_s.append(overhead_s)
+        return replace(attempt, varied=str(deal))
+
+    def _was_cut_off(self, attempt: Attempt) -> bool:
+        return isinstance(attempt.outcome, TimeoutError) and self._left_s() <= 0
+
+    def _left_s(self) -> float:
+        return self.budget_s - RESERVE_S - self.spent_s()
+
+    def _longest_s(self) -> float:
+        """Return the length of the longest run that would still get its verdict."""
+        overhead_s = OVERHEAD_MARGIN * median(self._overheads_s) if self._overheads_s else FIRST_OVERHEAD_S
+        return math.floor(self._left_s() - overhead_s)
+
+
+def _doubt(attempt: Attempt) -> str:
+    """Return why a run is undecided, or "" if it is not."""
+    if isinstance(attempt.outcome, Verdict):
+        return attempt.outcome.sentence if attempt.outcome.validity is Validity.UNKNOWN else ""
+    return str(attempt.outcome) if isinstance(attempt.outcome, Undecided) else ""
+
+
+def _fired(attempt: Attempt) -> list[str]:
+    if not isinstance(attempt.outcome, Verdict) or _doubt(attempt):
+        return []
+    return [kind for kind, count in covered_by(attempt.outcome).faults.items() if count]
+
+
+def _minutes(time_s: float) -> str:
+    minutes, seconds = divmod(int(time_s), 60)
+    return f"{minutes}:{seconds:02}"

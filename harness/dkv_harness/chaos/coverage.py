@@ -1,0 +1,116 @@
+"""``Coverage`` adds up what the runs of a series have tested, and says what they left out and why. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+import msgspec
+
+from dkv_harness.faults.catalog import KINDS, chosen
+from dkv_harness.faults.fault import Family
+from dkv_harness.history.records import Validity, Verdict
+
+KEY = "covered"
+"""The key of a run's ``Covered`` in its verdict's statistics."""
+NEW_LEADER = "new leader"
+SNAPSHOT = "installed snapshot"
+REPEAT = "repeated write"
+MOVE = "moved slot"
+
+
+class Covered(msgspec.Struct, frozen=True, kw_only=True):
+    """Counts by name, of one run or many. A count of 0 means that the thing was tried or looked for in vain."""
+
+    workloads: dict[str, int] = {}
+    """The runs in which enough operations succeeded."""
+    operations: dict[str, int] = {}
+    """The successes in the history."""
+    faults: dict[str, int] = {}
+    """The faults that fired."""
+    states: dict[str, int] = {}
+    """How often a rare state was seen. It may have been reached more often."""
+
+
+def covered_by(verdict: Verdict) -> Covered:
+    return msgspec.convert(verdict.statistics.get(KEY, {}), Covered)
+
+
+@dataclass(frozen=True, kw_only=True)
+class Scope:
+    """What a series may test, as far as that is known before its first run."""
+
+    kinds: Collection[str] = ()
+    workloads: Collection[str] = ()
+    unavailable: Mapping[str, str] = field(default_factory=dict)
+    """The kinds of fault that were asked for but that this machine cannot inject, each with reason and remedy."""
+    other_kinds: Mapping[str, str] = field(default_factory=dict)
+    """The remaining kinds, each with the reason why the series does not have it."""
+    other_workloads: Collection[str] = ()
+    """The system's workloads that the options exclude."""
+
+
+@dataclass
+class Coverage:
+    """What a series has tested so far. ``unjudged`` has a sentence for each run that was begun but does not count."""
+
+    scope: Scope
+    total: Covered = field(default_factory=Covered)
+    unjudged: list[str] = field(default_factory=list)
+
+    def add(self, verdict: Verdict) -> None:
+        """Count a run, unless it is undecided: such a run vouches for nothing."""
+        if verdict.validity is Validity.UNKNOWN:
+            return
+        for part, counts in msgspec.structs.asdict(covered_by(verdict)).items():
+            sums = getattr(self.total, part)
+            for name, count in counts.items():
+                sums[name] = sums.get(name, 0) + count
+
+    def table(self) -> list[tuple[str, str]]:
+        """Return the rows of the table, each a title and its counts."""
+        fired = {kind: count for kind, count in self.total.faults.items() if count}
+        families = {
+            str(family): sum(n for kind, n in fired.items() if KINDS[kind].family is family) for family in Family
+        }
+        return [
+            ("runs of each workload", _listed(self.total.workloads)),
+            ("operations that succeeded", _listed(self.total.operations)),
+            ("faults that fired", _listed(families)),
+            ("kinds of fault that fired", f"{len(fired)} of {len({*self.scope.kinds, *fired})}"),
+            ("rare states seen", _listed(self.total.states)),
+        ]
+
+    def left_out(self) -> list[str]:
+        """Return a sentence for each reason for which something was not tested."""
+        idle = {
+            kind: "planned, but not seen to fire" if kind in self.total.faults else "in no decided run"
+            for kind in self.scope.kinds
+            if not self.total.faults.get(kind)
+        }
+        others = (
+            ("workloads", [w for w in self.scope.workloads if not self.total.workloads.get(w)], "in no decided run"),
+            ("workloads", self.scope.other_workloads, "not selected by the options"),
+            ("operations", [f for f, count in self.total.operations.items() if not count], "never succeeded"),
+            ("states", [state for state, count in self.total.states.items() if not count], "never seen"),
+        )
+        return [
+            *faults_by_reason({**self.scope.unavailable, **idle, **self.scope.other_kinds}),
+            *(f"{what} {', '.join(names)}: {why}" for what, names, why in others if names),
+            *self.unjudged,
+        ]
+
+
+def faults_by_reason(reasons: Mapping[str, str]) -> list[str]:
+    """Return a sentence for each reason, with its kinds of fault. A whole family is given by its name."""
+    sentences = []
+    for reason in dict.fromkeys(reasons.values()):
+        kinds = [kind for kind in KINDS if reasons.get(kind) == reason]
+        whole = {family for family in Family if set(chosen([family])) <= set(kinds)}
+        names = (f"{KINDS[kind].family} (all)" if KINDS[kind].family in whole else kind for kind in kinds)
+        sentences.append(f"faults {', '.join(dict.fromkeys(names))}: {reason}")
+    return sentences
+
+
+def _listed(counts: Mapping[str, int]) -> str:
+    return ", ".join(f"{name} {count:,}" for name, count in sorted(counts.items()) if count) or "none"

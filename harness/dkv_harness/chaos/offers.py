@@ -1,0 +1,125 @@
+"""Works out which clusters, workloads and faults a series may have, from the options, the system and the machine."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import fields, replace
+from typing import Any, TypeVar
+
+from dkv_harness.chaos.coverage import Scope
+from dkv_harness.cluster.layout import ONE_GROUP, Layout
+from dkv_harness.errors import UsageError
+from dkv_harness.experiment.means import Means
+from dkv_harness.experiment.target import promise_for, workloads_of
+from dkv_harness.faults.catalog import EVERYTHING, KINDS
+from dkv_harness.faults.shards import AddGroup
+from dkv_harness.plan.dealing import Fixed, Offer, Size
+from dkv_harness.supervised.adapted import CLOCKS
+from dkv_harness.systems import registry
+from dkv_harness.systems.adapter import Adapter
+
+T = TypeVar("T")
+
+ROUGH = "rough"
+"""The word of ``--faults`` for rough callers. They are clients for the whole run, and so no kind of fault."""
+NODES = (3, 4, 5)
+"""The sizes of a budget's clusters. No kind of fault needs more than five nodes."""
+GROUPS = (1, 2, 3, 4)
+REPLICAS = 3
+"""The fewest replicas with which a group survives a fault. Four nodes then have room to move a replica."""
+
+
+def words_of(faults: str) -> list[str]:
+    return [word.strip() for word in faults.split(",")]
+
+
+def has_rough_callers(faults: str, system: str) -> bool:
+    """Whether the text of ``--faults`` asks for rough callers. Raises UsageError if the system cannot have them."""
+    words = words_of(faults)
+    if ROUGH in words and system != registry.DKV:
+        raise UsageError(f"--faults {ROUGH}: rough callers speak dkv's HTTP API, which {system} does not")
+    return system == registry.DKV and (ROUGH in words or EVERYTHING in words)
+
+
+def kinds_for(means: Means, faults: str | None, size: Size, seed: int) -> tuple[str, ...]:
+    """Return the kinds that ``--faults`` selects for one run, as ``Means.kinds`` does. Raises UsageError."""
+    return means.kinds(_without_rough(faults), size.nodes, size.layout, seed)
+
+
+def _without_rough(faults: str | None) -> str | None:
+    return faults and ",".join(word for word in words_of(faults) if word != ROUGH)
+
+
+def scope_of(means: Means, faults: str | None, sizes: Sequence[Size], workloads: Sequence[str]) -> Scope:
+    """Return the scope of a series with clusters of these sizes. Raises UsageError."""
+    kinds = _of_any_run(means, faults, sizes)
+    unavailable: dict[str, str] = {}
+    for size in sizes:
+        unavailable |= means.unavailable(_without_rough(faults), size.nodes, size.layout)
+    largest = Size(max(NODES), ONE_GROUP if means.adapter else Layout(max(GROUPS), REPLICAS))
+    reasons = dict.fromkeys(KINDS, "not offered by the adapter" if means.adapter else "not selected by --faults")
+    reasons |= dict.fromkeys(means.unavailable(None, largest.nodes, largest.layout), "not selected by --faults")
+    reasons |= dict.fromkeys(_of_any_run(means, None, [largest]), "not possible with these nodes, groups and replicas")
+    reasons |= dict.fromkeys(_of_any_run(means, None, sizes), "not selected by --faults")
+    return Scope(
+        kinds=kinds,
+        workloads=workloads,
+        unavailable=unavailable,
+        other_kinds={kind: why for kind, why in reasons.items() if kind not in kinds and kind not in unavailable},
+        other_workloads=[name for name in workloads_of(means.adapter) if name not in workloads],
+    )
+
+
+def _of_any_run(means: Means, faults: str | None, sizes: Sequence[Size]) -> set[str]:
+    return {kind for size in sizes for seed in range(len(CLOCKS)) for kind in kinds_for(means, faults, size, seed)}
+
+
+def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None) -> tuple[Offer, Scope]:
+    """Return what a budget may vary, and its scope. An option that was not given is None. Raises UsageError."""
+    faults = options["faults"]
+    sizes = _accepted(_sizes(options, means.adapter), lambda size: kinds_for(means, faults, size, 0))
+    wanted = [options["workload"]] if options["workload"] else workloads_of(means.adapter)
+    workloads = _accepted(wanted, lambda name: promise_for(name, adapter, options["promise"]))
+    scope = scope_of(means, faults, sizes, workloads)
+    may_add_groups = adapter is None and faults is None and options["groups"] is None
+    if may_add_groups:
+        others = {kind: why for kind, why in scope.other_kinds.items() if kind != AddGroup.name}
+        scope = replace(scope, kinds={*scope.kinds, AddGroup.name}, other_kinds=others)
+
+    def kinds(size: Size, seed: int) -> tuple[str, ...]:
+        selected = kinds_for(means, faults, size, seed)
+        return (*selected, AddGroup.name) if may_add_groups and size.is_sharded else selected
+
+    given = {**options, "rough_callers": None if faults is None else has_rough_callers(faults, options["system"])}
+    fixed = Fixed(**{each.name: given[each.name] for each in fields(Fixed)})
+    return Offer(sizes=sizes, workloads=workloads, kinds=kinds, fixed=fixed, is_dkv=adapter is None), scope
+
+
+def _sizes(options: Mapping[str, Any], adapter: type[Adapter] | None) -> list[Size]:
+    counts = [options["nodes"]] if options["nodes"] else NODES
+    if adapter is not None:
+        registry.check_count(options["system"], adapter, options["nodes"] or 1)
+        return [
+            Size(nodes, ONE_GROUP) for nodes in sorted({min(count, adapter.nodes_max or count) for count in counts})
+        ]
+    layouts = [
+        Layout(groups, options["replicas"] or (None if groups == 1 else REPLICAS))
+        for groups in ([options["groups"]] if options["groups"] else GROUPS)
+    ]
+    return [Size(nodes, layout) for nodes in counts for layout in layouts]
+
+
+def _accepted(choices: Iterable[T], check: Callable[[T], object]) -> list[T]:
+    """Return the choices for which ``check`` raises no UsageError. If there are none, raise the last error."""
+    accepted = []
+    refusals = []
+    for choice in choices:
+        try:
+            check(choice)
+        except UsageError as refusal:
+            refusals.append(refusal)
+        else:
+            accepted.append(choice)
+    if not accepted:
+        raise refusals[-1]
+    return accepted

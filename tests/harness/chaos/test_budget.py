@@ -1,0 +1,222 @@
+"""``chaos --budget`` from its options to its summary. The plans are real; running them is faked, in virtual time."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from click.testing import CliRunner, Result
+from dkv_harness.chaos import commands
+from dkv_harness.cli.chaos import chaos
+from dkv_harness.experiment import checks
+from dkv_harness.experiment.files import RunFiles
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import ClusterShape
+from dkv_harness.history.records import Assumption, Check, Verdict
+from dkv_harness.plan import operations
+from dkv_harness.plan.drawing import fits
+from dkv_harness.plan.plan import ROUGH_EVERY, Pair, Plan
+from dkv_harness.systems import Ability, Adapter
+
+from tests.harness.chaos.runs import MANIFEST
+
+UNDECIDED = [checks.acknowledged(0)]
+CRASH = [checks.crashes(["n1 ended by signal 11"])]
+
+
+class Store(Adapter):
+    operations = ("read", "write", "cas")
+    nodes_max = 3
+
+    def command(self, node, nodes): ...
+
+    async def connect(self, node, nodes): ...
+
+
+class Damageable(Store):
+    abilities = Store.abilities | {Ability.DAMAGE}
+
+
+@dataclass
+class Machine:
+    """A machine without namespaces or FUSE. ``found`` and ``overhead_s`` take a run's number, from 1."""
+
+    out: Path
+    found: Callable[[int], list[Check]] = lambda _: []
+    overhead_s: Callable[[int], float] = lambda _: 6.0
+    idle_kind: str = ""
+    now_s: float = 0.0
+    plans: list[Plan] = field(default_factory=list)
+    settings: list[commands.Setting] = field(default_factory=list)
+
+    def chaos(self, options: str) -> Result:
+        return CliRunner().invoke(chaos, [*shlex.split(options), "--out", str(self.out)])
+
+    def execute(self, pair: Pair, path: Path, setting: commands.Setting) -> Verdict:
+        plan = pair[0]
+        self.plans.append(plan)
+        self.settings.append(setting)
+        needed_s = plan.duration_s + self.overhead_s(len(self.plans))
+        self.now_s += min(needed_s, setting.within_s)
+        if needed_s > setting.within_s:
+            raise TimeoutError
+        faults = {fault.kind: int(fault.kind != self.idle_kind) for fault in plan.faults}
+        covered = {"workloads": dict.fromkeys(plan.workloads, 1), "faults": faults}
+        slow = Assumption(name="minimum rate", held=False, sentence="only 3 a second")
+        verdict = checks.verdict(self.found(len(self.plans)), [slow], {"ok": 9, "elapsed_s": 1, "covered": covered})
+        recorded = {name: getattr(setting, name) for name in ("cluster", "network", "backups", "fingerprint")}
+        files = RunFiles(path, replace(MANIFEST, **recorded), *pair)
+        files.cluster.mkdir()
+        files.verdict(verdict)
+        files.close()
+        return verdict
+
+    @property
+    def kinds(self) -> Counter[str]:
+        return Counter(kind for plan in self.plans for kind in {fault.kind for fault in plan.faults})
+
+    @property
+    def summary(self) -> str:
+        return (self.out / "summary.md").read_text()
+
+
+@pytest.fixture
+def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    machine = Machine(Path("runs"))
+    monkeypatch.setattr(commands, "execute", machine.execute)
+    monkeypatch.setattr(commands, "time", SimpleNamespace(monotonic=lambda: machine.now_s))
+    monkeypatch.setattr(commands, "obstacle", lambda: "nft is not installed")
+    monkeypatch.setattr(commands.mounts, "obstacle", lambda: "there is no /dev/fuse")
+    monkeypatch.setattr(commands.reports, "write", lambda _: None)
+    # The remaining two only save time.
+    monkeypatch.setattr(operations, "operations", lambda *_: [])
+    monkeypatch.setattr(commands, "fingerprint", partial(_of_adapters_only, commands.fingerprint))
+    return machine
+
+
+def _of_adapters_only(fingerprint: Callable[..., str], adapter: Adapter | None, command: str | None) -> str:
+    return fingerprint(adapter, command) if adapter else "dkv"
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_ten_minutes_have_every_workload_and_kind(machine: Machine, seed: int) -> None:
+    assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
+    assert 570 < machine.now_s <= 600
+    assert set(machine.kinds) == {name for name, kind in KINDS.items() if kind.family not in ("clients", "resets")}
+    assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 4
+    assert {name for plan in machine.plans for name in plan.workloads} == set(operations.WORKLOADS)
+    assert {plan.nodes for plan in machine.plans} == {3, 4, 5}
+    assert {ROUGH_EVERY in plan.mix for plan in machine.plans} == {True, False}
+    for option in ("tls", "tokens", "layout"):
+        assert len({getattr(setting.cluster, option) for setting in machine.settings}) > 1
+    for plan in machine.plans:
+        for place, fault in enumerate(plan.faults):
+            assert fits(fault, plan.faults[:place], ClusterShape(plan.nodes))
+            assert fault.end_s < plan.duration_s
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_two_minutes_have_the_common_faults(machine: Machine, seed: int) -> None:
+    machine.chaos(f"--budget 2m --seed {seed}")
+    assert {"kill", "pause", "isolate-leader", "power-loss", "add", "leave"} <= set(machine.kinds)
+
+
+def test_a_kind_that_does_not_fire_is_dealt_again_but_not_for_ever(machine: Machine) -> None:
+    machine.idle_kind = "kill"
+    machine.chaos("--budget 3m --seed 1")
+    assert 2 <= machine.kinds["kill"] <= 3
+    assert "faults kill: planned, but not seen to fire" in machine.summary
+
+
+def test_given_options_are_fixed_even_at_their_defaults(machine: Machine) -> None:
+    given = "--nodes 5 --groups 1 --workload register --rate 300 --time 9 --faults pause --tls --backups 0"
+    machine.chaos(f"--budget 2m {given} --setting keep_entries=7")
+    plans = {(p.nodes, p.workloads, p.rate, p.duration_s, p.settings["keep_entries"]) for p in machine.plans}
+    assert plans == {(5, ("register",), 300, 9, 7)}
+    assert {(each.cluster.layout.groups, each.cluster.tls, each.backups) for each in machine.settings} == {(1, True, 0)}
+    assert {KINDS[kind].family for kind in machine.kinds} == {"pause"}
+    assert not any(ROUGH_EVERY in plan.mix for plan in machine.plans)
+
+
+def test_a_given_fault_gets_clusters_that_can_have_it(machine: Machine) -> None:
+    assert machine.chaos("--budget 1m --faults split-vote,move-slots").exit_code == 0
+    assert {plan.nodes for plan in machine.plans} == {5}
+    assert "it takes 5 nodes" in machine.chaos("--budget 1m --faults split-vote --nodes 3").output
+
+
+@pytest.mark.parametrize(("adapter", "more"), [("Store", set()), ("Damageable", {"corruption"})])
+def test_another_store_gets_what_its_adapter_offers(machine: Machine, adapter: str, more: set[str]) -> None:
+    assert machine.chaos(f"--budget 3m --seed 1 --system {__name__}:{adapter}").exit_code == 0
+    assert {plan.workload for plan in machine.plans} == {"register", "write", "append", "set", "counter"}
+    assert {KINDS[kind].family for kind in machine.kinds} == {"kill", "pause", "slow", *more}
+    assert "power (all): there is no /dev/fuse" in machine.summary
+
+
+def test_a_short_budget_is_refused_with_the_least_that_works(machine: Machine) -> None:
+    refused = machine.chaos("--budget 20s --time 12")
+    assert (refused.exit_code, machine.plans) == (64, [])
+    assert machine.chaos(f"--budget {refused.output.split()[-1]} --time 12").exit_code == 0
+
+
+def test_only_a_new_violation_ends_a_budget(machine: Machine) -> None:
+    Path("known.toml").write_text('[[known]]\nname = "old"\nchecks = ["crashes"]\nsentence = "signal 11"\n')
+    machine.found = lambda run: CRASH if run == 1 else [checks.crashes(["n2 logged: panic"])]
+    done = machine.chaos("--budget 10m --seed 7 --known known.toml")
+    assert (done.exit_code, len(machine.plans)) == (1, 2)
+    assert f"--shrink {machine.out / 'seed-7002'}" in done.output
+
+
+@pytest.mark.parametrize(("undecided", "code"), [({1}, 0), ({1, 2}, 2)])
+def test_an_undecided_run_is_tried_once_more_at_a_lower_rate(machine: Machine, undecided: set[int], code: int) -> None:
+    machine.found = lambda run: UNDECIDED if run in undecided else []
+    assert machine.chaos("--budget 2m --seed 1").exit_code == code
+    first, second, third, *_ = machine.plans
+    assert first.faults == second.faults != third.faults
+    assert second.rate < first.rate
+    assert "the first try of seed 1001" in machine.summary
+
+
+@pytest.mark.parametrize(("budget_s", "endless", "code"), [(70, 1, 2), (70, 2, 0), (600, 2, 2)])
+def test_a_run_that_is_cut_off_is_named(machine: Machine, budget_s: int, endless: int, code: int) -> None:
+    machine.overhead_s = lambda run: 1e6 if run == endless else 6
+    assert machine.chaos(f"--budget {budget_s} --seed 1").exit_code == code
+    assert machine.now_s <= budget_s
+    assert "the budget ended before its verdict" in machine.summary
+
+
+def test_a_budget_resumes_under_its_printed_seed(machine: Machine) -> None:
+    first = json.loads(machine.chaos("--budget 55s -o json").stdout.splitlines()[-1])
+    again = json.loads(machine.chaos(f"--budget 55s -o json --seed {first['budget_seed']}").stdout.splitlines()[-1])
+    assert again["valid"] > again["kept"] == first["valid"] == 2
+
+
+def test_a_green_series_names_what_the_machine_lacks_and_what_did_not_hold(machine: Machine) -> None:
+    done = machine.chaos(f"--seeds 1 --time 6 --system {__name__}:Store")
+    assert done.exit_code == 0
+    for text in (done.stderr, machine.summary):
+        (line,) = (line for line in text.splitlines() if "nft is not installed" in line)
+        assert "partition-halves" in line
+    assert "| 1 | minimum rate: only 3 a second |" in machine.summary
+
+
+def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine) -> None:
+    program = Path("store")
+    program.touch(0o755)
+    options = f"--seeds 1 --time 6 --system {__name__}:Store --node-command ./store"
+    machine.found = lambda run: CRASH if run == 1 else []
+    assert [machine.chaos(options).exit_code for _ in range(2)] == [1, 1]
+    assert "Not run now: 1 seed" in machine.summary
+    program.write_text("mended")
+    assert machine.chaos(options).exit_code == 0
+    assert "Not run now" not in machine.summary
+    assert len([*machine.out.glob("seed-1-before-*/verdict.json")]) == 1
