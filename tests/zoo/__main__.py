@@ -2,6 +2,8 @@
 
 Each mutant is run with seed after seed until it is found in one run or that run's time is over; the table and all
 trials go to ``results/zoo``. What is in the JSON already, for this very commit, is not run again.
+
+With ``--blind SEED`` no option is chosen for a mutant: it gets plans of ``chaos --budget``.
 """
 
 from __future__ import annotations
@@ -11,7 +13,8 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from tests.zoo import table, trials
+from tests.zoo import blind, table, trials
+from tests.zoo.held_out import HELD_OUT
 from tests.zoo.mutant import Mutant
 from tests.zoo.mutants import MUTANTS
 from tests.zoo.trials import Laboratory, Trial
@@ -20,7 +23,7 @@ JSON, MARKDOWN = "zoo.json", "zoo.md"
 
 
 def main() -> int:
-    """Exit code 1 if a trial missed its mutant, or a control run raised an alarm."""
+    """Exit code 1 if a trial missed its mutant, or a control run raised an alarm. A blind score may have misses."""
     arguments = _parser().parse_args()
     laboratory = Laboratory(
         version=arguments.version or trials.version(),
@@ -29,6 +32,10 @@ def main() -> int:
         port_offset=arguments.port_offset,
         network=arguments.network,
     )
+    if arguments.blind is not None:
+        mutants = [*_chosen(arguments.only, MUTANTS | HELD_OUT)]
+        blind.measure(laboratory, mutants, arguments.blind, arguments.budget, arguments.tries, arguments.out)
+        return 0
     done = trials.load(arguments.out / JSON)
     known = {trial.key for trial in done}
     wanted = _controls(arguments, laboratory) if arguments.control else _hunts(arguments, laboratory)
@@ -49,7 +56,7 @@ def main() -> int:
 
 def _hunts(arguments: argparse.Namespace, laboratory: Laboratory) -> Iterator[Trial]:
     """All mutants with the first seed, then all with the second: a series that is cut short has something of each."""
-    mutants = list(_chosen(arguments.only))
+    mutants = list(_chosen(arguments.only, MUTANTS))
     for seed in range(arguments.first, arguments.first + arguments.seeds):
         for mutant in mutants:
             yield laboratory.blank(mutant, seed)
@@ -60,13 +67,13 @@ def _controls(arguments: argparse.Namespace, laboratory: Laboratory) -> Iterator
         yield laboratory.blank(None, seed, arguments.system)
 
 
-def _chosen(only: list[str]) -> Iterable[Mutant]:
+def _chosen(only: list[str], mutants: dict[str, Mutant]) -> Iterable[Mutant]:
     for name in only:
-        if name not in MUTANTS:
-            raise SystemExit(f"no mutant is called {name!r}: there are {', '.join(MUTANTS)}")
+        if name not in mutants:
+            raise SystemExit(f"no mutant is called {name!r}: there are {', '.join(mutants)}")
     if only:
-        return [MUTANTS[name] for name in only]
-    return [mutant for mutant in MUTANTS.values() if not mutant.harmless]
+        return [mutants[name] for name in only]
+    return [mutant for mutant in mutants.values() if not mutant.harmless]
 
 
 def _parser() -> argparse.ArgumentParser:
@@ -76,6 +83,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--time", type=float, default=50.0, help="seconds of chaos in a run; its end takes some more")
     parser.add_argument("--only", action="append", default=[], metavar="NAME", help="repeatable")
     parser.add_argument("--control", type=int, default=0, metavar="RUNS", help="of the node as it is, in their place")
+    parser.add_argument("--blind", type=int, metavar="SEED", help="measure what a budget with this seed finds")
+    parser.add_argument("--budget", default="10m", help="for --blind")
+    parser.add_argument("--tries", type=int, default=3, help="for --blind: the most plans that a mutant gets")
     parser.add_argument("--system", choices=("dkv", "etcd"), default="dkv", help="for --control")
     parser.add_argument("--network", choices=("auto", "kernel", "hook"), default="auto")
     parser.add_argument("--port-offset", type=int, default=0)

@@ -18,16 +18,17 @@ def main() -> None:
     gc.disable()  # These two lines make the imports as quick as in ``dkv serve``.
     os.environ.setdefault("SSL_CERT_FILE", os.devnull)
     import dkv.node.node  # noqa: F401 - all imports precede the patches, so a forked mutant is the same as a started one
+    from tests.zoo.held_out import HELD_OUT
     from tests.zoo.mutant import watching
     from tests.zoo.mutants import MUTANTS
 
     arguments = sys.argv[1:]
     if arguments[:1] == ["--mutant"]:
         name = arguments[1] if len(arguments) > 1 else ""
-        if name not in MUTANTS:
+        if name not in MUTANTS | HELD_OUT:
             print(f"no mutant is called {name!r}: there are {', '.join(MUTANTS)}", file=sys.stderr)
             sys.exit(VerdictExit.USAGE)
-        MUTANTS[name].apply()
+        (MUTANTS | HELD_OUT)[name].apply()
         arguments = arguments[2:]
     elif arguments[:1] == ["--watch"]:
         watching(MUTANTS.values()).apply()

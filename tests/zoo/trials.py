@@ -103,13 +103,13 @@ class Laboratory:
             replicas=mutant.replicas if mutant else None,
         )
 
-    def make(self, trial: Trial) -> Trial:
-        """Run it to its end."""
+    def make(self, trial: Trial, replay: Path | None = None) -> Trial:
+        """Run it to its end, by the plan of the run ``replay`` if that is given."""
         path = self.runs / f"{trial.mutant or 'control-' + trial.system}-{trial.seed}"
         shutil.rmtree(path, ignore_errors=True)
         path.parent.mkdir(parents=True, exist_ok=True)
         began = time.monotonic()
-        code, said = _run(self._command(trial, path), trial.time_s + SLACK_S)
+        code, said = _run(self._command(trial, path, replay), trial.time_s + SLACK_S)
         outcome = OUTCOMES.get(code, Outcome.TROUBLE)
         trial = msgspec.structs.replace(
             trial,
@@ -125,18 +125,23 @@ class Laboratory:
             shutil.rmtree(path, ignore_errors=True)
         return trial
 
-    def _command(self, trial: Trial, path: Path) -> list[str]:
+    def _command(self, trial: Trial, path: Path, replay: Path | None) -> list[str]:
         command = [sys.executable, "-m", "dkv_harness", "chaos", "--output", "json", "--out", str(path)]
-        command += ["--nodes", str(trial.nodes), "--time", str(trial.time_s), "--seed", str(trial.seed)]
-        command += ["--faults", trial.faults, "--workload", trial.workload, "--system", trial.system]
-        command += ["--network", self.network, "--port-offset", str(self.port_offset), *trial.pace]
-        command += [word for setting in trial.settings for word in ("--setting", setting)]
-        command += ["--groups", str(trial.groups)] if trial.groups > 1 else []
-        command += ["--replicas", str(trial.replicas)] if trial.replicas else []
+        command += ["--network", self.network, "--port-offset", str(self.port_offset)]
+        command += ["--replay", str(replay)] if replay else _plan_options(trial)
         if trial.mutant:
             node = [sys.executable, "-m", "tests.zoo.node", "--mutant", trial.mutant, "serve"]
             command += ["--node-command", shlex.join(node)]
         return command
+
+
+def _plan_options(trial: Trial) -> list[str]:
+    options = ["--nodes", str(trial.nodes), "--time", str(trial.time_s), "--seed", str(trial.seed), *trial.pace]
+    options += ["--faults", trial.faults, "--workload", trial.workload, "--system", trial.system]
+    options += [word for setting in trial.settings for word in ("--setting", setting)]
+    options += ["--groups", str(trial.groups)] if trial.groups > 1 else []
+    options += ["--replicas", str(trial.replicas)] if trial.replicas else []
+    return options
 
 
 def _run(command: list[str], timeout_s: float) -> tuple[int, str]:
