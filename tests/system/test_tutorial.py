@@ -77,6 +77,17 @@ def test_the_mended_store_passes_and_seeds_are_not_run_twice(mended: Path) -> No
     assert "holds a run with other options" in python(mended, *chaos.split(), "--rate", "21").stdout
 
 
+def test_a_budget_ends_at_a_violation_that_replays(planted: Path) -> None:
+    adapter = planted / "tiny_adapter.py"
+    adapter.write_text(adapter.read_text().replace("return Version(reply)", "return Version(None)"))
+    chaos = f"dkv_harness chaos --network hook --port-offset {PORT_OFFSET} -o json".split()
+    budget = f"--system {SYSTEM} --nodes 1 --faults none --budget 200s --seed 1 --out runs".split()
+    done = python(planted, *chaos, *budget)
+    assert done.returncode == 1, done.stdout + done.stderr
+    row, _totals = map(json.loads, done.stdout.splitlines())
+    assert python(planted, *chaos, "--replay", f"runs/{row['folder']}").returncode == 1
+
+
 def test_locust_starts_it_and_leaves_out_what_it_lacks(mended: Path) -> None:
     flags = f"--dkv-system {SYSTEM} --dkv-nodes 1 --dkv-keys 50 --headless -u 6 -r 6 -t 2s --stop-timeout 30 --json"
     done = python(mended, "locust", "-f", str(LOADTESTS), *flags.split())

@@ -127,18 +127,19 @@ class Nemesis:
     async def _until_failover(self, fault: Fault, injection: Injection) -> None:
         """Wait until a node that the fault did not hit leads, if the fault has the parameter ``FAILOVER_S``.
 
-        That parameter limits the wait. Returns at once for a system that reports no roles, since no failover could be
-        seen.
+        That parameter limits the wait. Returns at once if the other nodes report no roles, since no failover could be
+        seen. A witness beside a follower does not end the wait.
         """
         give_up, has_waited = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0), False
         while self.clock() < give_up:
             survey = self.world.survey
-            if survey.is_leaderless:
-                return
             if any(
                 sample.role == Role.LEADER for name, sample in survey.samples.items() if name not in injection.nodes
             ):
                 await self._until(min(give_up, self.clock() + has_waited * BOTH_LEAD_S))
+                return
+            roles = {sample.role for sample in survey.samples.values()}
+            if Role.MEMBER in roles and roles.isdisjoint((Role.FOLLOWER, Role.CANDIDATE)):
                 return
             has_waited = True
             await self.world.sleep(POLL_S)

@@ -122,6 +122,11 @@ class Kind(ABC):
     changes_voters: ClassVar[bool] = False
     """Whether a Raft group may have fewer voters during the fault, so that damaged nodes might not be a minority."""
 
+    @property
+    def awaits_join(self) -> bool:
+        """Whether the cluster is whole again only when a node has joined, which takes longer than a plan foresees."""
+        return self.changes_voters or self.family is Family.CORRUPTION
+
     def excludes(self, other: Kind) -> bool:
         """Whether faults of the two kinds must not overlap.
 

@@ -267,7 +267,8 @@ class Dealer:
         for name in kinds:
             kind = KINDS[name]
             is_harsh = kind.lost(kind.draw(self._rng, cluster), cluster) > 0
-            if room[is_harsh] and name not in taken and not (_outlasts(name) and any(map(_outlasts, taken))):
+            would_wait = kind.awaits_join and any(KINDS[other].awaits_join for other in taken)
+            if room[is_harsh] and name not in taken and not would_wait:
                 room[is_harsh] -= 1
                 taken.append(name)
         return taken[always:] + taken[:always]
@@ -277,8 +278,3 @@ class Dealer:
         if KillAtInstall.name in kinds:  # It fires only if an absent node needs a snapshot.
             drawn["keep_entries"] = SETTINGS["keep_entries"][0]
         return {name: value for name, value in drawn.items() if value is not None}
-
-
-def _outlasts(kind: str) -> bool:
-    """Whether the fault ends only when a node has joined. Two such kinds in a short run would wait for each other."""
-    return KINDS[kind].changes_voters or KINDS[kind].family is Family.CORRUPTION

@@ -180,7 +180,8 @@ def dealt_schedule(
     """Place a fault of each kind in turn, as early as it fits, and go round again until the run is full.
 
     A kind that takes no voter would always fit, and slow the whole run down. So it comes once, at a drawn time. Only
-    moves go on throughout, because they should meet every other fault.
+    moves go on throughout, because they should meet every other fault. A kind that waits for a node to join comes
+    once too, since a late one would prolong the run.
     """
     faults = list(fixed)
     waiting = deque(kinds)
@@ -189,9 +190,10 @@ def dealt_schedule(
         draft = KINDS[kind].draw(rng, cluster)
         lost = KINDS[kind].lost(draft, cluster)
         duration_s = min(lasting_s or draft.duration_s, TOTAL_S_MAX if lost > cluster.spare else end_s)
-        recurs = lost > 0 or isinstance(KINDS[kind], Moves)
+        recurs = (lost > 0 and not KINDS[kind].awaits_join) or isinstance(KINDS[kind], Moves)
         start_s = max((fault.end_s for fault in faults if fault.kind == kind), default=WARM_UP_S)
-        start_s += rng.uniform(*GAP_S) if recurs else rng.uniform(0, max(0, end_s - start_s - duration_s))
+        is_early = recurs or KINDS[kind].awaits_join
+        start_s += rng.uniform(0, GAP_S[0]) if is_early else rng.uniform(0, max(0, end_s - start_s - duration_s))
         while end_s - start_s >= max(SHORTEST_S, min(duration_s, end_s) / 2):
             fault = _placed(draft, kind, 0, milli(start_s), milli(min(duration_s, end_s - start_s)))
             if fits(fault, faults, cluster):
