@@ -39,10 +39,12 @@ OTHER_RATE = 60.0
 """The planned operations a second. They leave two cores the time to restart nodes."""
 SLOWER = 3
 """The second try of an undecided run has its rate divided by this."""
-FEW_CLIENTS = 5
-"""The clients of a second try, and of a run with TLS, in which each timeout costs a handshake with each node."""
+FEW_CLIENTS = 4
+"""The clients of a second try, and of runs in which more would only hinder one another: with TLS each timeout costs a
+handshake with each node, and ``list-append`` has so few keys that its transactions across groups nearly all conflict.
+"""
 HARSH_KINDS = 4
-MILD_KINDS = 2
+MILD_KINDS = 3
 """A run has HARSH_KINDS kinds that make voters unavailable and so come in turn, and MILD_KINDS that overlap them."""
 SHARD_KINDS = 2
 """So many kinds of the family ``shards`` come first in a sharded run, since no other run can have them."""
@@ -171,6 +173,7 @@ class Dealer:
             kinds = [IsolateFollower.name]
         kinds = self._few(kinds, workload, size)
         tls = fixed.tls or (is_dkv and self._once_in(6, "tls"))
+        is_crowded = tls or (size.is_sharded and workload == "list-append")
         rate = fixed.rate or (DKV_RATE if is_dkv else OTHER_RATE)
         # Rough callers are only a quarter of the clients, so a workload loses little if its first runs have them.
         is_rough = is_dkv and (self._runs[workload] == 0 or self._once_in(2, "rough"))
@@ -183,7 +186,7 @@ class Dealer:
             kinds=tuple(kinds),
             duration_s=duration_s,
             rate=rate,
-            clients=fixed.clients or (FEW_CLIENTS if tls and not fixed.rate else clients_for(rate)),
+            clients=fixed.clients or (FEW_CLIENTS if is_crowded and not fixed.rate else clients_for(rate)),
             settings=self._settings(kinds) if is_dkv else {},
             backups=int(is_dkv and self._once_in(3, "backups")) if fixed.backups is None else fixed.backups,
             rough_callers=is_rough if fixed.rough_callers is None else fixed.rough_callers,

@@ -26,6 +26,7 @@ from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.faults.shards import AddGroup, Moves, MoveSlots
 from dkv_harness.plan import operations as workloads
 from dkv_harness.plan.plan import BESIDE, DEFAULTS_EVERY, ROUGH_EVERY, Plan, PlannedOperation, described
+from dkv_harness.system import Ability
 
 if TYPE_CHECKING:
     import random
@@ -58,6 +59,9 @@ MEND_S = 4.0
 TOTAL_S_MAX = 4.0
 """The longest planned total outage, not counting the restart of all nodes."""
 SHORTEST_S = 0.2
+MILD_S_MAX = 4.0
+MILD_PLACES = 20
+"""In a dealt run a mild fault lasts for MILD_S_MAX at most, at the best of MILD_PLACES drawn times."""
 AT_ONCE_MAX = 4
 """The most faults that are active at the same time. With more, a failure would be too hard to explain."""
 WAIT_S_MAX = 6.0
@@ -179,30 +183,45 @@ def dealt_schedule(
 ) -> tuple[Fault, ...]:
     """Place a fault of each kind in turn, as early as it fits, and go round again until the run is full.
 
-    A kind that takes no voter would always fit, and slow the whole run down. So it comes once, at a drawn time. Only
-    moves go on throughout, because they should meet every other fault. A kind that waits for a node to join comes
-    once too, since a late one would prolong the run.
+    A kind that waits for a node to join comes only once, since a late one would prolong the run. So does a *mild* kind,
+    which takes no voter: it would always fit, and slow the whole run down. But moves should meet every other fault.
     """
     faults = list(fixed)
     waiting = deque(kinds)
+    mild: dict[str, Draft] = {}
     while waiting:
-        kind = waiting.popleft()
-        draft = KINDS[kind].draw(rng, cluster)
-        lost = KINDS[kind].lost(draft, cluster)
-        duration_s = min(lasting_s or draft.duration_s, TOTAL_S_MAX if lost > cluster.spare else end_s)
-        recurs = (lost > 0 and not KINDS[kind].awaits_join) or isinstance(KINDS[kind], Moves)
-        start_s = max((fault.end_s for fault in faults if fault.kind == kind), default=WARM_UP_S)
-        is_early = recurs or KINDS[kind].awaits_join
-        start_s += rng.uniform(0, GAP_S[0]) if is_early else rng.uniform(0, max(0, end_s - start_s - duration_s))
+        kind = KINDS[waiting.popleft()]
+        draft = kind.draw(rng, cluster)
+        lost = kind.lost(draft, cluster)
+        duration_s = min(lasting_s or draft.duration_s, TOTAL_S_MAX if lost > cluster.spare else end_s - WARM_UP_S)
+        if not (lost or kind.awaits_join or isinstance(kind, Moves)):
+            mild[kind.name] = replace(draft, duration_s=duration_s if lasting_s else min(duration_s, MILD_S_MAX))
+            continue
+        start_s = max((fault.end_s for fault in faults if fault.kind == kind.name), default=WARM_UP_S)
+        start_s += rng.uniform(*GAP_S)
         while end_s - start_s >= max(SHORTEST_S, min(duration_s, end_s) / 2):
-            fault = _placed(draft, kind, 0, milli(start_s), milli(min(duration_s, end_s - start_s)))
+            fault = _placed(draft, kind.name, 0, milli(start_s), milli(min(duration_s, end_s - start_s)))
             if fits(fault, faults, cluster):
                 faults.append(fault)
-                if recurs:
-                    waiting.append(kind)
+                if not kind.awaits_join:
+                    waiting.append(kind.name)
                 break
             start_s += SHORTEST_S
+    for name, draft in mild.items():
+        starts_s = (milli(rng.uniform(WARM_UP_S, end_s - draft.duration_s)) for _ in range(MILD_PLACES))
+        places = (_placed(draft, name, 0, start_s, milli(draft.duration_s)) for start_s in starts_s)
+        if fitting := [fault for fault in places if fits(fault, faults, cluster)]:
+            faults.append(min(fitting, key=lambda fault: _hindrance(fault, faults, cluster)))
     return _numbered(faults)
+
+
+def _hindrance(mild: Fault, others: Sequence[Fault], cluster: ClusterShape) -> int:
+    """Rate how other faults keep a mild one from firing. A dead node sends nothing, and forgets what it counted."""
+    at_once = (other for other in others if other.start_s < mild.end_s and mild.start_s < other.end_s + RECOVER_S)
+    return sum(
+        1 + KINDS[other.kind].lost(other, cluster) ** 2 * (Ability.PROCESS in KINDS[other.kind].needs)
+        for other in at_once
+    )
 
 
 def steady_schedule(
