@@ -117,8 +117,9 @@ class Budget:
 
 def _doubt(attempt: Attempt) -> str:
     """Return why a run is undecided, or "" if it is not."""
-    if isinstance(attempt.outcome, Verdict):
-        return attempt.outcome.sentence if attempt.outcome.validity is Validity.UNKNOWN else ""
+    if isinstance(attempt.outcome, Verdict) and attempt.outcome.validity is Validity.UNKNOWN:
+        check = next(check for check in attempt.outcome.checks if check.validity is Validity.UNKNOWN)
+        return f"{check.name}: {check.sentence}"
     return str(attempt.outcome) if isinstance(attempt.outcome, Undecided) else ""
 
 
