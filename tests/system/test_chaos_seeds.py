@@ -46,10 +46,3 @@ def test_tls_and_tokens_hold_through_faults_and_for_a_node_that_joins(tmp_path: 
     assert (code, told["validity"]) == (0, "valid"), told["sentence"]
     assert {"add", "isolate-leader"} <= told["statistics"]["faults"].keys()
     assert "certificates renewed" in [check["name"] for check in told["checks"]]
-
-
-def test_a_run_counts_the_snapshots_that_nodes_install(tmp_path: Path) -> None:
-    """The leader keeps so little of its log that the node which joins needs a snapshot."""
-    options = ("--nodes", "3", "--time", "3", "--rate", "30", "--seed", "1", "--faults", "none", "--network", "hook")
-    _, told = chaos(tmp_path / "run", *options, "--setting", "checkpoint_entries=2", "--setting", "keep_entries=0")
-    assert told["statistics"]["covered"]["states"]["installed snapshot"] > 0

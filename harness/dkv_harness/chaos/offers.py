@@ -57,7 +57,7 @@ def scope_of(means: Means, faults: str | None, sizes: Sequence[Size], workloads:
     for size in sizes:
         unavailable |= means.unavailable(_without_rough(faults), size.nodes, size.layout)
     largest = Size(max(NODES), ONE_GROUP if means.adapter else Layout(max(GROUPS), REPLICAS))
-    reasons = dict.fromkeys(KINDS, "not offered by the adapter" if means.adapter else "not selected by --faults")
+    reasons = dict.fromkeys(KINDS, "not offered for this system" if means.adapter else "not selected by --faults")
     reasons |= dict.fromkeys(means.unavailable(None, largest.nodes, largest.layout), "not selected by --faults")
     reasons |= dict.fromkeys(_of_any_run(means, None, [largest]), "not possible with these nodes, groups and replicas")
     reasons |= dict.fromkeys(_of_any_run(means, None, sizes), "not selected by --faults")
