@@ -51,9 +51,7 @@ class AwakeClock:
         self.lost_s = 0.0
         while True:
             await asyncio.sleep(BEAT_S)
-            import asyncio  # Commands that only wait for a deadline start without it.
-
-        self()
+            self()
 
 
 class AwakeDeadline:
