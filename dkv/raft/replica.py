@@ -592,10 +592,12 @@ class Replica(Generic[M]):
         is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
         return is_recent and is_majority({self.me, *self._up}, self._log.voters)
 
-    @property
-    def is_election_overdue(self) -> bool:
-        """Whether this replica has been open without a leader for longer than an election with one split vote takes."""
-        silent_s = self._clock.now() - max(self._following.heard_at, self._opened_at)
+    def is_election_overdue(self, since: float) -> bool:
+        """Whether this replica has been open without a leader for longer than an election with one split vote takes.
+
+        The time before ``since`` does not count.
+        """
+        silent_s = self._clock.now() - max(self._following.heard_at, self._opened_at, since)
         return self.leader is None and silent_s >= 2 * self._options.election_timeout_max_s
 
     @property

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from math import inf
 from typing import Final
 
 from dkv.raft.contracts import GroupId
@@ -31,6 +32,8 @@ class Startup:
         self._host = host
         self._stored = stored
         self._is_over = False
+        self._in_contact_since = inf
+        """Since when the home group's leader is heard. Before that the node may be cut off, which excuses no group."""
 
     async def run(self, on_loaded: Callable[[], None]) -> None:
         """Call ``on_loaded`` once the replicas on the disk have loaded. Then end the start, also if no probe asks."""
@@ -45,6 +48,8 @@ class Startup:
         """Return a clause for each replica that the start waits for. If there is none, the start is over."""
         if self._is_over:
             return []
+        hears_leader = self._routing.home.replica.leader is not None
+        self._in_contact_since = min(self._in_contact_since, self._routing.clock.now()) if hears_leader else inf
         awaited = [f"group {group} {lack}" for group in self._hosted() if (lack := self._lack(group))]
         self._is_over = not awaited
         return awaited
@@ -53,13 +58,13 @@ class Startup:
         if not self._is_loaded(group):
             return "is loading"
         replica = self._routing.local[group].replica
-        if group == HOME and replica.leader is None:  # The node may be cut off, which excuses no other group.
+        if group == HOME and replica.leader is None:
             return "waits for a leader"
         if replica.has_caught_up:
             return None
         if replica.leader is not None:
             return "is catching up"
-        return None if replica.is_election_overdue else "waits for a leader"
+        return None if replica.is_election_overdue(self._in_contact_since) else "waits for a leader"
 
     def _hosted(self) -> list[GroupId]:
         routing = self._routing

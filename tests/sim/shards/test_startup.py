@@ -94,7 +94,23 @@ def test_a_node_that_hears_nobody_loads_its_replicas_but_its_start_is_not_over()
         sharding.tasks.spawn(sharding.startup.run(lambda: loaded.append(list(sharding.routing.local))))
         await asyncio.sleep(3 * world.profile.options.election_timeout_max_s)
         assert loaded == [[1, 2]]
-        assert sharding.startup.check() == ["group 1 waits for a leader"]
+        assert sharding.startup.check() == ["group 1 waits for a leader", "group 2 waits for a leader"]
         del process.receive
+
+    play(plot)
+
+
+def test_the_time_in_which_a_node_was_cut_off_excuses_no_group() -> None:
+    async def plot(world: World, node: str) -> None:
+        lost_groups = {1, 2}
+        process = await restarted(world, node, lambda group, body: group in lost_groups)
+        startup = process.sharding.startup
+        process.sharding.tasks.spawn(startup.run(lambda: None))
+        await asyncio.sleep(3 * world.profile.options.election_timeout_max_s)
+        lost_groups.remove(1)  # The links to the two leaders do not return at the same instant.
+        await world.until(lambda: process.home.has_caught_up)
+        assert startup.check() == ["group 2 waits for a leader"]
+        del process.receive
+        await world.until(lambda: not startup.check())
 
     play(plot)
