@@ -33,6 +33,9 @@ from fcntl import F_DUPFD, fcntl
 from pathlib import Path
 from typing import Any, NamedTuple
 
+if __name__ == "__main__":  # A server runs this checkout, as pytest does, also where another dkv is installed.
+    sys.path[:0] = [str(Path(__file__).parents[1] / folder) for folder in (".", "harness")]
+
 from dkv_harness.cluster.process import die_with_parent
 
 from dkv.runtime.linux import call_libc
@@ -126,7 +129,7 @@ class Server:
         """Return the new child's pid, once the child is about to run its program."""
         child, childs_end = socket.socketpair()
         with self._lock, child:
-            if self._inherited != inherited():
+            if self._inherited != inherited() or self._has_ended():
                 self._launch()
             call_libc("prctl", PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
             try:
@@ -139,6 +142,10 @@ class Server:
             pid = child.recv(16)
         assert pid, f"the forked process ended before it ran {start.command}"
         return int(pid)
+
+    def _has_ended(self) -> bool:
+        """A start that is interrupted, as by a test's timeout, ends the server. Later tests must not fail for that."""
+        return os.waitid(os.P_PID, self._pid, os.WEXITED | os.WNOHANG | os.WNOWAIT) is not None
 
     def _launch(self) -> None:
         self.close()

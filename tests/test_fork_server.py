@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import psutil
 import pytest
 
-from tests.fork_server import ForkingPopen, RealPopen
+from tests.fork_server import SERVER, ForkingPopen, RealPopen
 from tests.system.processes import eventually
 from tests.system.testbed import Testbed
 
@@ -62,6 +62,16 @@ def test_another_build_is_started_really(tmp_path):
     (tmp_path / "dkv/__init__.py").write_text("raise SystemExit(42)")
     assert ForkingPopen(DKV, cwd=tmp_path).wait(60) == 42
     assert ForkingPopen(DKV, cwd="/", env=os.environ | {"PYTHONPATH": str(tmp_path)}).wait(60) == 42
+
+
+def test_a_server_that_has_ended_is_replaced():
+    assert ForkingPopen([*DKV, "--version"]).wait(60) == 0
+    server = psutil.Process(SERVER._pid)
+    server.kill()
+    eventually(lambda: is_alive(server), False)
+    child = ForkingPopen([*DKV, "--version"])
+    assert child.wait(60) == 0
+    assert child.is_forked
 
 
 def test_all_that_a_forked_supervisor_started_dies_with_it(tmp_path):
