@@ -14,10 +14,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import ExitStack, suppress
+from dataclasses import dataclass
 from itertools import count
 from typing import Final
-
-import msgspec
 
 import dkv
 from dkv.backup import unshard
@@ -59,7 +58,8 @@ soon requested again, and grow so that a slow link still gets enough time.
 RENEW_S: Final = LEASE_S / 6
 
 
-class Backup(msgspec.Struct, frozen=True):
+@dataclass(frozen=True, slots=True)
+class Backup:
     """A backup of the state at ``index``, ready to be sent.
 
     The ``chunks`` are read from disk as they are consumed. The caller must call ``close``.

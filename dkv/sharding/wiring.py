@@ -7,8 +7,7 @@ table, which means that the cluster is sharded.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-
-import msgspec
+from dataclasses import dataclass
 
 from dkv.directory import Directory
 from dkv.kv.state_machine import KeyValue
@@ -36,7 +35,8 @@ from dkv.store.group import GroupStore
 from dkv.store.scans import HeldStates
 
 
-class Dependencies(msgspec.Struct, frozen=True, kw_only=True):
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Dependencies:
     """What ``Sharding`` needs from the rest of the node.
 
     ``recover`` opens a group's replica, and first creates its log if this node has none. For ``life`` see ``Rpc``, and
