@@ -38,6 +38,8 @@ class Reaction(Enum):
 class Rule(NamedTuple):
     reach: Reach
     reaction: Reaction
+    reach_for_locks: Reach | None = None
+    """The reach if a call for one lock is refused, where that is narrower."""
 
 
 _OF_THIS_CALL: Final = Rule(Reach.CALL, Reaction.PAUSE)
@@ -50,7 +52,8 @@ RULES: Final[Mapping[str, Rule]] = {
     "NOT_LEADER": Rule(Reach.GROUP, Reaction.FOLLOW),
     "NO_LEADER": Rule(Reach.GROUP, Reaction.ELSEWHERE),  # The other side of a partition may have one.
     "LEADERSHIP_LOST": Rule(Reach.GROUP, Reaction.ELSEWHERE),
-    "BUSY": Rule(Reach.KIND, Reaction.ELSEWHERE),  # A node limits snapshots, waits, reads and writes separately.
+    # A node limits snapshots, waits, reads and writes separately, and also the queue of each lock.
+    "BUSY": Rule(Reach.KIND, Reaction.ELSEWHERE, reach_for_locks=Reach.CALL),
     "TIMEOUT": Rule(Reach.KIND, Reaction.ELSEWHERE),  # A leader without its quorum, or only a long count.
     "INTERNAL": Rule(Reach.KIND, Reaction.ELSEWHERE),  # Also a proxy's page, as for a body that it finds too large.
     "ROUTE_NOT_FOUND": Rule(Reach.KIND, Reaction.ELSEWHERE),  # A watch leaves a node whose version has no watches.
@@ -83,6 +86,8 @@ def rule_for(error: DkvError) -> Rule:
 
 def reach_of(rule: Rule, kind: Kind, *, is_sharded: bool) -> Reach:
     """Return how far a refusal reaches that a call of this kind has got."""
+    if rule.reach_for_locks is not None and kind in (Kind.LOCK, Kind.LOCK_WAIT):
+        return rule.reach_for_locks
     if rule.reach is Reach.GROUP and (kind in LONG_KINDS or (is_sharded and kind not in _OF_ONE_GROUP)):
         return Reach.KIND
     return rule.reach

@@ -68,6 +68,8 @@ REACHES = {
 
 def reach_of(name, kind, is_sharded):
     """A group's refusal says little if the call needs several groups, or is a long one. But a redirect is news."""
+    if name == "BUSY" and kind in (Kind.LOCK, Kind.LOCK_WAIT):  # One lock's queue may be full.
+        return Reach.CALL
     reach = REACHES.get(name, Reach.CALL)
     is_long = kind in (Kind.LOCK_WAIT, Kind.KEY_WAIT, Kind.WATCH)
     is_of_several = is_sharded and kind not in (Kind.READ, Kind.LEADER_READ, Kind.WRITE, Kind.LOCK)
@@ -154,6 +156,8 @@ def test_a_refusal_delays_no_call_outside_its_reach(name):
         ("BUSY", "snapshot", {"snapshot"}),
         ("BUSY", "set", {"set"}),
         ("BUSY", "watch", {"watch"}),
+        ("BUSY", "wait for a lock", set()),
+        ("BUSY", "release", set()),
         ("TIMEOUT", "count", {"count", "page"}),
         ("SHUTTING_DOWN", "set", set(CALLS)),
         ("NO_SPACE", "set", set()),
