@@ -6,8 +6,11 @@ should not pay for.
 
 from __future__ import annotations
 
+import sys
+from importlib import import_module
 from typing import TYPE_CHECKING
 
+from dkv.client import locks as locks
 from dkv.client.history import Event, EventType, History
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral, Ephemeral
@@ -151,10 +154,26 @@ __all__ = [
     "WrongCluster",
 ]
 
+_MOVED = {
+    "ephemeral": "locking",
+    "protocol": "requests",
+    "retry": "kernel",
+    "scans": "requests",
+    "tokens": "requests",
+    "txn": "requests",
+    "watch_sync": "watches",
+    "watching": "watches",
+}
+"""The modules that defined public names in 0.9, with their present folders. Programs and pickles use the old paths."""
+
+for _name, _folder in _MOVED.items():
+    globals()[_name] = sys.modules[f"{__name__}.{_name}"] = import_module(f"{__name__}.{_folder}.{_name}")
 
 if not TYPE_CHECKING:  # A type checker would take any misspelt name for one of these.
 
     def __getattr__(name: str) -> object:
+        if name == "watch_aio":
+            return import_module(f"{__name__}.{name}")
         if name != "AsyncClient":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         from dkv.client.aio import AsyncClient

@@ -18,7 +18,7 @@ from typing import Any, TypeVar, overload
 
 from dkv.client import cleanup
 from dkv.client.history import History
-from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT, Queue, Ticket
+from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT
 from dkv.client.kernel.probes import Probe
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral
@@ -46,7 +46,7 @@ from dkv.client.requests.txn import Incr, Txn, TxnResult
 from dkv.client.session import Row, Session, address_of, row_of
 from dkv.client.settings import Configured
 from dkv.client.sync import Client
-from dkv.client.transport.connection_aio import Exchange, wake
+from dkv.client.transport.connection_aio import Exchange
 from dkv.client.transport.pool_aio import Pool
 from dkv.client.transport.trust import Trust
 from dkv.client.waits import KeyWait
@@ -301,7 +301,15 @@ class AsyncClient(Configured):
         coroutine function.
         """
         return AsyncEphemeral(
-            key, value, ttl, self._session.timeout_s, self._ask, self._blocking, on_lost, self._renewals
+            key,
+            value,
+            ttl,
+            self._session.timeout_s,
+            self._ask,
+            self._blocking,
+            on_lost,
+            self._renewals,
+            self._session.access,
         )
 
     async def lock_state(self, name: str, level: ReadLevel | None = None) -> LockState:
@@ -466,7 +474,8 @@ class AsyncClient(Configured):
     def _blocking_client(self) -> Client:
         """Make a blocking client of the same cluster, for work in a thread."""
         session = self._session
-        client = Client(session.nodes.given, token=session.token, ca=session.tls)
+        client = Client(session.nodes.given, ca=session.tls)
+        client._session.share_access(session)
         for address in session.nodes.known:
             client._session.nodes.admit(address)
         client._session.nodes.cluster = session.nodes.cluster
@@ -524,10 +533,13 @@ class AsyncClient(Configured):
         """
         session, resources, timeout_s = self._session, await self._resources(), self._session.timeout_s
         group = session.group_of(key) if isinstance(key, str) and key.isprintable() else 0
-        queue, arrived_at = resources.admission.queue(group, UNBUILT), self._clock()
-        began_at = arrived_at if queue.enter() else await self._wait_for_admission(resources.pool, queue, timeout_s)
+        queue = resources.admission.queue(group, UNBUILT)
+        deadline = self._clock() + timeout_s
+        if not queue.enter():
+            deadline = await resources.wait_for_admission(queue, timeout_s)
+        began_at = self._clock()
         try:
-            if (left_s := timeout_s - (began_at - arrived_at)) <= 0:
+            if (left_s := min(deadline - began_at, timeout_s)) <= 0:
                 raise queue.refusal()
             value = await self._run(build(), None, left_s)
             queue.record(self._clock() - began_at)
@@ -545,9 +557,14 @@ class AsyncClient(Configured):
         began_at, queue = clock(), session.queue(resources.admission, call)
         deadline, has_waited = began_at + timeout_s, False
         if queue is not None and not queue.enter():
-            began_at, has_waited = await self._wait_for_admission(pool, queue, timeout_s), True
+            deadline = await resources.wait_for_admission(queue, timeout_s)
+            began_at = clock()
+            has_waited = True
         exchanges: list[Exchange] = []
         operation = None
+        pauses = resources.pauses
+        if waits is None:  # A wait asks again by itself, and should cost an idle program no timer.
+            pauses.begin_call()
         try:
             with self._lock:
                 operation = session.operation(call, only, deadline)
@@ -563,7 +580,10 @@ class AsyncClient(Configured):
                     exchanges.append(pool.begin(step))
                 wake_s = step.wake_s if isinstance(step, Send) else min(step.seconds, step.wake_s)
                 if waits is None:
+                    paused_s = pauses.total_s()
                     ended = await pool.next_end(exchanges, wake_s)
+                    if (blocked_s := pauses.total_s() - paused_s) > 0:
+                        operation.note_blocked(blocked_s)
                 else:
                     ended = await pool.next_end(exchanges, waits.sleep_s(wake_s, deadline - clock()))
                     waits.check()
@@ -573,6 +593,8 @@ class AsyncClient(Configured):
                         session.observe(step)
             return step
         finally:
+            if waits is None:
+                pauses.end_call()
             if exchanges:
                 pool.abandon(exchanges)
             if operation is not None and operation.unanswered:
@@ -582,23 +604,6 @@ class AsyncClient(Configured):
                 if has_waited:
                     queue.record(clock() - began_at)
                 queue.leave(clock())
-
-    async def _wait_for_admission(self, pool: Pool, queue: Queue, timeout_s: float) -> float:
-        """Wait until the call is admitted, and return the clock's time at that moment. Raises ``Timeout``."""
-        admitted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        ticket = Ticket(self._clock(), timeout_s, partial(wake, admitted))
-        queue.waiting.append(ticket)
-        sleepers = pool.wake_after(ticket.timeout_s, admitted)
-        try:
-            await admitted
-            if not ticket.is_admitted:
-                raise queue.refusal()
-        except BaseException:
-            queue.withdraw(ticket, self._clock())
-            raise
-        finally:
-            sleepers.discard(admitted)
-        return self._clock()
 
     async def _send_probes(self, session: Session) -> None:
         resources = await self._resources()
@@ -629,7 +634,7 @@ class AsyncClient(Configured):
         loop = asyncio.get_running_loop()
         resources = self._resources_by_loop.get(loop)
         if resources is None or resources.pool.is_closed:
-            resources = self._resources_by_loop[loop] = LoopResources(self._session.tls)
+            resources = self._resources_by_loop[loop] = LoopResources(self._session.tls, self._clock)
             await anext(resources.end)
             for ended in [other for other in list(self._resources_by_loop) if other.is_closed()]:
                 await self._resources_by_loop.pop(ended).end.aclose()

@@ -1,5 +1,6 @@
-"""The path under which the reference names the clock of locks, ``now``. Programs may import it from here."""
+"""The clock of locks, ``now``, and the classes that version 0.9 had here. Programs may import them from this path."""
 
-from dkv.client.locking.locks import now
+from dkv.client.locking.lock_objects import AsyncLock, BaseLock, Election, Lock
+from dkv.client.locking.locks import Holder, LockState, Revocation, now
 
-__all__ = ["now"]
+__all__ = ["AsyncLock", "BaseLock", "Election", "Holder", "Lock", "LockState", "Revocation", "now"]

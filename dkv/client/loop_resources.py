@@ -6,13 +6,16 @@ import asyncio
 import os
 import socket
 import ssl
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
+from functools import partial
 from weakref import WeakSet
 
 from aiohappyeyeballs import AddrInfoType
 
-from dkv.client.kernel.admission import Admission
+from dkv.client.kernel.admission import Admission, Queue, Ticket
+from dkv.client.loop_pauses import LoopPauses
 from dkv.client.open_waits import Waits
+from dkv.client.transport.connection_aio import wake
 from dkv.client.transport.dialling_aio import Dialler
 from dkv.client.transport.pool_aio import Pool
 from dkv.client.transport.stream_aio import Stream
@@ -21,7 +24,13 @@ from dkv.client.transport.stream_aio import Stream
 class LoopResources:
     """The connections, queues and waits of one event loop. The generator ``end`` closes them when the loop ends."""
 
-    def __init__(self, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, tls: ssl.SSLContext | None, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._arrivals: list[tuple[Ticket, asyncio.Future[None]]] = []
+        """The calls that have begun to wait for admission in this pass of the loop."""
+        self._sleepers: dict[Ticket, set[asyncio.Future[None]]] = {}
+        """For each waiting call, the set from which the pool wakes it at its deadline."""
+        self.pauses = LoopPauses()
         self._sockets: WeakSet[socket.socket] = WeakSet()
         self._streams: WeakSet[Stream] = WeakSet()
         self.dialler = Dialler(tls, self._make_socket)
@@ -37,6 +46,38 @@ class LoopResources:
         woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.pool.wake_after(seconds, woken)
         await woken
+
+    async def wait_for_admission(self, queue: Queue, timeout_s: float) -> float:
+        """Wait until a call is admitted, and return its deadline. Raises ``Timeout``.
+
+        The timeout counts from the loop's next pass. A large ``gather`` starts all its calls in one pass, which may
+        take seconds in which nothing is sent.
+        """
+        loop = asyncio.get_running_loop()
+        admitted: asyncio.Future[None] = loop.create_future()
+        ticket = Ticket(self._clock(), timeout_s, partial(wake, admitted))
+        queue.waiting.append(ticket)
+        if not self._arrivals:
+            loop.call_soon(self._start_timeouts)
+        self._arrivals.append((ticket, admitted))
+        try:
+            await admitted
+            if not ticket.is_admitted:
+                raise queue.refusal()
+        except BaseException:
+            queue.withdraw(ticket, self._clock())
+            raise
+        finally:
+            self._sleepers.pop(ticket, set()).discard(admitted)
+        return ticket.deadline
+
+    def _start_timeouts(self) -> None:
+        for ticket, admitted in self._arrivals:
+            now = self._clock()
+            ticket.restart(now)
+            if not admitted.done():
+                self._sleepers[ticket] = self.pool.wake_after(ticket.deadline - now, admitted)
+        self._arrivals.clear()
 
     def stream(self) -> Stream:
         """Make a stream for a watch. It is closed with the other connections."""

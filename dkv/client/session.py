@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
+from dkv.client.access import Access
 from dkv.client.history import History, Recording
 from dkv.client.kernel.admission import LARGE, LARGE_BYTES, Admission, Queue
 from dkv.client.kernel.core import Operation
@@ -101,11 +102,11 @@ class Session:
         spreads_reads: bool = False,
     ) -> None:
         given = [addresses] if isinstance(addresses, str) else list(addresses)
-        self._credentials = arguments.credentials(token)
+        self.access = Access(token)
         listed = parse_addresses(addresses) if isinstance(addresses, str) else given
         self.nodes = Nodes(listed, rng, spreads_reads=spreads_reads)
-        self.probes = Probes(self.nodes, self._credentials)
-        self.token, self.tls = token, tls_for(given, ca)
+        self.probes = Probes(self.nodes, self.access.headers)
+        self.tls = tls_for(given, ca)
         self.process = process
         self.index = 0
         self.scans = OpenScans()
@@ -124,6 +125,11 @@ class Session:
         self.nodes.latencies = Latencies()  # Forget the parent's open requests, which never end here.
         self.process = process_in(pid, self.process)
 
+    def share_access(self, other: Session) -> None:
+        """Use the access token of ``other``, and its replacements. Call this before the first request."""
+        self.access = other.access
+        self.probes = Probes(self.nodes, self.access.headers)
+
     def settings(self) -> dict[str, Any]:
         """Return the arguments that make a client like this one. Raises ``BadArgument``."""
         try:
@@ -140,7 +146,7 @@ class Session:
             "idempotent": self._idempotent,
             "process": self.process,
             "clock": self._clock,
-            "token": self.token,
+            "token": self.access.token,
             "ca": ca,
             "spread_reads": self.nodes.spreads_reads,
         }
@@ -206,10 +212,20 @@ class Session:
     def operation(self, call: Call[T], only: str | None, deadline: float) -> Operation[T]:
         """Create the state machine for ``call``. ``only`` is the address of the one node to ask."""
         node = None if only is None else parse_address(only)
-        if self._credentials:
-            headers = {**call.request.headers, **self._credentials}
+        if self.access.headers:
+            credentials = self.access.headers if call.token is None else arguments.credentials(call.token)
+            headers = {**call.request.headers, **credentials}
             call = replace(call, request=replace(call.request, headers=headers))
-        return Operation(call, self.nodes, self._retry, self._rng, deadline=deadline, only=node, probes=self.probes)
+        return Operation(
+            call,
+            self.nodes,
+            self._retry,
+            self._rng,
+            deadline=deadline,
+            only=node,
+            probes=self.probes,
+            new_credentials=self.access.after_refusal,
+        )
 
     def queue(self, admission: Admission, call: Call[Any]) -> Queue | None:
         """Return the queue in which ``call`` waits for admission, or None for a call without a key.
@@ -236,9 +252,10 @@ class Session:
             self._rng,
             now=now,
             first_s=min(self.timeout_s, timeout_s + GRACE_S),
-            headers=self._credentials,
+            headers=self.access.headers,
             key=key,
             probes=self.probes,
+            new_credentials=self.access.after_refusal,
         )
 
     def recording(self, call: Call[Any]) -> Recording | None:

@@ -6,14 +6,12 @@ import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Self, TypedDict, Unpack
 
+from dkv.client.access import read_token
 from dkv.client.forks import Forkable
 from dkv.client.kernel.nodes import parse_addresses
-from dkv.client.requests import arguments
 from dkv.client.session import process_in
 from dkv.errors import BadArgument
-from dkv.protocol.auth import first_token_in
 from dkv.runtime.certificates import explain
-from dkv.runtime.user_files import expand_home
 
 if TYPE_CHECKING:
     import random
@@ -25,9 +23,6 @@ if TYPE_CHECKING:
     from dkv.client.transport.trust import Trust
 
 DEFAULT_NODES: Final = "127.0.0.1:30001"
-
-TOKEN_FILE_BYTES_MAX: Final = 4 * 1024 * 1024
-"""How much of a token file is read, lest a wrong path such as a device fill the memory."""
 
 
 class Settings(TypedDict, total=False):
@@ -48,14 +43,6 @@ class Settings(TypedDict, total=False):
     spread_reads: bool
 
 
-def read_token(path: str) -> str:
-    """Return the access token in a file. Raises ``OSError`` or ``ValueError``."""
-    with expand_home(path).open("rb") as file:
-        token = first_token_in(file.read(TOKEN_FILE_BYTES_MAX))
-    arguments.credentials(token)
-    return token
-
-
 class Configured(Forkable):
     """The base of both clients, whose constructors take ``Settings``."""
 
@@ -65,6 +52,8 @@ class Configured(Forkable):
 
         A variable that is empty counts as unset, and ``DKV_NODES`` defaults to 127.0.0.1:30001. ``settings`` are the
         client's arguments, and go before the variables. No run directory is read. Raises ``BadArgument``.
+
+        The client reads the token's file again whenever a node refuses the token.
         """
         if "nodes" not in settings:
             settings["nodes"] = nodes = os.environ.get("DKV_NODES") or DEFAULT_NODES

@@ -309,7 +309,9 @@ class Client(Configured):
         process dies, the key expires after ``ttl`` seconds. The block's own ``set`` changes the value. After any other
         write the key is left alone, ``is_lost`` becomes true, and ``on_lost`` is called from another thread.
         """
-        return Ephemeral(key, value, ttl, self._session.timeout_s, self._ask, on_lost, self._renewals)
+        return Ephemeral(
+            key, value, ttl, self._session.timeout_s, self._ask, on_lost, self._renewals, self._session.access
+        )
 
     def lock_state(self, name: str, level: ReadLevel | None = None) -> LockState:
         """Return the lock's holder and the number of its waiters."""

@@ -60,6 +60,10 @@ class Ticket:
         self.deadline, self.timeout_s, self.wake = now + timeout_s, timeout_s, wake
         self.is_waiting, self.is_admitted = True, False
 
+    def restart(self, now: float) -> None:
+        """Count the timeout from ``now``, but give the call no more than twice its timeout in all."""
+        self.deadline = min(now, self.deadline) + self.timeout_s
+
     def has_chance(self, now: float, needed_s: float = 0.0) -> bool:
         least_s = max(TIME_LEFT_SHARE_MIN * self.timeout_s, min(needed_s, self.timeout_s / 2))
         return self.is_waiting and self.deadline - now >= least_s

@@ -18,7 +18,7 @@ from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.split_outcomes import unknown
 from dkv.client.requests.advice import in_python
 from dkv.client.requests.calls import Call
-from dkv.client.requests.steps import Failed, Failure, Send
+from dkv.client.requests.steps import TIMED_OUT, Failed, Failure, Send
 from dkv.errors import DkvError, Outcome, Timeout, Unreachable
 
 LAST_ATTEMPT_S: Final = 0.15
@@ -46,6 +46,13 @@ class Attempt:
         self.sent_at, self.late_s, self.elections = sent_at, late_s, elections
         self.is_superseded = False
         """Whether the call has been sent again in another form, so that this attempt's answer is ignored."""
+        self.blocked_s = 0.0
+        """For how long the client's event loop was blocked while this attempt was open."""
+
+    def was_missed_by_client(self, failed: Failed) -> bool:
+        """Whether the attempt has timed out with the client blocked for at least half of the time."""
+        allowed_s = self.send.connect_timeout_s if failed.failure is Failure.NOT_SENT else self.send.timeout_s
+        return failed.reason == TIMED_OUT and self.blocked_s >= allowed_s / 2
 
 
 class Attempts:
@@ -122,6 +129,13 @@ class Attempts:
         before = self._last_refusal
         earlier = "" if before is None else f" Before that, node {before.node} said: {before.message}"
         self.note_error(_as_error(failed, node, earlier), node)
+
+    def note_missed(self, attempt: Attempt) -> None:
+        text = (
+            f"This program's event loop was blocked for {attempt.blocked_s:.1f} s, so the call ran out of time. "
+            "Start fewer calls at once, move blocking work to a thread, or raise the timeout."
+        )
+        self.note_error(Timeout(text, outcome=Outcome.NOT_APPLIED), attempt.node)
 
     def error(self) -> DkvError:
         """Return the error with which the call ends if it gives up now."""

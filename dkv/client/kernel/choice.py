@@ -91,7 +91,7 @@ class NodeChoice:
     def second(self, unanswered: list[Attempt], now: float) -> str | None:
         """Return the node for another request beside the ``unanswered`` ones, or None to keep waiting."""
         nodes, last, latency = self._nodes, unanswered[-1], self._latency
-        age_s = now - last.sent_at
+        age_s = now - last.sent_at - last.blocked_s
         if age_s < last.late_s:
             return None
         node = hedging.second_node(nodes, unanswered, self.slot, now)

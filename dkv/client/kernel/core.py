@@ -7,7 +7,8 @@ contributors' guide has a diagram of its states. Three parts keep what the call 
 - ``marks.CallMark``: the *mark* of a write, by which the cluster knows whether it may have forgotten the write's id.
 - ``choice.NodeChoice``: which node to ask. ``refusals`` says what each refusal means for that.
 
-Invariant: a mutation that may have been applied is sent again only with its idempotency id.
+Invariant: a mutation that may have been applied is sent again only with its idempotency id, and under the same
+access token.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from dkv.client.kernel.refusals import Reaction, Rule
 from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.split_outcomes import SplitOutcomes
 from dkv.client.requests import routes
-from dkv.client.requests.calls import ID_HEADER, Call, Kind, part_of
+from dkv.client.requests.calls import ID_HEADER, Call, Kind, NewCredentials, part_of
 from dkv.client.requests.protocol import (
     ABSENT,
     Answer,
@@ -42,7 +43,7 @@ from dkv.client.requests.protocol import (
     parse_refusal,
 )
 from dkv.client.requests.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
-from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, WaitTimeout, WrongCluster
+from dkv.errors import DkvError, MarkExpired, Outcome, Timeout, Unauthorized, WaitTimeout, WrongCluster
 from dkv.protocol import cluster_header
 from dkv.protocol.cluster_header import HEADER as CLUSTER_HEADER
 from dkv.protocol.cluster_header import STRICT_HEADER
@@ -141,7 +142,9 @@ class Operation(Generic[T]):
         deadline: float,
         only: str | None = None,
         probes: Probes | None = None,
+        new_credentials: NewCredentials | None = None,
     ) -> None:
+        self._new_credentials = new_credentials
         self._call = self._whole_call = call
         self._nodes, self._probes, self._rng = nodes, probes or Probes(nodes), rng
         self.state: State = _AWAITING_ANSWER
@@ -154,6 +157,7 @@ class Operation(Generic[T]):
         self._pause = _BEFORE_ANY_PAUSE
         self._encounter: _Encounter | None = None
         self._began_at = 0.0
+        self._was_mark_blocked = False
         self._node = ""
         """The node of the attempt that began or ended last."""
 
@@ -210,6 +214,12 @@ class Operation(Generic[T]):
             node = self._choice.second(self.unanswered, now)
         return self._wait(now) if node is None else self._send(node, now)
 
+    def note_blocked(self, seconds: float) -> None:
+        """Record that the client could neither send nor read for ``seconds`` of the last step."""
+        self._was_mark_blocked = self.state is State.FETCHING_MARK
+        for attempt in self._attempts.open:
+            attempt.blocked_s += seconds
+
     def close(self) -> None:
         """Record that the client abandons the requests that are still open."""
         for attempt in self._attempts.open:
@@ -240,7 +250,10 @@ class Operation(Generic[T]):
         assert self._mark is not None, "a call without an id has asked for a mark"
         self._nodes.marks.is_asked_for = False
         node = self._mark.asked[-1]
-        if isinstance(event, Failed) and self._choice.only is None and len(self._nodes) > 1:
+        if isinstance(event, Failed) and self._was_mark_blocked:
+            self._was_mark_blocked = False
+            self._mark.asked.pop()
+        elif isinstance(event, Failed) and self._choice.only is None and len(self._nodes) > 1:
             self._nodes.exclude(node, now)
             self._probes.miss(node, now)
             return self._send_to_next(now)
@@ -372,6 +385,8 @@ class Operation(Generic[T]):
         if reply.status == WrongCluster.status and cluster_header.differ(named, self._nodes.cluster):
             self._attempts.count -= 1  # The client has changed to this cluster since.
             return self._retry_at(attempt.node, now)
+        if isinstance(refusal.error, Unauthorized) and self._change_token(attempt, refusal.error):
+            return self._send(attempt.node, now)
         if call.in_base64 is not None and "encoding" in refusal.error.details:
             again = call.in_base64()  # Keep the headers, with the access token and the minimum index.
             self._call = replace(again, request=replace(again.request, headers=call.request.headers))
@@ -386,6 +401,20 @@ class Operation(Generic[T]):
                 return self._send(attempt.node, now)
             return self._on_refusal(attempt, Refusal(expired, False), now)
         return self._on_refusal(attempt, refusal, now) if settled is None else self._done(attempt, settled, reply, now)
+
+    def _change_token(self, attempt: Attempt, error: DkvError) -> bool:
+        """Let the client look for a newer access token, and return whether this call goes on with that."""
+        credentials = None if self._new_credentials is None else self._new_credentials(attempt.send.request.headers)
+        if credentials is None or self._call.token is not None:
+            return False
+        if self._attempts.is_in_doubt() or self._partial_reply is not None or error.outcome is Outcome.UNKNOWN:
+            return False
+        request = replace(self._call.request, headers={**self._call.request.headers, **credentials})
+        self._call = self._whole_call = replace(self._call, request=request)
+        self._attempts.supersede()
+        self._attempts.count -= 1
+        self._attempts.note_error(error, attempt.node)
+        return True
 
     def _on_parts(self, attempt: Attempt, answers: T, reply: Reply, error: DkvError | None, now: float) -> Step[T]:
         """Handle the answers to a non-atomic batch. If one Raft group has failed, the whole batch is sent again."""
@@ -422,6 +451,8 @@ class Operation(Generic[T]):
         return True
 
     def _on_failure(self, attempt: Attempt, failed: Failed, now: float) -> Step[T]:
+        if attempt.was_missed_by_client(failed):
+            return self._on_missed(attempt, failed, now)
         self._attempts.note_failure(failed, attempt.node)
         if failed.is_local:
             return self._begin_pause(now, None)
@@ -435,6 +466,15 @@ class Operation(Generic[T]):
             if not self._call.resendable:
                 return self._give_up()
         return self._elsewhere(now, None, awaits_leader=len(self._nodes) > 1)
+
+    def _on_missed(self, attempt: Attempt, failed: Failed, now: float) -> Step[T]:
+        """Go on after a timeout for which the node is not at fault."""
+        self._attempts.note_missed(attempt)
+        if failed.failure is not Failure.NOT_SENT and self._call.mutation:
+            self._doubt(attempt)
+            if not self._call.resendable:
+                return self._give_up()
+        return self._retry_at(self._choice.next(self.unanswered, now), now)
 
     def _on_refusal(self, attempt: Attempt, refusal: Refusal, now: float) -> Step[T]:
         error = refusal.error

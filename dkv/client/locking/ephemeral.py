@@ -3,7 +3,8 @@
 Invariant: after its first write, the client changes the key only if it has written the current value itself, or if the
 key is missing. So renewal, change and deletion use ``cas`` with its last revision, and setting the key again uses
 ``cas=0``. A write with an unknown outcome is *unsettled*: it is repeated with the same idempotency id until its
-revision is known, so that it is never mistaken for another program's write.
+revision is known, so that it is never mistaken for another program's write. Under a new access token the id would
+not count, so the write is then settled by reading the key.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from typing import Any, Final, Self
 from msgspec.structs import replace
 
 from dkv.client import cleanup
+from dkv.client.access import Access
+from dkv.client.interruptions import guard_block, guarded_exit
 from dkv.client.locking.locks import drive, drive_async, new_renewals, random_id
 from dkv.client.locking.on_lost import OnLost, for_loop, for_thread
 from dkv.client.locking.renewals import Renewals, Run, Runner
@@ -29,7 +32,7 @@ from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import Call, Kind, Steps
 from dkv.client.requests.protocol import Answer
 from dkv.client.waits import log_warning
-from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome
+from dkv.errors import BadArgument, CasMismatch, DkvError, Outcome, Unauthorized
 
 REMOVAL_TIMEOUT_S: Final = 2.0
 """The timeout of each request at the end of the block. If no node can be reached, the key expires by itself."""
@@ -62,11 +65,21 @@ class Registration:
     unsettled write at most, and whichever of them meets that write sends it too.
     """
 
-    def __init__(self, key: str, value: str | bytes, ttl_s: float, new_id: Callable[[], str] = random_id) -> None:
+    def __init__(
+        self,
+        key: str,
+        value: str | bytes,
+        ttl_s: float,
+        new_id: Callable[[], str] = random_id,
+        access: Access | None = None,
+    ) -> None:
+        self._access = access or Access(None)
         self.key, self._value, self.ttl_s, self._new_id = key, value, ttl_s, new_id
         self.revision = 0
         """The revision of this program's last write of the key; 0 while none is known."""
         self.is_over = self.is_lost = self.is_removal_pending = False
+        self.guard: object = None
+        """See ``interruptions.guard_block``."""
         self._unsettled: _Write | None = None
         self._lock = threading.RLock()
         """Guards the fields. It is never held during a call."""
@@ -140,7 +153,8 @@ class Registration:
         """Make a new unsettled write and return it, or return None if none may begin now."""
         if self._unsettled is not None or self.is_over or self.is_lost:
             return None
-        self._unsettled = _Write(calls.put(self.key, value, cas=cas, ttl_s=self.ttl_s, id=self._new_id()), value)
+        call = calls.put(self.key, value, cas=cas, ttl_s=self.ttl_s, id=self._new_id())
+        self._unsettled = _Write(replace(call, token=self._access.replaceable_token()), value)
         return self._unsettled
 
     def _settling(self, timeout_s: float) -> Steps:
@@ -154,21 +168,37 @@ class Registration:
         except CasMismatch as error:
             self._settle(write, error)
         except DkvError as error:
+            token = self._access.replaceable_token()
+            is_replaced = isinstance(error, Unauthorized) and token != write.call.token
             with self._lock:
                 write.doubts -= error.outcome is Outcome.NOT_APPLIED
-                if not write.doubts:
+                is_in_doubt = write.doubts > 0
+                if not is_in_doubt and is_replaced:
+                    write.call = replace(write.call, token=token)
+                elif not is_in_doubt and self._unsettled is write:
                     self._unsettled = None
-            raise
+            if not is_replaced:
+                raise
+            yield from self._reading_back(write, timeout_s) if is_in_doubt else self._settling(timeout_s)
+
+    def _reading_back(self, write: _Write, timeout_s: float) -> Steps:
+        """Settle a write that must not be sent again. It counts as applied if a new revision has its value."""
+        found = yield calls.get(self.key, "linearizable"), timeout_s
+        with self._lock:
+            if found.val == write.value and found.revision != self.revision:
+                self._settle(write, found)
+            elif self._unsettled is write:
+                self._unsettled = None
 
     def _settle(self, write: _Write, result: Answer | CasMismatch) -> None:
         with self._lock:
             if self._unsettled is not write:
                 return
-            self._unsettled = None
             if isinstance(result, CasMismatch):
                 self._note_other(result.details.get("revision", 0))
             else:
                 self.revision, self._value, write.is_applied = result.revision, write.value, True
+            self._unsettled = None
 
 
 class _KeyLease:
@@ -213,7 +243,10 @@ def _loss(key: str) -> str:
 class _Block:
     """What the blocking and the asynchronous context manager have in common."""
 
-    def __init__(self, key: str, value: str | bytes, ttl: Duration, timeout_s: float, renewals: Renewals) -> None:
+    def __init__(
+        self, key: str, value: str | bytes, ttl: Duration, timeout_s: float, renewals: Renewals, access: Access | None
+    ) -> None:
+        self._access = access
         self.key, self._value, self._ttl_s = arguments.text("key", key), value, arguments.ttl("ttl", ttl)
         calls.put(self.key, value, cas=None, ttl_s=self._ttl_s, id="")  # Only to validate the arguments early.
         self._timeout_s, self._renewals = timeout_s, renewals
@@ -238,12 +271,14 @@ class _Block:
         if self.is_lost:
             raise CasMismatch(_loss(self.key))
 
-    def _begin(self) -> Registration:
-        registration, pid = Registration(self.key, self._value, self._ttl_s), os.getpid()
+    def _new_registration(self) -> Registration:
+        return Registration(self.key, self._value, self._ttl_s, access=self._access)
+
+    def _begin(self, registration: Registration) -> None:
+        pid = os.getpid()
         if self._open.setdefault(pid, registration) is not registration:
             raise BadArgument(f"This object keeps the key {self.key!r} already; make one for each block.")
         self._registration, self._pid = registration, pid
-        return registration
 
     def _close_if_over(self, registration: Registration) -> None:
         """Let the object be entered again, if the registration has failed or was removed."""
@@ -285,8 +320,9 @@ class Ephemeral(_Block):
         run: Run,
         on_lost: Callable[[], None] | None,
         renewals: Renewals | None = None,
+        access: Access | None = None,
     ) -> None:
-        super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(run)))
+        super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(run)), access)
         self._run, self._on_lost = run, for_thread(on_lost)
 
     def set(self, value: str | bytes) -> int:
@@ -295,16 +331,28 @@ class Ephemeral(_Block):
         return self.revision
 
     def __enter__(self) -> Self:
-        registration = self._begin()
+        registration = self._new_registration()
+        registration.guard = guard_block(self, partial(self._abandon, registration))
+        self._begin(registration)
         self._drive(registration, registration.registering(self._timeout_s))
         self._keep(registration, self._on_lost, self._run)
         return self
 
+    @guarded_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if (registration := self._end()) is not None:
             self._drive(registration, registration.removing())
+            registration.guard = None
+
+    def _abandon(self, registration: Registration) -> None:
+        """End a block whose ``with`` statement was interrupted. A thread removes the key."""
+        if self._open.get(os.getpid()) is registration:
+            self._end()
+            registration.is_over = True
+            self._close_if_over(registration)
+            cleanup.detach(lambda: drive(registration.removing(), self._run))
 
     def _drive(self, registration: Registration, steps: Steps) -> None:
         """Run ``steps``. If Ctrl-C or gevent's timeout interrupts a removal, finish it in a thread."""
@@ -333,8 +381,9 @@ class AsyncEphemeral(_Block):
         blocking: Callable[[], tuple[Run, Callable[[], None]]],
         on_lost: OnLost | None,
         renewals: Renewals | None = None,
+        access: Access | None = None,
     ) -> None:
-        super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(*blocking())))
+        super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(*blocking())), access)
         self._run, self._blocking, self._on_lost = run, blocking, for_loop(on_lost)
 
     async def set(self, value: str | bytes) -> int:
@@ -347,7 +396,8 @@ class AsyncEphemeral(_Block):
 
         from dkv.client.locking.loop_calls import LoopCalls
 
-        registration = self._begin()
+        registration = self._new_registration()
+        self._begin(registration)
         await self._drive(registration, registration.registering(self._timeout_s))
         in_loop = LoopCalls(asyncio.get_running_loop(), self._run)
         self._keep(registration, in_loop.callback(self._on_lost), in_loop)

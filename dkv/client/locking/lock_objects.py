@@ -3,8 +3,11 @@
 Threads, greenlets or tasks may share one lock object. They wait their turn in its ``Entries``, and each grant is a new
 ``Tenure`` with its own token. Entering returns a *handle*: a copy of the object that speaks for that one grant.
 
-Invariant: no caller is told of a grant that may be its successor's. So a handle never follows the object to its next
-grant, and an object that several have entered answers only the holder.
+Invariants:
+
+- No caller ends another's grant, or gets the token of a successor. So a handle never follows the object to its next
+  grant, and the object serves every caller only while there is no doubt which use is meant.
+- Wherever an interruption strikes a ``with`` statement, the grant is not renewed beyond the statement's end.
 """
 
 from __future__ import annotations
@@ -12,7 +15,6 @@ from __future__ import annotations
 import os
 import threading
 import time
-from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
@@ -22,14 +24,16 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from dkv.client import cleanup
+from dkv.client.interruptions import guard_block, guarded_exit
 from dkv.client.locking import locks
-from dkv.client.locking.entries import Entries, Entry
+from dkv.client.locking.callers import start_use
+from dkv.client.locking.entries import Ending, Entries, Entry
 from dkv.client.locking.locks import LockLease, Tenure, Terms, drive, drive_async, new_renewals
 from dkv.client.locking.on_lost import OnLost, for_loop, for_thread
 from dkv.client.locking.renewals import Renewals, Run, Runner
 from dkv.client.open_waits import Waits
 from dkv.client.requests.advice import WAIT_LONGER
-from dkv.client.requests.arguments import Duration
+from dkv.client.requests.arguments import Duration, wait_timeout
 from dkv.client.requests.calls import Call, Steps
 from dkv.client.waits import LEAST_S
 from dkv.errors import BadArgument, ClientClosed, Locked, LockLost
@@ -41,7 +45,7 @@ if TYPE_CHECKING:
     from dkv.client.loop_resources import LoopResources
 
 
-class BaseLock(ABC):
+class BaseLock:
     """The base of ``Lock`` and ``AsyncLock``: whose turn it is, and what a holder can ask about its lock."""
 
     def __init__(self, terms: Terms, renewals: Renewals) -> None:
@@ -49,6 +53,11 @@ class BaseLock(ABC):
         self._entries_by_pid: dict[int, Entries] = {}
         """The object and its handles share these. A forked child starts with an empty queue of its own."""
         self._handle_of: Entry | None = None
+        self._refusal: Locked | None = None
+
+    def __bool__(self) -> bool:
+        """False only for the result of an ``acquire`` that got no lock."""
+        return self._refusal is None
 
     @property
     def name(self) -> str:
@@ -75,11 +84,12 @@ class BaseLock(ABC):
         """Raises ``LockLost`` unless the lock is held. Call it before each step that must not happen twice."""
         self._checked()
 
-    # Answering
+    def locked(self) -> bool:
+        """Whether any thread or task has the lock through this object. A client's ``lock_state`` asks the cluster."""
+        first = self._entries.first
+        return first is not None and (grant := first.grant) is not None and (first.is_block or grant.is_held)
 
-    @abstractmethod
-    def _caller(self) -> object:
-        """Return the running thread, greenlet or task."""
+    # Answering
 
     @property
     def _entries(self) -> Entries:
@@ -88,21 +98,21 @@ class BaseLock(ABC):
             entries = self._entries_by_pid.setdefault(pid, Entries())
         return entries
 
-    def _entry(self) -> Entry | None:
-        """Return the entry for which this object or handle answers its present caller."""
+    def _entry(self, is_meant: Callable[[Entry], bool], *, for_token: bool = False) -> Entry | None:
+        """Return the entry for which this object or handle serves its caller. In doubt, ``is_meant`` decides."""
         entries = self._entries
-        first = entries.first
-        is_holder = first is not None and self._caller() in (first.caller, first.user)
-        if self._handle_of is None:
-            return first if is_holder or not entries.is_shared else None
-        return first if is_holder and first is not None and first.through is self else self._handle_of
+        granted = entries.granted()
+        if self._handle_of is not None:  # Entering returned the object itself in 0.9, so a handle can be entered too.
+            return next((entry for entry in granted if entry.through is self and is_meant(entry)), self._handle_of)
+        is_in_doubt = entries.is_shared if for_token else entries.has_overlapped
+        return next((entry for entry in granted if not is_in_doubt or is_meant(entry)), None)
 
-    def _tenure(self) -> Tenure | None:
-        entry = self._entry()
-        return None if entry is None or entry.lease is None else entry.tenure
+    def _tenure(self, *, for_token: bool = False) -> Tenure | None:
+        entry = self._entry(Entry.includes_caller, for_token=for_token)
+        return None if entry is None else entry.grant
 
     def _checked(self) -> Tenure:
-        tenure = self._tenure()
+        tenure = self._tenure(for_token=True)
         if tenure is None or not tenure.is_held:
             raise self._lost(tenure)
         return tenure
@@ -117,34 +127,63 @@ class BaseLock(ABC):
             )
         text = f"Lock {self.name!r} is not held: that is so within its block only."
         if self._handle_of is None and self._entries.is_shared:
-            text += " Several have entered this object, so it answers only the holder. Give workers `held` instead"
-            text += ", from `with lock as held`."
+            text += " Several have entered this object, so it answers only the holder and its tasks."
+            text += " Give other workers `held` instead, from `with lock as held`."
         return LockLost(text)
 
     def _is_parents(self, tenure: Tenure | None) -> bool:
         if tenure is not None:
             return tenure.pid != os.getpid()
-        return bool(self._parents_callers())
+        return bool(self._parents_entries())
 
-    def _parents_callers(self) -> list[object]:
-        """Return the caller whose turn it was at the fork, for each process from which this one descends."""
+    def _parents_entries(self) -> list[Entry]:
+        """Return the entry whose turn it was at the fork, for each process from which this one descends."""
         firsts = [entries.first for pid, entries in self._entries_by_pid.copy().items() if pid != os.getpid()]
-        return [first.caller for first in firsts if first is not None]
+        return [first for first in firsts if first is not None]
 
     # Entering
 
-    def _join(self, entry: Entry) -> bool:
+    def _entry_to_acquire(self, blocking: bool | None, timeout: Duration | None) -> Entry:
+        terms = self._terms
+        if blocking is not None and not blocking:
+            if timeout not in (None, -1):
+                raise BadArgument("acquire takes no timeout with blocking=False. Nothing was sent.")
+            terms = replace(terms, timeout_s=0.0)
+        elif timeout is not None:
+            terms = replace(terms, timeout_s=None if timeout == -1 else wait_timeout(timeout))
+        return Entry(self, terms, is_optional=blocking is not None or timeout is not None)
+
+    def _entry_of_new_block(self) -> Entry:
+        """Return the entry that ``acquire`` has made for this handle, or else a new one. Raises ``Locked``."""
+        if self._refusal is not None:
+            raise self._refusal
+        own = self._handle_of
+        if own is not None and not own.is_block and own.grant is not None and not self._is_parents(own.tenure):
+            return own
+        return Entry(self, self._terms, is_block=True)
+
+    def _take_over(self, entry: Entry) -> bool:
+        """Make this handle's grant that of a block, and return whether it is still valid."""
+        if not self._entries.make_block(entry):
+            raise self._not_acquired()
+        entry.holders.append(start_use())
+        return entry.tenure is not None and entry.tenure.is_held
+
+    def _join(self, entry: Entry, *, blocks_thread: bool) -> bool:
         """Join the queue, and return whether the entry must wait for its turn."""
-        if not self._entries.join(entry):
+        may_give_up = entry.is_optional and entry.terms.timeout_s is not None
+        if not may_give_up and self._entries.would_wait_for_itself(entry, blocks_thread=blocks_thread):
             raise BadArgument(
                 f"This thread or task holds lock {self.name!r} already, or waits for it, and would wait for itself. "
                 "A lock is not reentrant. Nothing was sent."
             )
+        self._entries.join(entry)
         return self._entries.first is not entry
 
     def _begin(self, entry: Entry, waited_s: float) -> Tenure:
         """Begin the entry's tenure, with what is left of the timeout. Raises ``Locked`` if its turn has not come."""
-        terms, first = self._terms, self._entries.first
+        terms = entry.terms
+        first = self._entries.first
         if first is not entry:
             raise self._locked(first)
         if terms.timeout_s and waited_s:
@@ -160,62 +199,80 @@ class BaseLock(ABC):
             error.details["holder"] = {"label": tenure.label, "token": tenure.token, "ttl": ttl_s}
         return error
 
-    def _keep(self, entry: Entry, lease: LockLease) -> Self:
+    def _keep(self, entry: Entry, tenure: Tenure, on_lost: Callable[[], None], late_run: Run) -> Self:
         """Renew the entry's grant from now on, and return its handle."""
-        entry.lease, handle = lease, copy(self)
-        handle._handle_of = entry
-        self._renewals.add(lease)
-        return handle
 
-    def _withdraw(self, entry: Entry) -> None:
-        """Take an entry out of the queue whose caller has got an exception in place of the lock."""
-        if (lease := self._entries.take_lease(entry)) is not None:
-            self._renewals.discard(lease)
-        self._entries.leave(entry)
+        def report_loss() -> None:
+            self._entries.pass_over_lost()
+            on_lost()
+
+        entry.holders.append(start_use())
+        entry.lease = LockLease(tenure, report_loss, late_run)
+        self._renewals.add(entry.lease)
+        return self._handle(entry, None)
+
+    def _handle(self, entry: Entry, refusal: Locked | None) -> Self:
+        handle = copy(self)
+        handle._handle_of = entry
+        handle._refusal = refusal
+        return handle
 
     # Leaving
 
     def _to_release(self) -> Entry:
         """Return the entry that ``release`` ends. Raises ``BadArgument`` rather than end another caller's."""
-        entry = self._entry()
-        if entry is None or entry.tenure is None or entry.lease is None or entry.tenure.pid != os.getpid():
+        entry = self._entry(Entry.is_callers)
+        if entry is None or entry.grant is None or self._is_parents(entry.tenure):
             raise self._not_acquired()
         if entry.is_block:
             raise BadArgument(f"Lock {self.name!r} was entered by `with`, whose end releases it. Nothing was sent.")
         return entry
 
     def _not_acquired(self) -> BadArgument:
-        return BadArgument(
-            f"This caller has not acquired lock {self.name!r}, or has released it already. Nothing was sent."
-        )
-
-    def _finish(self, entry: Entry) -> tuple[Tenure, LockLost | None]:
-        """Stop renewing. Returns the ``Tenure`` to give back, and a ``LockLost`` if the lock was lost."""
-        lease, tenure = self._entries.take_lease(entry), entry.tenure
-        if lease is None or tenure is None:
-            raise self._not_acquired()
-        self._renewals.discard(lease)
-        return tenure, None if tenure.is_held else self._lost(tenure)
+        text = f"This caller has not acquired lock {self.name!r}, or has released it already. Nothing was sent."
+        if self._handle_of is None and self._entries.has_overlapped:
+            text += " Any thread or task may release `held`, from `held = lock.acquire()`."
+        return BadArgument(text)
 
     def _of_block(self, error: BaseException | None) -> Entry | None:
         """Return the entry whose block ends. A forked child has none for its parent's block, and reports a loss.
 
         Another thread or task may end a block than has begun it, as when a framework drives a context manager.
         """
-        first, caller, parents = self._entries.first, self._caller(), self._parents_callers()
-        if parents and (first is None or (first.caller is not caller and caller in parents)):
+        granted = self._entries.granted()
+        if self._handle_of is not None:
+            granted = [entry for entry in granted if entry is self._handle_of or entry.through is self]
+        parents = self._parents_entries()
+        has_own = any(entry.is_callers() for entry in granted)
+        if parents and not has_own and (not granted or any(entry.is_callers() for entry in parents)):
             _report(self._lost(None), error)
             return None
-        if first is None:
+        return granted[0] if granted and granted[0].is_block else self._to_release()
+
+    def _finish(self, entry: Entry, ending: Ending) -> tuple[Tenure, LockLost | None]:
+        """Stop renewing. Returns the ``Tenure`` to give back, and a ``LockLost`` if the lock was lost."""
+        lease = entry.lease
+        tenure = entry.tenure
+        if lease is None or tenure is None or not self._entries.claim(entry, ending):
             raise self._not_acquired()
-        return first
+        self._renewals.discard(lease)
+        return tenure, None if tenure.is_held else self._lost(tenure)
+
+    def _withdraw(self, entry: Entry) -> None:
+        """End an entry in this process, however far it has come. Sends nothing, and may be repeated."""
+        self._entries.claim(entry, Ending())
+        if (lease := entry.lease) is not None:
+            self._renewals.discard(lease)
+        entry.lease = None
+        self._entries.leave(entry)
+        entry.guard = None
 
 
 class Lock(BaseLock):
     """The lock that ``Client.lock`` returns. Threads and greenlets may share it, and then take turns.
 
     ``with lock as held`` gives a handle of that one grant, which any thread may ask. Once several threads have entered
-    the object, the object itself answers only the holder.
+    the object, the object itself gives its ``token`` only to the holder.
     """
 
     def __init__(
@@ -230,9 +287,13 @@ class Lock(BaseLock):
         self._waits = waits
         self._run, self._on_lost = run, for_thread(on_lost)
 
-    def acquire(self) -> Self:
-        """Wait for the lock as ``with`` does, and return the grant's handle. Raises ``Locked`` after the timeout."""
-        return self._enter(is_block=False)
+    def acquire(self, blocking: bool | None = None, timeout: Duration | None = None) -> Self:
+        """Wait for the lock, and return the grant's handle. Release the handle, or enter it by ``with``.
+
+        ``blocking=False`` does not wait, and ``timeout`` replaces the lock's own (-1: for ever). With either argument
+        the result is false if another holder keeps the lock. Without them, that raises ``Locked``.
+        """
+        return self._enter(self._entry_to_acquire(blocking, timeout))
 
     def release(self) -> None:
         """Release what ``acquire`` took, and raise ``LockLost`` if it was lost. Any thread may release a handle."""
@@ -240,8 +301,18 @@ class Lock(BaseLock):
 
     def __enter__(self) -> Self:
         """Acquire the lock, and return the grant's handle. Raises ``Locked`` after the timeout."""
-        return self._enter(is_block=True)
+        entry = self._entry_of_new_block()
+        if entry is not self._handle_of:
+            entry.guard = guard_block(self, partial(self._abandon, entry))
+            return self._enter(entry)
+        is_valid = self._take_over(entry)
+        entry.guard = guard_block(self, partial(self._abandon, entry))
+        if not is_valid:
+            self._abandon(entry)
+            raise self._lost(entry.tenure)
+        return self
 
+    @guarded_exit
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
@@ -249,45 +320,47 @@ class Lock(BaseLock):
         if (entry := self._of_block(error)) is not None:
             self._leave(entry, error)
 
-    def _caller(self) -> object:
-        return threading.current_thread()  # gevent and eventlet give each greenlet one. An ident may be used again.
-
-    def _enter(self, *, is_block: bool) -> Self:
-        waits, woken = self._waits(), threading.Lock()
+    def _enter(self, entry: Entry) -> Self:
+        waits = self._waits()
+        woken = threading.Lock()
         woken.acquire()
-        entry = Entry(self._caller(), self._caller(), self, is_block, partial(_release, woken))
+        entry.wake = partial(_release, woken)
         try:
-            tenure = self._begin(entry, self._wait_until_first(entry, woken, waits) if self._join(entry) else 0.0)
-            self._drive(tenure, tenure.taking(waits))
-            return self._keep(entry, LockLease(tenure, self._on_lost, self._run))
+            must_wait = self._join(entry, blocks_thread=True)
+            tenure = self._begin(entry, self._wait_until_first(entry, woken, waits) if must_wait else 0.0)
+            drive(tenure.taking(waits), self._run)
+            return self._keep(entry, tenure, self._on_lost, self._run)
         except BaseException as error:
-            self._withdraw(entry)
-            if isinstance(error, ClientClosed) and (begun := entry.tenure) is not None:
-                waits.leaving.add(lambda: drive(begun.giving_back(), self._run))
+            self._abandon(entry, waits.leaving.add if isinstance(error, ClientClosed) else cleanup.detach)
+            if entry.is_optional and isinstance(error, Locked):
+                return self._handle(entry, error)
             raise
 
     def _wait_until_first(self, entry: Entry, woken: threading.Lock, waits: Waits) -> float:
         """Wait until the entry is the first or the timeout is over, and return how long that took."""
-        began_at, timeout_s = time.monotonic(), self._terms.timeout_s
-        with waits.waking(entry.wake):
+        began_at = time.monotonic()
+        timeout_s = entry.terms.timeout_s
+        with waits.waking(partial(_release, woken)):
             woken.acquire(timeout=-1 if timeout_s is None else min(timeout_s, threading.TIMEOUT_MAX))
         return time.monotonic() - began_at
 
     def _leave(self, entry: Entry, error: BaseException | None) -> None:
-        tenure, lost = self._finish(entry)
+        ending = Ending()
         try:
-            self._drive(tenure, tenure.giving_back())
-        finally:
-            self._entries.leave(entry)
+            tenure, lost = self._finish(entry, ending)
+            drive(tenure.giving_back(), self._run)
+            self._withdraw(entry)
+        except BaseException:
+            if self._entries.claim(entry, ending):
+                self._abandon(entry)
+            raise
         _report(lost or _taken_away(tenure), error)
 
-    def _drive(self, tenure: Tenure, steps: Steps) -> None:
-        """Run ``steps``. If Ctrl-C or gevent's timeout interrupts a release, finish it in a thread."""
-        try:
-            drive(steps, self._run)
-        finally:
-            if tenure.is_release_pending:
-                cleanup.detach(lambda: drive(tenure.giving_back(), self._run))
+    def _abandon(self, entry: Entry, detach: Callable[[Callable[[], None]], None] = cleanup.detach) -> None:
+        """End an entry after an exception, such as Ctrl-C or gevent's timeout. A thread tells the cluster."""
+        self._withdraw(entry)
+        if (tenure := entry.tenure) is not None and tenure.is_release_pending:
+            detach(lambda: drive(tenure.giving_back(), self._run))
 
 
 def _release(woken: threading.Lock) -> None:
@@ -317,9 +390,9 @@ class AsyncLock(BaseLock):
         self._resources = resources
         self._run, self._blocking, self._on_lost = run, blocking, for_loop(on_lost)
 
-    def acquire(self) -> Coroutine[Any, Any, Self]:
-        """Wait for the lock as ``async with`` does, and return the grant's handle. Await the result."""
-        return self._enter(self._caller(), is_block=False)
+    def acquire(self, blocking: bool | None = None, timeout: Duration | None = None) -> Coroutine[Any, Any, Self]:
+        """Wait for the lock as ``Lock.acquire`` does, and return the grant's handle. Await the result."""
+        return self._enter(self._entry_to_acquire(blocking, timeout))
 
     def release(self) -> Coroutine[Any, Any, None]:
         """Release what ``acquire`` took, and raise ``LockLost`` if it was lost. Any task may release a handle.
@@ -330,7 +403,14 @@ class AsyncLock(BaseLock):
 
     async def __aenter__(self) -> Self:
         """Acquire the lock, and return the grant's handle. Raises ``Locked`` after the timeout."""
-        return await self._enter(self._caller(), is_block=True)
+        entry = self._entry_of_new_block()
+        if entry is not self._handle_of:
+            return await self._enter(entry)
+        if not self._take_over(entry):
+            lost = self._lost(entry.tenure)
+            await self._leave(entry, lost)
+            raise lost
+        return self
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -339,16 +419,8 @@ class AsyncLock(BaseLock):
         if (entry := self._of_block(error)) is not None:
             await self._leave(entry, error)
 
-    def _caller(self) -> object:
+    async def _enter(self, entry: Entry) -> Self:
         import asyncio  # Imported here to keep the blocking client's import fast.
-
-        try:
-            return asyncio.current_task()
-        except RuntimeError:  # This thread runs no event loop.
-            return None
-
-    async def _enter(self, user: object | None, *, is_block: bool) -> Self:
-        import asyncio
 
         from dkv.client.locking.loop_calls import LoopCalls
 
@@ -359,30 +431,33 @@ class AsyncLock(BaseLock):
         def wake() -> None:
             loop.call_soon_threadsafe(woken.set)
 
-        entry, waited_s = Entry(self._caller(), user or self._caller(), self, is_block, wake), 0.0
+        entry.wake = wake
+        waited_s = 0.0
         try:
-            if self._join(entry) and self._terms.timeout_s != 0:
+            if self._join(entry, blocks_thread=False) and entry.terms.timeout_s != 0:
                 began_at = loop.time()
                 with waits.waking(wake), suppress(TimeoutError):
-                    async with asyncio.timeout(self._terms.timeout_s):
+                    async with asyncio.timeout(entry.terms.timeout_s):
                         await woken.wait()
                 waited_s = loop.time() - began_at
             tenure = self._begin(entry, waited_s)
             await self._drive(tenure, tenure.taking(waits), sleep)
             in_loop = LoopCalls(loop, self._run)
-            return self._keep(entry, LockLease(tenure, in_loop.callback(self._on_lost), in_loop))
+            return self._keep(entry, tenure, in_loop.callback(self._on_lost), in_loop)
         except BaseException as error:
             self._withdraw(entry)
             if isinstance(error, ClientClosed) and (begun := entry.tenure) is not None:
                 waits.leaving.add(lambda: _give_back(begun, *self._blocking()))
+            if entry.is_optional and isinstance(error, Locked):
+                return self._handle(entry, error)
             raise
 
     async def _leave(self, entry: Entry, error: BaseException | None) -> None:
-        tenure, lost = self._finish(entry)
+        tenure, lost = self._finish(entry, Ending())
         try:
             await self._drive(tenure, tenure.giving_back())
         finally:
-            self._entries.leave(entry)
+            self._withdraw(entry)
         _report(lost or _taken_away(tenure), error)
 
     async def _drive(self, tenure: Tenure, steps: Steps, sleep: AsyncSleep | None = None) -> None:

@@ -256,7 +256,7 @@ class Tenure:
         self.was_taken_away = False
         """Whether the release found that the lock had passed on before its time, as by an admin's ``unlock``."""
         self.is_release_pending = False
-        """Whether ``giving_back`` has begun and not finished. If set after ``drive``, the release was interrupted."""
+        """Whether the cluster may have a grant or a place in the queue that ``giving_back`` has yet to end."""
 
     @property
     def is_held(self) -> bool:
@@ -282,6 +282,7 @@ class Tenure:
         lock's queue. Only ``ClientClosed`` is raised at once, and leaves ``giving_back`` to the caller.
         """
         waiting = Waiting(waits or Waits(), self.terms.timeout_s, self.now)
+        self.is_release_pending = True
         try:
             yield from waiting.polling(partial(self._polling, waiting), f"lock {self.terms.name!r}", self._warn)
         except (GeneratorExit, ClientClosed):
@@ -289,6 +290,7 @@ class Tenure:
         except BaseException as error:
             if self.terms.timeout_s != 0 or not isinstance(error, Locked):  # Without a wait, it never joined the queue.
                 yield from self.giving_back()
+            self.is_release_pending = False
             raise
 
     def _polling(self, waiting: Waiting) -> Steps:
@@ -332,7 +334,6 @@ class Tenure:
         """Release the lock if the cluster can be reached; otherwise the lock expires."""
         self.end()
         if self.pid == os.getpid():
-            self.is_release_pending = True
             with suppress(DkvError):
                 command_id = self._new_id() if self.token else ""
                 was_held = yield give_back(self.terms.name, self.id, command_id), RELEASE_TIMEOUT_S

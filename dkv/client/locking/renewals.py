@@ -196,8 +196,8 @@ class Renewals:
 
     def _wake_by(self, at: float) -> None:
         if at < self._wake_at:
+            self._wake()  # First, or an interruption would leave the scheduler asleep beyond ``_wake_at``.
             self._wake_at = at
-            self._wake()
 
     def _wake(self) -> None:
         with suppress(RuntimeError):  # It is released already.
@@ -338,7 +338,10 @@ def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvEr
 
 
 def _results_of(kind: Lease, asked: list[Call[Any]], run: Run, timeout_s: float) -> list[Any]:
-    """Return the result or the error of each call. A batch that is too large, or refused for one command, is halved."""
+    """Return the result or the error of each call.
+
+    A batch is halved if it is too large, has a read or several access tokens, or is refused for one command.
+    """
     results: list[Any] = [None] * len(asked)
     spans = deque([(0, len(asked))] if asked else [])
     while spans:
@@ -356,6 +359,8 @@ def _results_in_one_request(kind: Lease, asked: list[Call[Any]], run: Run, timeo
         if len(asked) == 1:
             return [run(asked[0], timeout_s)]
         if len(asked) > BATCH_COMMANDS_MAX or sum(len(call.request.body) for call in asked) > BATCH_BYTES_MAX:
+            return None
+        if any(call.token != asked[0].token or not call.mutation for call in asked):
             return None
         return list(run(kind.together(asked), timeout_s))
     except DkvError as error:

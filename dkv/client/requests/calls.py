@@ -109,7 +109,14 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     waits: Waits | None = None
     """If the call is part of a wait, the open waits of its client. The call ends when those are closed."""
     kind: Kind = Kind.OTHER
+    token: str | None = None
+    """The only access token under which it may be sent. A caller that repeats a write by itself must set this, since an
+    idempotency id counts only under one token's name.
+    """
 
+
+NewCredentials = Callable[[Mapping[str, str]], Mapping[str, str] | None]
+"""Is given the headers of a request whose access token was refused. Returns those of a newer token, if there is one."""
 
 Steps = Generator[tuple[Call[Any] | None, float], Any, None]
 """A generator that yields calls, each with its timeout in seconds. A call of None means a pause of that length.
@@ -251,6 +258,7 @@ def together(writes: Sequence[Call[Answer]]) -> Call[list[Answer | DkvError]]:
         has_ids=any(each.has_ids for each in writes),
         at_leader=True,
         routed_by=writes[0].routed_by,
+        token=writes[0].token,
         is_split=True,
         kind=Kind.RENEWAL if any(each.kind is Kind.RENEWAL for each in writes) else Kind.BATCH,
         f="batch" if any(each.f for each in writes) else "",

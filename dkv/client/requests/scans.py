@@ -190,7 +190,7 @@ class Paging(Generic[T]):
         return Call(request, parse, at_leader=level in LEADER_LEVELS, kind=kind)
 
     def take(self, done: Done[Page]) -> list[T]:
-        """Advance past a received page, and return its items."""
+        """Advance past a received page, and return its items. After an interruption this may be repeated."""
         page = done.value
         self.token = page.token
         self.has_more = page.next is not None
@@ -200,7 +200,8 @@ class Paging(Generic[T]):
             self._query["token"] = page.next
             self.node = done.node if self.snapshot else None
         items = page.items
-        self.folders += page.folders
+        if self.folders[-1:] != page.folders[-1:]:
+            self.folders += page.folders
         if page.folders and "keys" in self._query:
             items = sorted([*items, *(_Found(folder, 0) for folder in page.folders)], key=key_of)
         return [self._convert(found) for found in items]
@@ -233,13 +234,18 @@ class OpenScans:
 
 
 class Scan(Iterator[T]):
-    """The iterator that ``Client.scan`` returns. Threads may share it, and then each item goes to one of them."""
+    """The iterator that ``Client.scan`` returns. Threads may share it, and then each item goes to one of them.
+
+    After an interruption, such as Ctrl-C, it goes on from its last item.
+    """
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]]) -> None:
         self._fetching = threading.RLock()
         self._paging = paging
         self._fetch = fetch
         self._items: Iterator[T] = iter(())
+        self._fetched: dict[Iterator[T], Done[Page]] = {}
+        """The page that follows ``_items``, until its own items have taken their place."""
 
     @property
     def token(self) -> str | None:
@@ -253,14 +259,20 @@ class Scan(Iterator[T]):
 
     def __next__(self) -> T:
         while True:
-            for item in self._items:
-                return item
+            items = self._items
+            # One line without a call, so that no interruption comes between taking the item and returning it.
+            for item in items: return item  # noqa: E701  # fmt: skip
             with self._fetching:
-                for item in self._items:  # Another thread has fetched a page meanwhile.
-                    return item
-                if not self._paging.has_more:
-                    raise StopIteration
-                self._items = iter(self._paging.take(self._fetch(self._paging)))
+                if self._items is items:  # Otherwise another thread has fetched a page meanwhile.
+                    self._turn_page()
+
+    def _turn_page(self) -> None:
+        if self._items not in self._fetched:
+            if not self._paging.has_more:
+                raise StopIteration
+            self._fetched[self._items] = self._fetch(self._paging)
+        self._items = iter(self._paging.take(self._fetched[self._items]))
+        self._fetched.clear()
 
 
 class AsyncScan(AsyncIterator[T]):

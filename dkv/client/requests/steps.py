@@ -22,6 +22,9 @@ REPLY_S = 0.3
 LATE_POLL_SHARE = 0.6
 """The part of its remaining time that a poll gives the node if it has less than that."""
 
+TIMED_OUT = "timed out"
+"""The ``reason`` of a request whose time is over."""
+
 
 class Failure(StrEnum):
     """How a request can end without a reply."""

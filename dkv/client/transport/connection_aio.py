@@ -17,7 +17,7 @@ from typing import Final, cast
 
 from dkv.client.kernel import strangers
 from dkv.client.requests.protocol import Reply
-from dkv.client.requests.steps import Failed, Failure, Send
+from dkv.client.requests.steps import TIMED_OUT, Failed, Failure, Send
 from dkv.client.transport.http1 import ReplyStream, Target, encoded
 from dkv.runtime.certificates import explain
 
@@ -146,8 +146,11 @@ class Connection(asyncio.Protocol):
                 transport.write(encoded(self.target, strangers.ping(self._pinging_for)))
             return
         requests: list[bytes] = []
+        now = self._loop.time()
         while self._unsent and len(self._sent) < self._in_flight_max:
             exchange = self._unsent.popleft()
+            if exchange.deadline <= now:  # The loop was blocked. Sending now would only leave the outcome unknown.
+                exchange.end(Failed(Failure.NOT_SENT, TIMED_OUT))
             if not exchange.is_over:
                 self._sent.append(exchange)
                 requests.append(exchange.data)
@@ -189,7 +192,7 @@ class Connection(asyncio.Protocol):
         for exchanges, failure in ((self._sent, Failure.SILENT), (self._unsent, Failure.NOT_SENT)):
             for exchange in exchanges:
                 if exchange.deadline <= now:
-                    exchange.end(Failed(failure, "timed out"))
+                    exchange.end(Failed(failure, TIMED_OUT))
                     is_late = True
                 else:
                     due = min(due, exchange.deadline)

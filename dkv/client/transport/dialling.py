@@ -5,10 +5,11 @@ from __future__ import annotations
 import errno
 import socket
 import ssl
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from typing import Any
 
-from dkv.client.requests.steps import Failed, Failure
+from dkv.client.interruptions import raise_if_interruption
+from dkv.client.requests.steps import TIMED_OUT, Failed, Failure
 from dkv.client.transport import lookups, trust
 from dkv.client.transport.http1 import Target
 from dkv.client.transport.pacing import NoPermit
@@ -41,8 +42,10 @@ def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None, lookup_s: floa
 def _connect_to_any(addresses: lookups.Addresses, timeout_s: float) -> socket.socket:
     *others, last = addresses
     for family, _, _, _, address in others:
-        with suppress(OSError):
+        try:
             return _connect(family, address, timeout_s)
+        except OSError as error:
+            raise_if_interruption(error)
     return _connect(last[0], last[4], timeout_s)
 
 
@@ -62,7 +65,7 @@ def not_connected(error: Exception) -> Failed:
         return Failed(Failure.NOT_SENT, str(error), is_local=True)
     if getattr(error, "errno", None) in (errno.EMFILE, errno.ENFILE):
         return Failed(Failure.NOT_SENT, "its process may open no more files (see ulimit -n)", is_local=True)
-    reason = "timed out" if isinstance(error, TimeoutError) else explain(error)
+    reason = TIMED_OUT if isinstance(error, TimeoutError) else explain(error)
     lacks_tls = isinstance(error, ssl.SSLError) and not isinstance(error, ssl.SSLCertVerificationError)
     return Failed(Failure.NOT_SENT, reason, is_refused=is_refused(error), lacks_tls=lacks_tls)
 

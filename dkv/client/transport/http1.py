@@ -6,6 +6,7 @@ from typing import Final
 
 import httptools
 
+from dkv.client.interruptions import unwrapped
 from dkv.client.requests.protocol import REPLY_BYTES_MAX, Reply, Request
 from dkv.protocol import invitations
 
@@ -53,6 +54,15 @@ def encoded(target: Target, request: Request, more: str = "") -> bytes:
     return f"{head}{more}\r\n".encode("latin-1") + request.body
 
 
+def _feed(parser: httptools.HttpResponseParser, data: bytes) -> Exception | None:
+    """Parse ``data``, and return the error that has stopped the parser."""
+    try:
+        parser.feed_data(data)
+    except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+        return error
+    return None
+
+
 class ReplyStream:
     """Collects the replies of one connection. The parser calls the methods that begin with ``on_``.
 
@@ -65,6 +75,7 @@ class ReplyStream:
         self._body_bytes_max, self._body_bytes, self._fed_bytes = body_bytes_max, 0, 0
         self._status = self._awaited = 0
         self._says_more = False
+        self._has_surplus = False
         self._headers: dict[str, str] = {}
         self._body: list[bytes] = []
         self._replies: list[Reply] = []
@@ -102,12 +113,12 @@ class ReplyStream:
             self.on_message_complete()
             return
         self._fed_bytes += len(data)
-        try:
-            self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
-            self._check_size()
-            raise ConnectionError(f"the reply is not HTTP: {error}") from error
+        error = _feed(self._parser, data)
         self._check_size()
+        if error is not None:
+            if isinstance(error, httptools.HttpParserCallbackError) and not self._has_surplus:
+                raise unwrapped(error)
+            raise ConnectionError(f"the reply is not HTTP: {error}") from error
 
     def _check_size(self) -> None:
         # Twice the body is allowed for the bytes received, because chunked encoding adds framing.
@@ -116,6 +127,7 @@ class ReplyStream:
 
     def on_message_begin(self) -> None:
         if len(self._replies) == self._awaited or not self.keeps_alive:
+            self._has_surplus = True
             raise ConnectionError("a reply too many")  # Stop the parser, or the next request would get it.
         self._headers, self._status = {}, 0
 
@@ -165,6 +177,7 @@ class StreamedReply:
     def __init__(self) -> None:
         self.head: Reply | None = None
         self.is_complete = False
+        self._has_surplus = False
         self.unread_bytes = self._bytes_since_body = 0
         self._headers: dict[str, str] = {}
         self._body: list[bytes] = []
@@ -179,9 +192,10 @@ class StreamedReply:
             self.is_complete = True
             return
         self._bytes_since_body += len(data)
-        try:
-            self._parser.feed_data(data)
-        except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
+        error = _feed(self._parser, data)
+        if error is not None:
+            if isinstance(error, httptools.HttpParserCallbackError) and not self._has_surplus:
+                raise unwrapped(error)
             if not self.is_complete:
                 raise ConnectionError(f"the reply is not HTTP: {error}") from error
         if self._bytes_since_body > HEAD_BYTES_MAX or self.unread_bytes > REPLY_BYTES_MAX:
@@ -202,6 +216,7 @@ class StreamedReply:
 
     def on_message_begin(self) -> None:
         if self.is_complete:
+            self._has_surplus = True
             raise ConnectionError("a reply too many")
         self._headers = {}
 

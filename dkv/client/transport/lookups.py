@@ -17,6 +17,8 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
+from dkv.client.interruptions import raise_if_interruption
+
 Addresses = Sequence[tuple[Any, Any, int, str, Any]]
 """A result of ``socket.getaddrinfo``."""
 
@@ -117,7 +119,8 @@ def _literal(host: str, port: int) -> Addresses:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
     try:
         socket.inet_pton(family, host)
-    except (OSError, ValueError):
+    except (OSError, ValueError) as error:
+        raise_if_interruption(error)
         return ()
     return [(family, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (host, port, 0, 0) if ":" in host else (host, port))]
 

@@ -71,14 +71,19 @@ class Permits:
     def taken(self, timeout_s: float) -> Iterator[None]:
         """Have a permit during the block, for a request with this timeout. Raises ``NoPermit``."""
         permit = next(self._requests) % PERMITS
-        if not self._locks[permit].acquire(timeout=min(timeout_s * PERMIT_WAIT_SHARE, threading.TIMEOUT_MAX)):
-            raise NoPermit
+        wait_s = min(timeout_s * PERMIT_WAIT_SHARE, threading.TIMEOUT_MAX)
+        acquired: list[bool] = []
         try:
+            # No signal handler runs between taking the lock and noting that, because ``extend`` does both.
+            acquired.extend(map(self._locks[permit].acquire, [True], [wait_s]))
+            if acquired != [True]:
+                raise NoPermit
             time.sleep(min(max(self._free_at[permit] - time.monotonic(), 0.0), PERMIT_S_MIN))
             self._free_at[permit] = time.monotonic() + PERMIT_S_MIN
             yield
         finally:
-            self._locks[permit].release()
+            if acquired == [True]:
+                self._locks[permit].release()
 
 
 class AsyncPermits:

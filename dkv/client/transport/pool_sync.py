@@ -23,9 +23,10 @@ import threading
 import time
 from contextlib import suppress
 
+from dkv.client.interruptions import raise_if_interruption
 from dkv.client.kernel import strangers
 from dkv.client.requests.protocol import Reply, Request
-from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Failed, Failure, Send
+from dkv.client.requests.steps import CONNECT_TIMEOUT_S, TIMED_OUT, Failed, Failure, Send
 from dkv.client.transport.dialling import dial, not_connected
 from dkv.client.transport.http1 import ReplyStream, Target, encoded
 from dkv.client.transport.pacing import Permits, check_spare_files
@@ -82,6 +83,7 @@ class Connection:
                 self._sock.settimeout(_left_s(deadline))
                 left = left[self._sock.send(left) :]
         except OSError as error:  # A TimeoutError is one.
+            raise_if_interruption(error)
             return Failed(Failure.NOT_SENT, getattr(error, "strerror", None) or str(error) or "no time was left")
         return None
 
@@ -91,8 +93,10 @@ class Connection:
             self._sock.settimeout(min(timeout_s, SOCKET_S_MAX))
             replies = self._stream.feed(self._sock.recv(READ_BYTES), 1)
         except (TimeoutError, BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
+            raise_if_interruption(error)
             return Failed(Failure.LOST, str(error)) if error.errno == errno.ETIMEDOUT else None
         except (OSError, ValueError) as error:
+            raise_if_interruption(error)
             return Failed(Failure.LOST, str(error) or type(error).__name__)
         if not replies:
             return None
@@ -104,7 +108,7 @@ class Connection:
         outcome: Reply | Failed | None = self.send(strangers.ping(exchange.send), exchange.deadline)
         while outcome is None and not exchange.is_abandoned and (left_s := exchange.deadline - time.monotonic()) > 0:
             outcome = self.receive(min(left_s, CONNECT_TIMEOUT_S))
-        return strangers.after_ping(exchange.send, outcome or Failed(Failure.SILENT, "timed out"))
+        return strangers.after_ping(exchange.send, outcome or Failed(Failure.SILENT, TIMED_OUT))
 
     def may_carry(self, send: Send) -> bool:
         """Whether this idle connection can be used for the request."""
@@ -121,6 +125,7 @@ class Connection:
         try:  # Not ``poll``, which under gevent costs a pass of its event loop. The descriptor never blocks.
             os.read(self._sock.fileno(), 1)
         except OSError as error:
+            raise_if_interruption(error)
             return not isinstance(error, BlockingIOError)
         return True
 
@@ -129,6 +134,7 @@ class Connection:
         try:
             self._sock.recv(1)
         except OSError as error:
+            raise_if_interruption(error)
             return not isinstance(error, BlockingIOError | ssl.SSLWantReadError)
         return True
 
@@ -219,7 +225,7 @@ class Pool:
             wait_until = until
             for exchange in exchanges:
                 if exchange.outcome is None and now >= exchange.deadline + (SENDER_GRACE_S if exchange.sending else 0):
-                    exchange.outcome = Failed(Failure.SILENT, "timed out")
+                    exchange.outcome = Failed(Failure.SILENT, TIMED_OUT)
                 if (outcome := exchange.outcome) is not None:
                     exchanges.remove(exchange)
                     self._release(exchange)
@@ -249,7 +255,7 @@ class Pool:
         if len(sent) < len(exchanges):
             age_s = time.monotonic() - (exchanges[-1].deadline - exchanges[-1].send.timeout_s)
             timeout_s = max(min(age_s * THREAD_POLL_SHARE, THREAD_POLL_S_MAX, timeout_s), THREAD_POLL_S)
-        _wait_readable(connections, timeout_s)
+        wait_readable([connection.fileno() for connection in connections], timeout_s)
         for exchange, connection in sent:
             if connection is not None:
                 exchange.outcome = connection.receive(0.0)
@@ -270,6 +276,7 @@ class Pool:
         try:
             connection = exchange.connection = self._dial(exchange)
         except (OSError, UnicodeError) as error:  # The latter means an invalid host name.
+            raise_if_interruption(error)
             exchange.outcome = not_connected(error)
             return None
         if busy is not self._busy:  # The process forked while this greenlet was connecting.
@@ -368,8 +375,8 @@ class Pool:
         return None
 
 
-def _wait_readable(connections: list[Connection], timeout_s: float) -> None:
-    descriptors, timeout_s = [connection.fileno() for connection in connections], min(timeout_s, SOCKET_S_MAX)
+def wait_readable(descriptors: list[int], timeout_s: float) -> None:
+    timeout_s = min(timeout_s, SOCKET_S_MAX)
     if -1 in descriptors:  # A socket was closed after a fork; the next read reports that.
         return
     if not descriptors:

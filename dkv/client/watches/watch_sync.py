@@ -1,4 +1,8 @@
-"""A watch as a blocking iterator. ``Watching`` makes the decisions; this module connects, reads and waits."""
+"""A watch as a blocking iterator. ``Watching`` makes the decisions; this module connects, reads and waits.
+
+Invariant: an interruption, such as Ctrl-C, loses no event. What was read becomes a ``_Batch`` in one assignment. A
+connection that was interrupted before that is dropped, and the watch resumes after the batch before.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +12,18 @@ import socket
 import ssl
 import threading
 import time
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from types import TracebackType
+from typing import NamedTuple
 
+from dkv.client.interruptions import raise_if_interruption
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.transport.dialling import dial, is_refused
 from dkv.client.transport.http1 import StreamedReply, Target, encoded
 from dkv.client.transport.pacing import Permits, check_spare_files
+from dkv.client.transport.pool_sync import wait_readable
 from dkv.client.waits import GRACE_S
 from dkv.client.watches.watching import (
     BrokenStream,
@@ -35,6 +41,13 @@ READ_BYTES = 64 * 1024
 
 READ_S_MIN = 0.005
 """The minimum timeout of a read. A program that was busy past the silence timeout still gets what arrived meanwhile."""
+
+
+class _Batch(NamedTuple):
+    """The events of one read, each with its token. The stream goes on from ``end_token``."""
+
+    events: Iterator[tuple[str, WatchEvent]]
+    end_token: str
 
 
 class Watch:
@@ -70,7 +83,10 @@ class Watch:
         self._pid = os.getpid()
         self._response: StreamedReply | None = None
         self._reader = StreamReader()
-        self._received: deque[tuple[str, WatchEvent | None]] = deque()
+        self._token = watching.token
+        self._batch = _Batch(iter(()), watching.token)
+        self._is_in_step = True
+        """False while bytes may have left the connection that have not reached the parsers or the batch."""
         began_at = time.monotonic()
         self._ends_at = began_at + timeout_s + GRACE_S
         try:
@@ -94,7 +110,7 @@ class Watch:
     @property
     def token(self) -> str:
         """The token from which a new watch would resume: just after the last event that was returned."""
-        return self._watching.token
+        return self._token
 
     @property
     def trouble(self) -> DkvError | None:
@@ -106,31 +122,32 @@ class Watch:
         return self
 
     def __next__(self) -> WatchEvent:
-        try:
-            with self._reading:
-                event = self._next()
-        finally:
-            if self._is_closed:
-                self._drop_unless_reading()
-        if event is None:
-            raise StopIteration
-        return event
-
-    def _next(self) -> WatchEvent | None:
         while self._is_open():
-            if self._pid != os.getpid():  # A forked child must not read from its parent's connection.
-                self._pid = os.getpid()
-                self._received.clear()
-                self._drop()
-            while self._received:
-                self._watching.token, event = self._received.popleft()
-                if event is not None:
-                    return event
-            if self._response is None:
-                self._connect()
-            else:
-                self._read(self._response)
-        return None
+            batch = self._batch
+            # One line without a call, so that no interruption comes between taking the event and returning it.
+            for self._token, event in batch.events: return event  # noqa: E701  # fmt: skip
+            try:
+                with self._reading:
+                    if self._batch is batch:  # Otherwise another thread has read meanwhile.
+                        self._advance()
+            finally:
+                if self._is_closed:
+                    self._drop_unless_reading()
+        self._drop_unless_reading()
+        raise StopIteration
+
+    def _advance(self) -> None:
+        """Connect, or read once. All events of the batch have been returned."""
+        self._token = self._watching.token = self._batch.end_token
+        if not self._is_in_step or self._pid != os.getpid():  # A forked child must not read its parent's connection.
+            self._drop()
+            self._watching.hung_up(self._clock())
+            self._pid = os.getpid()
+            self._is_in_step = True
+        if self._response is None:
+            self._connect()
+        elif self._is_open():
+            self._read(self._response)
 
     def close(self) -> None:
         """End the watch, even while a thread waits for the next event. Idempotent."""
@@ -169,15 +186,14 @@ class Watch:
             if isinstance(step, Wait):
                 self._pause.acquire(timeout=self._within(step.seconds))
             else:
+                self._is_in_step = False
                 self._ask(step)
+                self._is_in_step = True
             # Wait for the first token. Without one, a reconnect would start "from now on" and miss changes.
-            while self._response is not None and not self.token and not self._received:
+            while self._response is not None and not self._batch.end_token:
                 self._read(self._response)
-        if self._received and self._received[0][1] is None:
-            self._watching.token = self._received.popleft()[0]
 
     def _ask(self, connect: Connect) -> None:
-        self._drop()  # An earlier attempt may have been interrupted.
         try:
             sock = self._sock = self._dial(connect)
             sock.settimeout(self._within(connect.timeout_s))
@@ -224,18 +240,46 @@ class Watch:
         """
         try:
             while (sock := self._sock) is not None and not response.unread_bytes and not response.is_complete:
-                sock.settimeout(self._within(self._heard_at + self._watching.silence_s - time.monotonic()))
+                self._wait_for_bytes(sock)
+                sock.settimeout(self._silence_left_s())
+                self._is_in_step = False
                 response.feed(sock.recv(READ_BYTES))
+                self._is_in_step = True
+            self._is_in_step = False
             if data := response.take():
                 self._heard_at = time.monotonic()
-                self._received += self._reader.feed(data)
+                self._keep(self._reader.feed(data))
                 self._on_data()
             else:
                 self._break(None)
         except (OSError, ValueError, BrokenStream) as error:
             self._break(error)
+        self._is_in_step = True
+
+    def _silence_left_s(self) -> float:
+        return self._within(self._heard_at + self._watching.silence_s - time.monotonic())
+
+    def _wait_for_bytes(self, sock: socket.socket) -> None:
+        """Wait without reading, so that the interruption of an idle watch does not cost its connection.
+
+        The TLS sockets of gevent and eventlet wait in the read instead, because ``select`` may not be patched.
+        """
+        if self._tls is None:
+            sock.settimeout(self._silence_left_s())
+            sock.recv(1, socket.MSG_PEEK)
+        elif type(sock).__module__ == "ssl":  # It keeps no bytes back, since a read has room for a whole record.
+            wait_readable([sock.fileno()], self._silence_left_s())
+
+    def _keep(self, received: list[tuple[str, WatchEvent | None]]) -> None:
+        if received:
+            events = [(token, event) for token, event in received if event is not None]
+            self._batch = _Batch(iter(events), received[-1][0])
+            if not self._token and received[0][1] is None:
+                self._token = received[0][0]
 
     def _break(self, error: Exception | None) -> None:
+        if error is not None:
+            raise_if_interruption(error)
         self._drop()
         if not self._is_open():  # The node is not at fault.
             return
@@ -248,5 +292,7 @@ class Watch:
         sock, self._sock = self._sock, None
         for each in (response, sock):
             if each is not None:
-                with suppress(OSError, ValueError):
+                try:
                     each.close()
+                except (OSError, ValueError) as error:
+                    raise_if_interruption(error)

@@ -24,10 +24,10 @@ from dkv.client.kernel.retry import Retry
 from dkv.client.kernel.strangers import Survey
 from dkv.client.requests import arguments
 from dkv.client.requests.advice import in_python
-from dkv.client.requests.calls import Kind
+from dkv.client.requests.calls import Kind, NewCredentials
 from dkv.client.requests.protocol import Reply, parse_refusal
 from dkv.client.requests.steps import Failed, Failure, Raise, Wait
-from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unreachable, WrongCluster
+from dkv.errors import BadArgument, ClusterReplaced, DkvError, InternalError, Unauthorized, Unreachable, WrongCluster
 from dkv.protocol import cluster_header
 
 if TYPE_CHECKING:
@@ -220,9 +220,12 @@ class Watching:
         headers: Mapping[str, str] | None = None,
         key: str | None = None,
         probes: Probes | None = None,
+        new_credentials: NewCredentials | None = None,
     ) -> None:
         """``first_s`` is the timeout for finding the first node. ``headers`` are added to each request."""
         self._headers = headers or {}
+        self._sent_headers: Mapping[str, str] = {}
+        self._new_credentials = new_credentials
         self._prefix = arguments.text("prefix", prefix)
         self._key = "" if key is None else arguments.text("key", key)
         if key is not None and (prefix or not key):
@@ -280,6 +283,7 @@ class Watching:
         left_s = max(self._deadline - now, LEAST_S)
         timeout_s = min(left_s / 2 if len(self._nodes) > 1 else left_s, ATTEMPT_S)
         headers = {"X-DKV-Timeout": f"{timeout_s:.3f}", **self._headers, **self._nodes.cluster_header()}
+        self._sent_headers = headers
         return Connect(node, f"{PATH}?{query}" if query else PATH, timeout_s, headers)
 
     def unserved(self) -> DkvError:
@@ -319,6 +323,14 @@ class Watching:
         self._nodes.watches_opened += 1
         self._error, self._opened_at, self._hops = None, now, 0
 
+    def hung_up(self, now: float) -> None:
+        """Record that the client has dropped the stream by itself, so that no node is at fault."""
+        if self._opened_at is not None:
+            self._deadline = now + AWAY_S
+            if self._is_well(now):
+                self._failing_since = self._trouble = None
+            self._opened_at = None
+
     def broke(self, reason: str, now: float, *, is_refused: bool = False) -> None:
         """Record that no answer came, or that the stream ended. ``is_refused``: nothing listens at the address."""
         if is_refused:
@@ -346,6 +358,9 @@ class Watching:
             self._sent_to = _address_in(reply.headers.get("location", ""))
             self._fail(error, now)
             self._must_wait = self._sent_to is None
+            return None
+        if isinstance(error, Unauthorized) and self._new_credentials and self._new_credentials(self._sent_headers):
+            self._fail(error, now)
             return None
         is_old = error.code == "ROUTE_NOT_FOUND" and len(self._nodes) > 1  # That node's version has no watches.
         if not refusal.retryable and not is_old and is_ours is not False:

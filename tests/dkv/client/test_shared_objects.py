@@ -1,61 +1,23 @@
 """Threads and tasks that share the clients' objects, as they would share a ``threading.Lock`` or an iterator."""
 
 import asyncio
-import json
 import os
 import random
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
 from functools import partial
-from itertools import count
-from urllib.parse import parse_qsl, urlsplit
+from urllib.parse import parse_qsl
 
 import pytest
 
-from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, Locked, LockLost, Set
-from tests.dkv.client.conftest import Answer, ScriptedNode
+from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, Locked, LockLost, Retry, Set, Unreachable
+from tests.dkv.client.conftest import Answer
+from tests.dkv.client.store import KEYS, Store
 from tests.dkv.client.test_shells import run_python
 from tests.system.processes import PATIENCE_S, eventually
-
-KEYS = [f"k{number:03}" for number in range(120)]
-
-
-class Store(ScriptedNode):
-    """Grants every request for a lock, so that only the client keeps its callers apart. ``most`` had it at once."""
-
-    def __init__(self):
-        super().__init__()
-        self.tokens, self.holders, self.most, self.is_revoked = count(1), set(), 0, False
-
-    def answer(self, request):
-        url = urlsplit(request.path)
-        query = dict(parse_qsl(url.query))
-        if url.path == "/v1/watch":
-            events = [f"id: {key}\ndata: {json.dumps({'kind': 'set', 'key': key, 'revision': 1})}\n\n" for key in KEYS]
-            start = KEYS.index(query["from"]) + 1 if "from" in query else 0
-            return Answer(
-                body="".join(events[start : start + 40]).encode(), headers={"Content-Type": "text/event-stream"}
-            )
-        if url.path == "/v1/kv":
-            end = int(query.get("token", 0)) + 5
-            items = [{"key": key, "revision": 1} for key in KEYS[end - 5 : end]]
-            return Answer(body={"items": items, "next": str(end) if end < len(KEYS) else None, "token": "t"})
-        if url.path == "/v1/txn":
-            return Answer(body={"succeeded": True, "replies": [{"val": None, "revision": 1}]})
-        if url.path == "/":
-            return Answer(body={"val": request.command["key"], "revision": 7})
-        if request.method == "DELETE":
-            self.holders.discard(query["id"])
-            return Answer(body={"found": True})
-        if "token" in query and self.is_revoked:
-            return Answer(409, {"error": "Revoked.", "code": "LOCK_LOST"})
-        self.holders.add(query["id"])
-        self.most = max(self.most, len(self.holders))
-        token = int(query.get("token") or next(self.tokens))
-        return Answer(body={"token": token, "ttl": float(query["ttl"]), "waited": 0.0})
 
 
 @pytest.fixture
@@ -150,13 +112,13 @@ async def acquire_as_another_task(lock):
     await lock.acquire()
 
 
-def test_with_one_user_the_object_answers_any_thread_and_with_several_only_the_holder(client):
+def test_with_one_user_the_object_gives_any_thread_the_token_and_with_several_only_the_holder(client):
     lock = client.lock("a")
     with lock as first:
         assert in_thread(lambda: (lock.token, first.token)) == (1, 1)
     in_thread(lambda: lock.acquire().release())
     with lock as third:
-        assert (lock.token, in_thread(lambda: (lock.is_held, third.token))) == (3, (False, 3))
+        assert (lock.token, in_thread(lambda: (lock.is_held, third.token))) == (3, (True, 3))
         with pytest.raises(LockLost, match="answers only the holder"):
             in_thread(lock.check)
         with pytest.raises(LockLost):
@@ -228,6 +190,7 @@ async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it
             with pytest.raises(BadArgument, match="not reentrant"):
                 await asyncio.wait_for(lock.acquire(), PATIENCE_S)
             if token > 1:
+                assert not await lock.acquire(blocking=False)  # From now on, uses have overlapped.
                 with pytest.raises(BadArgument, match="has not acquired"):
                     await asyncio.create_task(release_as_another_task())
             await asyncio.shield(lock.release())
@@ -240,6 +203,76 @@ async def test_the_task_that_calls_acquire_holds_the_lock_though_another_runs_it
         async with lock:
             with pytest.raises(BadArgument, match="not reentrant"):
                 await asyncio.wait_for(lock.acquire(), PATIENCE_S)
+
+
+@pytest.mark.asyncio
+async def test_a_campaign_whose_task_is_restarted_tells_everybody_that_it_leads(store):
+    async with AsyncClient(store.address, PATIENCE_S) as client:
+        campaign = client.election("a").campaign(ttl=600)
+
+        async def lead():
+            async with campaign:
+                return in_thread(lambda: campaign.is_held)
+
+        assert [await asyncio.create_task(lead()) for _ in range(3)] == [True] * 3
+        assert not campaign.is_held
+
+
+def test_a_pools_thread_waits_for_the_block_that_it_has_entered_for_another_request(client):
+    lock = client.lock("a", ttl=600)
+    with ThreadPoolExecutor(1) as pool:
+        first = pool.submit(copy_context().run, lock.__enter__).result()
+        second = pool.submit(copy_context().run, lock.__enter__)
+        eventually(lambda: len(lock._entries), 2)
+        lock.__exit__(None, None, None)
+        assert (first.is_held, second.result().token) == (False, 2)
+        lock.__exit__(None, None, None)
+    assert not lock.locked()
+
+
+def test_acquire_takes_the_arguments_of_a_threading_lock(store, client):
+    lock = client.lock("a", ttl=600, timeout=0)
+    with lock.acquire(timeout=-1) as held:
+        for refused in (in_thread(partial(lock.acquire, False)), lock.acquire(timeout=0.001)):
+            assert (bool(refused), refused.is_held) == (False, False)
+            with pytest.raises(Locked), refused:
+                pytest.fail("entered without the lock")
+            with pytest.raises(BadArgument):
+                refused.release()
+        assert (bool(held), lock.token, in_thread(lock.locked)) == (True, 1, True)
+    assert (lock.locked(), store.holders) == (False, set())
+    for wrong in ({"blocking": False, "timeout": 1}, {"timeout": -2}):
+        with pytest.raises(BadArgument):
+            lock.acquire(**wrong)
+
+
+def test_acquire_is_false_for_a_holder_elsewhere_and_raises_for_an_outage(node, dead_address):
+    node.script = [Answer(409, {"error": "Held.", "code": "LOCKED"})]
+    with Client(node.address) as client:
+        assert not client.lock("a").acquire(blocking=False)
+    with Client(dead_address, retry=Retry(1)) as client, pytest.raises(Unreachable):
+        client.lock("a").acquire(blocking=False)
+
+
+@pytest.mark.asyncio
+async def test_a_blocking_lock_refuses_to_block_the_loop_of_its_holder(client):
+    async def enter():
+        lock.acquire()
+
+    with (lock := client.lock("a")), pytest.raises(BadArgument, match="not reentrant"):
+        await asyncio.create_task(enter())
+
+
+@pytest.mark.asyncio
+async def test_a_worker_does_not_follow_its_task_to_a_grant_that_was_asked_for_early(store):
+    async with AsyncClient(store.address, PATIENCE_S) as client:
+        lock = client.lock("a", ttl=600)
+        first, second = (asyncio.create_task(lock.acquire()) for _ in range(2))
+        async with await first:
+            worker = copy_context()
+            assert in_thread(partial(worker.run, lambda: lock.token)) == 1
+        async with await second:
+            assert (lock.token, in_thread(partial(worker.run, lambda: lock.is_held))) == (2, False)
 
 
 GREENLETS = """

@@ -1,0 +1,43 @@
+"""Measures for how long an event loop is blocked while calls are open, so that no node is blamed for that time."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from typing import Final
+
+BEAT_S: Final = 0.05
+PAUSE_S_MIN: Final = 0.1
+"""A timer runs every ``BEAT_S``. The loop has paused if the timer is ``PAUSE_S_MIN`` late, from which on asyncio's
+debug mode calls a callback slow.
+"""
+
+
+class LoopPauses:
+    """The pauses of the running loop. No timer runs while no call is open."""
+
+    def __init__(self) -> None:
+        self._calls = 0
+        self._past_s = 0.0
+        self._due_at = math.inf
+
+    def begin_call(self) -> None:
+        self._calls += 1
+        if self._due_at == math.inf:
+            self._beat()
+
+    def end_call(self) -> None:
+        self._calls -= 1
+
+    def total_s(self) -> float:
+        """Return the length of all pauses so far, including one that is not over."""
+        late_s = time.monotonic() - self._due_at
+        return self._past_s + late_s if late_s >= PAUSE_S_MIN else self._past_s
+
+    def _beat(self) -> None:
+        self._past_s = self.total_s()
+        self._due_at = math.inf
+        if self._calls:
+            self._due_at = time.monotonic() + BEAT_S
+            asyncio.get_running_loop().call_later(BEAT_S, self._beat)

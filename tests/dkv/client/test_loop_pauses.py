@@ -1,0 +1,53 @@
+"""The time for which a client's own event loop is blocked is held against no node, and no call that waits its turn."""
+
+import asyncio
+import time
+
+import pytest
+
+from dkv.client import AsyncClient, Timeout, UnknownOutcome
+from dkv.client.kernel.admission import SHARED_CALLS_MAX
+from dkv.client.kernel.core import Operation
+from dkv.client.kernel.retry import Retry
+from dkv.client.requests import calls
+from dkv.client.requests.steps import TIMED_OUT, Failed, Failure
+from dkv.slots import HOME
+from tests.dkv.client.model import A, Run
+
+
+def after_timeout(failure, blocked_s, id="id"):
+    run = Run(None)
+    run.nodes.leader = A
+    operation = Operation(calls.put("k", "v", cas=None, ttl_s=None, id=id), run.nodes, Retry(), run.rng, deadline=5.0)
+    operation.start(0.0)
+    operation.note_blocked(blocked_s)
+    return run.nodes, operation.advance(Failed(failure, TIMED_OUT), 3.0)
+
+
+@pytest.mark.parametrize("failure", [Failure.NOT_SENT, Failure.SILENT])
+@pytest.mark.parametrize(("blocked_s", "is_blamed"), [(0.2, True), (2.0, False)])
+def test_a_node_is_blamed_only_for_a_timeout_of_its_own(failure, blocked_s, is_blamed):
+    nodes, step = after_timeout(failure, blocked_s)
+    assert (nodes.is_excluded(A, 3.0), step.node != A) == (is_blamed, is_blamed)
+
+
+def test_a_write_without_an_id_is_not_sent_again_after_a_pause():
+    assert isinstance(after_timeout(Failure.SILENT, 3.0, id="")[1].error, UnknownOutcome)
+
+
+@pytest.mark.asyncio
+async def test_a_gather_that_blocks_the_loop_beyond_the_timeout_still_gets_its_waiting_calls_done(node, monkeypatch):
+    monotonic = time.monotonic
+
+    async def block():
+        monkeypatch.setattr(time, "monotonic", lambda: monotonic() + 601)
+
+    async with AsyncClient(node.address, timeout=600, clock=lambda: time.monotonic()) as client:
+        await client.set("k", "v")
+        await client.close()  # The first call of the burst has to connect.
+        (await client._resources()).admission.queue(HOME, "log").in_progress = SHARED_CALLS_MAX - 1
+        sets = [client.set("k", "v") for _ in range(9)]
+        first, *waiting, _ = await asyncio.gather(*sets, block(), return_exceptions=True)
+    assert waiting == [7] * 8
+    assert isinstance(first, Timeout)
+    assert "event loop was blocked" in first.message
