@@ -24,11 +24,13 @@ import msgspec
 from click.core import ParameterSource
 
 from dkv.cli.local_cluster import LocalCluster, find_local_cluster
+from dkv.cli.parsing import TakesData
+from dkv.client.access import read_token
 from dkv.client.kernel.nodes import parse_addresses
 from dkv.client.kernel.retry import Retry
 from dkv.client.requests import arguments
 from dkv.client.requests.calls import CHANGE_TIMEOUT_S
-from dkv.client.settings import DEFAULT_NODES, read_token
+from dkv.client.settings import DEFAULT_NODES
 from dkv.client.sync import Client
 from dkv.client.transport.trust import tls_for
 from dkv.errors import (
@@ -391,7 +393,7 @@ _COMMON = (
 
 
 def client_command(
-    name: str, *, answers_no: bool = False, timeout_help: str = "", cls: type[click.Command] = click.Command
+    name: str, *, answers_no: bool = False, timeout_help: str = "", cls: type[click.Command] = TakesData
 ) -> Callable[[Callable[Concatenate[Options, P], None]], click.Command]:
     """Turn a function into a click command with the common options, which it receives as ``Options``.
 

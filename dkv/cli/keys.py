@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from contextlib import suppress
 from dataclasses import replace
@@ -21,6 +20,7 @@ from dkv.cli.commands import (
     print_value,
     value_limit,
 )
+from dkv.cli.parsing import TakesNegativeNumbers
 from dkv.client.requests import arguments
 from dkv.errors import ClientExit, DkvError, NotAnInteger
 from dkv.notation import quoted
@@ -70,23 +70,7 @@ def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool) -> 
         print_value(row.value)
 
 
-class _TakesNegativeNumbers(click.Command):
-    """A command whose arguments may be numbers such as ``-5``, which click would take for unknown options."""
-
-    _NEGATIVE = re.compile(r"-(\d+\.?\d*|\.\d+)([eE][-+]?\d+)?")
-
-    def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
-        """Parse once without these numbers, which refuses a mistyped flag, and then let unknown options pass."""
-        try:
-            self.make_parser(context).parse_args(["0" if self._NEGATIVE.fullmatch(word) else word for word in args])
-        except click.NoSuchOption as error:
-            advice = "A key or value that begins with a dash stands after --, as in: dkv set -- KEY -x"
-            raise click.UsageError(f"{error.format_message()} {advice}", context) from None
-        context.ignore_unknown_options = True
-        return super().parse_args(context, args)
-
-
-@client_command("set", cls=_TakesNegativeNumbers)
+@client_command("set", cls=TakesNegativeNumbers)
 @click.argument("key")
 @click.argument("value")
 @_cas

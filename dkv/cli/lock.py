@@ -26,6 +26,7 @@ import click
 
 from dkv.cli import lock_watchdog
 from dkv.cli.commands import Options, client_command, complain
+from dkv.cli.parsing import RunsCommand
 from dkv.client.locking.lock_objects import Lock
 from dkv.client.requests import arguments
 from dkv.client.requests.advice import WAIT_LONGER
@@ -58,7 +59,9 @@ TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
 """The variables that are set in the command's environment."""
 
 
-@client_command("lock", answers_no=True, timeout_help="Has no effect here: --wait limits the wait for the lock.")
+@client_command(
+    "lock", answers_no=True, timeout_help="Has no effect here: --wait limits the wait for the lock.", cls=RunsCommand
+)
 @click.argument("name")
 @click.argument("command", nargs=-1, type=click.UNPROCESSED)
 @click.option(
@@ -84,7 +87,7 @@ def lock_command(
     one it has seen. If the lock cannot be renewed, or this process is killed, the command and its children are ended
     (SIGTERM, then SIGKILL) before the lock can pass on. The exit code is 1 then, as it is when somebody else keeps the
     lock for longer than --wait. Signals are passed on. Without a command, print the token and hold the lock until
-    interrupted.
+    interrupted. A command with options of its own stands after --.
 
     \b
     Examples:

@@ -1,0 +1,53 @@
+"""A word that begins with a dash is used as the user meant it, or refused."""
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from dkv.cli.lock import lock_command
+from dkv.cli.main import program
+
+
+def run(words, node):
+    return CliRunner().invoke(program, words.split(), env={"DKV_NODES": node.address}, prog_name="dkv")
+
+
+@pytest.mark.parametrize("ours", ["nightly", "--ttl 5 nightly --no-color", "nightly --label -- --wait=1"])
+@pytest.mark.parametrize("theirs", ["./dump -h db1", "./dump shop --timeout 30", "git log -- file", "ls --help"])
+def test_lock_refuses_a_command_with_options_and_shows_a_line_that_passes_all_its_words(node, ours, theirs):
+    result = run(f"lock {ours} {theirs}", node)
+    assert (result.exit_code, node.seen) == (2, [])
+    assert result.stderr.endswith(f"dkv lock {ours} -- {theirs}\n")
+    assert command_in(f"{ours} -- {theirs}") == theirs
+
+
+def command_in(words):
+    parent = click.Context(program, **program.context_settings)
+    return " ".join(lock_command.make_context("lock", words.split(), parent).params["command"])
+
+
+@pytest.mark.parametrize(
+    ("words", "command"), [("a --ttl 5 cat - b", "cat - b"), ("a --ttl 5", ""), ("-- -a ls -h", "ls -h")]
+)
+def test_lock_runs_a_command_that_is_beyond_doubt(words, command):
+    assert command_in(words) == command
+
+
+@pytest.mark.parametrize(
+    "words", ["set flag -h", "set -h on", "set flag --help", "set -5 -hh", "lock a -h", "get k -h"]
+)
+def test_help_beside_an_argument_is_a_usage_error(node, words):
+    result = run(words, node)
+    assert (result.exit_code, result.stdout, node.seen) == (2, "", [])
+    assert "after --" in result.stderr
+
+
+@pytest.mark.parametrize("words", ["set -h", "set --ttl 5 --help", "lock -h", "status -h"])
+def test_help_alone_is_printed(node, words):
+    result = run(words, node)
+    assert (result.exit_code, result.stdout[:6]) == (0, "Usage:")
+
+
+def test_set_stores_a_flag_after_two_dashes(node):
+    assert run("set flag -- -h", node).exit_code == 0
+    assert node.seen[0].command["val"] == "-h"
