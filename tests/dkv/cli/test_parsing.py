@@ -8,6 +8,13 @@ from dkv.cli.lock import lock_command
 from dkv.cli.main import program
 
 
+@pytest.fixture(autouse=True)
+def fresh_help_options(monkeypatch):
+    """click keeps the help option of a command's first run, which in other tests is outside ``dkv`` and lacks -h."""
+    for name in ("get", "set", "lock", "status"):
+        monkeypatch.setattr(program.get_command(click.Context(program), name), "_help_option", None, raising=False)
+
+
 def run(words, node):
     return CliRunner().invoke(program, words.split(), env={"DKV_NODES": node.address}, prog_name="dkv")
 
@@ -22,8 +29,7 @@ def test_lock_refuses_a_command_with_options_and_shows_a_line_that_passes_all_it
 
 
 def command_in(words):
-    parent = click.Context(program, **program.context_settings)
-    return " ".join(lock_command.make_context("lock", words.split(), parent).params["command"])
+    return " ".join(lock_command.make_context("lock", words.split()).params["command"])
 
 
 @pytest.mark.parametrize(
