@@ -1,29 +1,35 @@
 """Tells the options of ``dkv`` from a user's own words that begin with a dash: keys, values, and a command's flags.
 
-Invariant: a command that was given arguments never exits 0 after it has only printed its help.
+Invariant: a command never prints its help and exits 0 where ``-h`` may have been one of several arguments.
 """
 
 from __future__ import annotations
 
 import re
 import shlex
+from collections.abc import Mapping
 
 import click
 
 
 class TakesData(click.Command):
-    """A command that refuses ``-h`` and ``--help`` beside an argument, where a script may have meant them as data."""
+    """A command that refuses ``-h`` and ``--help`` where a script may have meant them as a further argument."""
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         values, _, given = self.make_parser(context).parse_args([*args])
-        arguments = [values.get(each.name or "") for each in self.params if isinstance(each, click.Argument)]
-        has_argument = any(isinstance(value, str | tuple) and value != () for value in arguments)
-        if has_argument and self.get_help_option(context) in given and not context.resilient_parsing:
+        has_help = self.get_help_option(context) in given and not context.resilient_parsing
+        if has_help and self._may_be_data(values, args):
             context.fail(
-                "-h and --help take no arguments; nothing was done. An argument that begins with a dash stands "
-                "after --, as in: dkv set -- KEY -h"
+                "-h or --help stands in the place of an argument; nothing was done. An argument that begins with a "
+                "dash stands after --, as in: dkv set -- KEY -h"
             )
         return super().parse_args(context, args)
+
+    def _may_be_data(self, values: Mapping[str, object], args: list[str]) -> bool:
+        """Whether some arguments were given, and another is missing."""
+        arguments = [values.get(each.name or "") for each in self.params if isinstance(each, click.Argument)]
+        are_given = [isinstance(value, str | tuple) and value != () for value in arguments]
+        return any(are_given) and not all(are_given)
 
 
 class TakesNegativeNumbers(TakesData):
@@ -58,6 +64,11 @@ class RunsCommand(TakesData):
                 f"before --, and the command after it: {context.command_path} {advised}"
             )
         return super().parse_args(context, args)
+
+    def _may_be_data(self, values: Mapping[str, object], args: list[str]) -> bool:
+        """Whether ``-h`` may be the name. It is no program, so after the name it asks for help."""
+        name = values.get("name")
+        return isinstance(name, str) and not {"-h", "--help"}.isdisjoint(args[: args.index(name)])
 
     def _start_of_command(self, args: list[str]) -> int:
         """Return the place of the second argument, or the end of ``args`` if ``--`` comes first."""

@@ -40,16 +40,18 @@ def test_lock_runs_a_command_that_is_beyond_doubt(words, command):
 
 
 @pytest.mark.parametrize(
-    "words", ["set flag -h", "set -h on", "set flag --help", "set -5 -hh", "lock a -h", "get k -h"]
+    "words", ["set flag -h", "set -h on", "set flag --help", "set -5 -hh", "lock -h ./dump", "lock -h -- ls"]
 )
-def test_help_beside_an_argument_is_a_usage_error(node, words):
+def test_help_in_the_place_of_an_argument_is_a_usage_error(node, words):
     result = run(words, node)
     assert (result.exit_code, result.stdout, node.seen) == (2, "", [])
     assert "after --" in result.stderr
 
 
-@pytest.mark.parametrize("words", ["set -h", "set --ttl 5 --help", "lock -h", "status -h"])
-def test_help_alone_is_printed(node, words):
+@pytest.mark.parametrize(
+    "words", ["set -h", "set --ttl 5 --help", "lock -h", "status -h", "get k -h", "set k v --help", "lock a --help"]
+)
+def test_help_that_is_beyond_doubt_is_printed(node, words):
     result = run(words, node)
     assert (result.exit_code, result.stdout[:6]) == (0, "Usage:")
 
