@@ -50,7 +50,7 @@ def unwrapped(error: BaseException) -> BaseException:
 # The end of a block
 
 _looked_up = threading.local()
-"""``exit`` has where this thread has last looked up a guarded ``__exit__``, and a weak reference to the result."""
+"""``exit`` has where this thread has last looked up a guarded ``__exit__``, and a weak reference to its sentinel."""
 
 
 def _place(manager: object, frame: FrameType | None) -> object:
@@ -58,6 +58,12 @@ def _place(manager: object, frame: FrameType | None) -> object:
 
 
 class _GuardedExit:
+    """Binds ``__exit__`` anew for each ``with`` statement, with a *sentinel* that only the bound method refers to.
+
+    The sentinel is a code object, because the cycle collector does not track those. The collector clears weak
+    references to tracked objects before it closes a generator, whose block would then run on without its lock.
+    """
+
     def __init__(self, method: Callable[..., Any]) -> None:
         self._method = method
 
@@ -65,7 +71,9 @@ class _GuardedExit:
         if manager is None:
             return self._method
         bound = partial(self._method, manager)
-        _looked_up.exit = (_place(manager, sys._getframe().f_back), weakref.ref(bound))
+        sentinel = self._method.__code__.replace()
+        vars(bound)["sentinel"] = sentinel
+        _looked_up.exit = (_place(manager, sys._getframe().f_back), weakref.ref(sentinel))
         return bound
 
 
@@ -78,12 +86,12 @@ def guard_block(manager: object, clean_up: Callable[[], None]) -> object:
     """Return a guard that calls ``clean_up`` when the ``with`` statement ends which is now entering ``manager``.
 
     No ``try`` can catch an interruption at the very start of ``__exit__``. But the statement looks ``__exit__`` up
-    before it calls ``__enter__``, and drops that object however it ends. The guard is a weak reference to the object.
+    before it calls ``__enter__``, and drops that object however it ends. The guard is a weak reference to its sentinel.
     ``__enter__`` itself must call this, and ``__exit__`` drops the guard when its work is done. Without a ``with``
     statement the result is None.
     """
     place, reference = vars(_looked_up).pop("exit", (None, None))
-    if place is None or place != _place(manager, sys._getframe(1).f_back) or (bound := reference()) is None:
+    if place is None or place != _place(manager, sys._getframe(1).f_back) or (sentinel := reference()) is None:
         return None
     pid = os.getpid()
 
@@ -91,4 +99,4 @@ def guard_block(manager: object, clean_up: Callable[[], None]) -> object:
         if not sys.is_finalizing() and pid == os.getpid():  # An exit and a fork drop the frames of other threads.
             clean_up()
 
-    return weakref.ref(bound, on_dropped)
+    return weakref.ref(sentinel, on_dropped)

@@ -262,6 +262,26 @@ def test_only_a_with_statement_ends_a_block_by_dropping_its_exit(store):
         lock.__exit__(None, None, None)
 
 
+def test_a_block_in_a_generator_that_is_collected_keeps_its_lock_to_its_end(store):
+    """If the guard ended the grant first, the block's ``__exit__`` could meet a successor's grant, and end that."""
+    was_held = []
+
+    def work(cycle):
+        with client.lock("a", ttl=600) as held:
+            try:
+                yield
+            finally:
+                was_held.append(held.is_held)
+
+    with Client(store.address, PATIENCE_S) as client:
+        cycle = []
+        cycle.append(work(cycle))
+        next(cycle[0])
+        del cycle
+        gc.collect()
+        assert (was_held, store.holders) == ([True], set())
+
+
 @pytest.mark.plain
 @pytest.mark.parametrize(("kind", "arguments"), [(ReplyStream, [1]), (StreamedReply, [])])
 def test_ctrl_c_in_the_parser_is_raised_also_while_another_error_is_handled(kind, arguments, monkeypatch):
