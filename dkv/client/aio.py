@@ -18,7 +18,7 @@ from typing import Any, TypeVar, overload
 
 from dkv.client import cleanup
 from dkv.client.history import History
-from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, UNBUILT
+from dkv.client.kernel.admission import LARGE_BYTES, LARGE_COMMANDS, OVERLOADED_SHARE, UNBUILT
 from dkv.client.kernel.probes import Probe
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import AsyncEphemeral
@@ -563,6 +563,7 @@ class AsyncClient(Configured):
         exchanges: list[Exchange] = []
         operation = None
         pauses = resources.pauses
+        all_blocked_s = 0.0
         if waits is None:  # A wait asks again by itself, and should cost an idle program no timer.
             pauses.begin_call()
         try:
@@ -584,6 +585,7 @@ class AsyncClient(Configured):
                     ended = await pool.next_end(exchanges, wake_s)
                     if (blocked_s := pauses.total_s() - paused_s) > 0:
                         operation.note_blocked(blocked_s)
+                        all_blocked_s += blocked_s
                 else:
                     ended = await pool.next_end(exchanges, waits.sleep_s(wake_s, deadline - clock()))
                     waits.check()
@@ -603,7 +605,7 @@ class AsyncClient(Configured):
             if queue is not None:
                 if has_waited:
                     queue.record(clock() - began_at)
-                queue.leave(clock())
+                queue.leave(clock(), is_overloaded=all_blocked_s > OVERLOADED_SHARE * timeout_s)
 
     async def _send_probes(self, session: Session) -> None:
         resources = await self._resources()

@@ -4,8 +4,9 @@ Without a limit, the calls of a large burst would all compete for the cluster, a
 sorted into queues: for each Raft group there is one for single writes, one for each read level, one for large calls and
 one for all others. Each queue has its own limit, so a group that stalls does not delay calls to another group.
 
-Invariant: calls wait only while ``limit`` others are in progress. A call that has waited for so long that it would
-probably time out loses its place to a newer one, and gets ``Timeout`` when its time is over.
+Invariant: calls wait only while ``limit`` places are taken, by calls in progress or *set aside* for an overloaded event
+loop. A call that has waited for so long that it would probably time out loses its place to a newer one, and gets
+``Timeout`` when its time is over.
 """
 
 from __future__ import annotations
@@ -50,6 +51,12 @@ LARGE_TIME_LEFT_FACTOR: Final = 2.0
 takes long even at a healthy cluster, whereas small calls are quick again as soon as a stall is over.
 """
 
+OVERLOADED_SHARE: Final = 0.25
+OVERLOADED_CALLS_MIN: Final = 128
+"""An event loop is *overloaded* if it was blocked for this share of a call's timeout. It may be too slow to finish a
+full queue's calls in time, so fewer are admitted, down to an eighth of a pipeline.
+"""
+
 
 class Ticket:
     """A call that waits for admission. ``wake`` is called when it is admitted."""
@@ -76,6 +83,8 @@ class Queue:
         self.limit, self.in_progress, self._is_large = limit, 0, is_large
         self.waiting: deque[Ticket] = deque()
         self._usual_s = 0.0
+        self._set_aside = 0
+        """The places that count as ``in_progress``, but have no call."""
 
     def enter(self) -> bool:
         """Admit a call and return True if there is room. Otherwise the caller must append a ticket to ``waiting``."""
@@ -88,8 +97,21 @@ class Queue:
         """Add the duration of a call that had to wait, from its admission to its end, to the moving average."""
         self._usual_s += (took_s - self._usual_s) / 16
 
-    def leave(self, now: float) -> None:
-        """End an admitted call, and admit the oldest waiting call if it has enough time left, or else the newest.
+    def leave(self, now: float, *, is_overloaded: bool = False) -> None:
+        """End an admitted call. Its place is set aside if the loop ``is_overloaded``, and otherwise one comes back."""
+        if is_overloaded and self.limit - self._set_aside > OVERLOADED_CALLS_MIN:
+            self._set_aside += 1
+        else:
+            self._pass_on(now)
+        if self._set_aside and not is_overloaded:
+            self._set_aside -= 1
+            self._pass_on(now)
+        if self._set_aside and not self.waiting:
+            self.in_progress -= self._set_aside
+            self._set_aside = 0
+
+    def _pass_on(self, now: float) -> None:
+        """Give a place to the oldest waiting call if it has enough time left, or else to the newest.
 
         The other calls keep their positions, since the cluster may have been slow only for a moment.
         """

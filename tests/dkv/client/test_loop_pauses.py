@@ -6,7 +6,7 @@ import time
 import pytest
 
 from dkv.client import AsyncClient, Timeout, UnknownOutcome
-from dkv.client.kernel.admission import SHARED_CALLS_MAX
+from dkv.client.kernel.admission import OVERLOADED_CALLS_MIN, SHARED_CALLS_MAX, Queue, Ticket
 from dkv.client.kernel.core import Operation
 from dkv.client.kernel.retry import Retry
 from dkv.client.requests import calls
@@ -35,6 +35,22 @@ def test_a_write_without_an_id_is_not_sent_again_after_a_pause():
     assert isinstance(after_timeout(Failure.SILENT, 3.0, id="")[1].error, UnknownOutcome)
 
 
+@pytest.mark.parametrize(
+    ("overloads", "sizes"),
+    [("yynnnnn", [1024, 128, 128, 256, 512, 1024, 24]), ("y" * 18, [1024, *[OVERLOADED_CALLS_MIN] * 16, 24])],
+)
+def test_an_overloaded_loop_gets_fewer_calls_at_once_and_every_place_comes_back(overloads, sizes):
+    queue = Queue(SHARED_CALLS_MAX)
+    running = [queue.enter() for _ in range(SHARED_CALLS_MAX)]
+    queue.waiting.extend(Ticket(0.0, 5.0, lambda: running.append(True)) for _ in range(sum(sizes[1:])))
+    for overload, size in zip(overloads, sizes, strict=True):
+        assert len(running) == size
+        running.clear()
+        for _ in range(size):
+            queue.leave(0.0, is_overloaded=overload == "y")
+    assert (running, queue.in_progress) == ([], 0)
+
+
 @pytest.mark.asyncio
 async def test_a_gather_that_blocks_the_loop_beyond_the_timeout_still_gets_its_waiting_calls_done(node, monkeypatch):
     monotonic = time.monotonic
@@ -45,7 +61,7 @@ async def test_a_gather_that_blocks_the_loop_beyond_the_timeout_still_gets_its_w
     async with AsyncClient(node.address, timeout=600, clock=lambda: time.monotonic()) as client:
         await client.set("k", "v")
         await client.close()  # The first call of the burst has to connect.
-        (await client._resources()).admission.queue(HOME, "log").in_progress = SHARED_CALLS_MAX - 1
+        (await client._resources()).admission.queue(HOME, "log").limit = 1
         sets = [client.set("k", "v") for _ in range(9)]
         first, *waiting, _ = await asyncio.gather(*sets, block(), return_exceptions=True)
     assert waiting == [7] * 8
