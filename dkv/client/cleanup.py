@@ -14,6 +14,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from dkv.client.mutexes import interruptible
+
 BACKLOG_THREADS_MAX: Final = 8
 """With commits of 5 ms, these do a thousand clean-ups in about a second."""
 
@@ -51,7 +53,7 @@ class Backlog:
     """Detaches clean-ups that may come in thousands, and whose subjects soon expire without them."""
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
+        self._lock = interruptible(threading.RLock())
         self._work: deque[tuple[float, Callable[[], None]]] = deque()
         self._threads = 0
 

@@ -12,6 +12,7 @@ import random
 from abc import ABC, abstractmethod
 from weakref import WeakSet
 
+from dkv.client.mutexes import interruptible
 from dkv.client.session import Session
 
 
@@ -28,7 +29,7 @@ class Forkable(ABC):
 
     def __init__(self, session: Session) -> None:
         self._own = session
-        self._lock = _thread.RLock()
+        self._lock = interruptible(_thread.RLock())
         self._pid = os.getpid()
         _clients.add(self)
 
@@ -41,7 +42,7 @@ class Forkable(ABC):
 
     def _enter_child(self) -> None:
         self._pid = os.getpid()
-        self._lock = _thread.RLock()
+        self._lock = interruptible(_thread.RLock())
         self._reset_after_fork()
         self._own.reset_after_fork(self._pid, random.SystemRandom())
 

@@ -20,6 +20,7 @@ from typing import Final
 from dkv.client.locking.callers import Start, User, start_use
 from dkv.client.locking.locks import Tenure, Terms
 from dkv.client.locking.renewals import Lease
+from dkv.client.mutexes import interruptible
 
 LOST_MAX: Final = 64
 """How many lost grants an object remembers for their ``release``, which a program may never call."""
@@ -79,7 +80,7 @@ class Entries:
     """The entries of one lock object in one process, in the order of their arrival."""
 
     def __init__(self) -> None:
-        self._mutex = threading.RLock()
+        self._mutex = interruptible(threading.RLock())
         """Reentrant, because a signal handler may use the object in the thread that holds it."""
         self._queue: deque[Entry] = deque()
         self._lost: deque[Entry] = deque(maxlen=LOST_MAX)

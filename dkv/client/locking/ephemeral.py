@@ -27,6 +27,7 @@ from dkv.client.interruptions import guard_block, guarded_exit
 from dkv.client.locking.locks import drive, drive_async, new_renewals, random_id
 from dkv.client.locking.on_lost import OnLost, for_loop, for_thread
 from dkv.client.locking.renewals import Renewals, Run, Runner
+from dkv.client.mutexes import interruptible
 from dkv.client.requests import arguments, calls
 from dkv.client.requests.arguments import Duration
 from dkv.client.requests.calls import Call, Kind, Steps
@@ -81,7 +82,7 @@ class Registration:
         self.guard: object = None
         """See ``interruptions.guard_block``."""
         self._unsettled: _Write | None = None
-        self._lock = threading.RLock()
+        self._lock = interruptible(threading.RLock())
         """Guards the fields. It is never held during a call."""
 
     def registering(self, timeout_s: float) -> Steps:

@@ -23,6 +23,7 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
+from dkv.client.mutexes import interruptible
 from dkv.client.requests.calls import Call, Steps
 from dkv.errors import BadRequest, DkvError, Forbidden, MethodNotAllowed, NoSpace, TooLarge
 
@@ -150,7 +151,7 @@ class Renewals:
         self._reset()
 
     def _reset(self) -> None:
-        self._lock = threading.RLock()
+        self._lock = interruptible(threading.RLock())
         self._alarm = threading.Lock()
         """Released to wake the scheduler. An ``Event`` can deadlock in a signal handler."""
         self._wake_at = math.inf

@@ -18,6 +18,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from dkv.client.mutexes import interruptible
 from dkv.client.requests import arguments
 from dkv.client.requests.calls import LEADER_LEVELS, Call, Kind
 from dkv.client.requests.protocol import Garbage, Reply, Request, parser
@@ -240,7 +241,7 @@ class Scan(Iterator[T]):
     """
 
     def __init__(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]]) -> None:
-        self._fetching = threading.RLock()
+        self._fetching = interruptible(threading.RLock())
         self._paging = paging
         self._fetch = fetch
         self._items: Iterator[T] = iter(())

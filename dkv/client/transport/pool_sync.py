@@ -25,6 +25,7 @@ from contextlib import suppress
 
 from dkv.client.interruptions import raise_if_interruption
 from dkv.client.kernel import strangers
+from dkv.client.mutexes import interruptible
 from dkv.client.requests.protocol import Reply, Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, TIMED_OUT, Failed, Failure, Send
 from dkv.client.transport.dialling import dial, not_connected
@@ -168,7 +169,7 @@ class Pool:
         self._idle: dict[str, list[Connection]] = {}
         self._busy: set[Connection] = set()
         self._permits: dict[str, Permits] = {}
-        self._lock = _thread.RLock()
+        self._lock = interruptible(_thread.RLock())
         """Reentrant, because a signal handler may make a call in the thread that holds it. It is the interpreter's own
         lock, which is cheaper than gevent's. Greenlets need none, because nothing waits under it.
         """
@@ -181,7 +182,10 @@ class Pool:
         Connections in use are closed too: greenlets live on in the child, and would read the parent's replies.
         """
         inherited = [*self._busy, *(connection for idle in self._idle.values() for connection in idle)]
-        self._lock, self._idle, self._busy, self._permits = _thread.RLock(), {}, set(), {}
+        self._lock = interruptible(_thread.RLock())
+        self._idle = {}
+        self._busy = set()
+        self._permits = {}
         for connection in inherited:
             connection.close()
 

@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import NamedTuple
 
 from dkv.client.interruptions import raise_if_interruption
+from dkv.client.mutexes import interruptible
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, Raise, Wait
 from dkv.client.transport.dialling import dial, is_refused
@@ -78,7 +79,7 @@ class Watch:
         self._pause = threading.Lock()
         """A pause waits on this lock, which ``close`` releases. An ``Event`` can deadlock in a signal handler."""
         self._pause.acquire()
-        self._reading = threading.Lock()
+        self._reading = interruptible(threading.Lock())
         self._sock: socket.socket | None = None
         self._pid = os.getpid()
         self._response: StreamedReply | None = None

@@ -185,7 +185,7 @@ def next_of(items, interrupter):
 def test_a_watch_goes_on_from_its_last_event(changes, at_calls, monkeypatch):
     monkeypatch.setattr("dkv.client.watches.watching.STEADY_S", 0)
     monkeypatch.setattr("dkv.client.transport.pacing.PERMIT_S_MIN", 0)
-    interrupter = Interrupter(TimeoutError, ["watches", "transport"], at_calls)  # It looks like a socket's.
+    interrupter = Interrupter(TimeoutError, ["watches", "transport", "mutexes"], at_calls)  # Like a socket's.
     with Client(changes.address, PATIENCE_S) as client:
         for _ in interrupter.rounds():
             changes.written = 0
