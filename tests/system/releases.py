@@ -20,6 +20,7 @@ COMMITS = {
     "0.8.0.dev0": "13e3b57822c4c838b4dce2d7f53491ee42295c94",
     "0.9.0.dev0": "555202c161ad7cfadd7e5a8b69b15c99a76ce6dd",
     "0.9.0.dev0+2": "2ee573c3c96483a31a5bea1e1488296ed798c3fc",
+    "0.10.0.dev0": "59a8beecbec22cbaf7992f8771ed5fd51c2790b7",
 }
 """Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
 _UNPACKED: dict[str, Path] = {}

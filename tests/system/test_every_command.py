@@ -31,8 +31,8 @@ from tests.system.kept_data import ROOT_TOKEN, found, settle
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 from tests.system.releases import COMMITS, released
 
-OLDER, FORMER, NEWEST = list(COMMITS)[-3:]
-"""The last releases. The two that have this version's feature level share the upgrades between them."""
+OLDER, EARLIER, FORMER, NEWEST = list(COMMITS)[-4:]
+"""The last releases. The three that have this version's feature level share the upgrades between them."""
 
 BEFORE = ("1", 9)
 """What a key or a lock is before its command: the value or label, and the hours that it has left."""
@@ -136,7 +136,7 @@ def repeat_all(node, client, applied, keys):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("version", "groups"), [(OLDER, 1), (OLDER, 2), (FORMER, 1), (NEWEST, 2)])
+@pytest.mark.parametrize(("version", "groups"), [(OLDER, 1), (OLDER, 2), (EARLIER, 1), (NEWEST, 2)])
 def test_every_command_from_a_rolling_upgrade_to_a_restore(start, tmp_path, groups, version):
     flags = ("--on-follower", "forward", "--groups", str(groups))
     nodes = cluster(released(version, start, tmp_path), 2, *flags)

@@ -25,7 +25,6 @@ OBJECTS = st.dictionaries(FIELDS, SCALARS | st.sampled_from(["set", "get", "del"
 
 @repeatable
 @given(st.binary(max_size=64) | (OBJECTS | st.lists(OBJECTS | SCALARS)).map(lambda body: json.dumps(body).encode()))
-@pytest.mark.slow
 def test_any_body_becomes_valid_commands_or_a_refusal(body: bytes) -> None:
     try:
         parsed = plans.parse_commands(body)
