@@ -51,6 +51,7 @@ BROAD_EXCEPT = {
     "dkv/raft/pysyncobj_engine.py": "becomes a FatalError",
     "harness/dkv_harness/cli/check.py": "becomes the verdict unknown: Python would exit with 1, another verdict",
     "harness/dkv_harness/exits.py": "becomes trouble with the testbed, for the same reason",
+    "harness/dkv_harness/load/patches/raised.py": "fails the load test as dkv's defect, and not as the locustfile's",
     "dkv/cli/importer.py": "a thread hands its error to whoever waits for its batch",
 }
 """File → why it may catch everything."""

@@ -8,7 +8,7 @@ from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
-from dkv_harness.measures.event_costs import Request
+from dkv_harness.measures.request_log import Request
 
 
 def verdict_of(plan: Plan, window: Window, code_on_error: int = 1, **happened: Any) -> Verdict:

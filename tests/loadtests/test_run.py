@@ -203,6 +203,8 @@ SHOP, NODE = "http://127.0.0.1:8", "http://127.0.0.1:1"
         ("127.0.0.1:8,127.0.0.1:9", None, False, "127.0.0.1:8,127.0.0.1:9"),
         (None, SHOP, False, SHOP),
         (None, None, False, NODE),
+        (None, None, True, NODE),
+        (None, "", False, ""),
         (None, SHOP, True, SHOP),
         (f"{NODE},127.0.0.1:2", SHOP, True, SHOP),
     ],
@@ -218,7 +220,10 @@ def test_an_ordinary_user_keeps_its_host(
     shopper = type("Shopper", (HttpUser,), {"host": own})
     run = make(flag, shopper, *[type("Ours", (KvUser,), {})] * with_ours)
     run.prepare()
-    assert (run.environment.host or shopper.host, run.cluster.url) == (used, NODE)
+    user = object.__new__(shopper)
+    user.host = run.environment.host or own  # As Locust's runners do.
+    run.cluster.give_host(user)
+    assert (user.host, run.cluster.url) == (used, NODE)
 
 
 @pytest.mark.parametrize(
@@ -336,13 +341,19 @@ def test_a_typed_host_gets_the_token_only_behind_a_login(
 
 
 def test_the_page_gives_our_users_no_proxy(make: Make) -> None:
-    from dkv_harness.load.pacing.choices import limit_user_settings
+    from dkv_harness.load.pages import page
 
     environment = make().environment
     (user,) = environment.user_classes
-    environment.available_user_classes, environment.available_user_tasks = {"Ours": user}, {"Ours": []}
-    limit_user_settings(environment)
-    environment.update_user_class({"user_class_name": "Ours", "weight": 7, "proxy_host": "127.0.0.1"})
+    environment.available_user_classes = {"Ours": user}
+    environment.available_user_tasks = {"Ours": []}
+    environment.runner = None
+    web_ui = environment.create_web_ui(delayed_start=True)
+    page.extend(web_ui, str, str, bool)
+    for settings, status in (({"weight": 7}, 201), ({"proxy_host": "127.0.0.1"}, 403)):
+        assert (
+            web_ui.app.test_client().post("/user", json={"user_class_name": "Ours", **settings}).status_code == status
+        )
     assert (user.weight, user.proxy_host) == (7, None)
 
 
@@ -471,3 +482,51 @@ def test_the_keys_are_not_written_through_a_silent_node(make: Make, monkeypatch:
     run.health.checked("127.0.0.1:2", 200)
     run.cluster.fill("v")
     assert client.call_args.args[0] == ["127.0.0.1:2"]
+
+
+@pytest.mark.parametrize("where", ["listener", "greenlet"])
+def test_a_defect_of_dkv_is_not_blamed_on_the_locustfile(
+    make: Make, monkeypatch: pytest.MonkeyPatch, where: str
+) -> None:
+    monkeypatch.setattr("dkv_harness.load.patches.raised.RAISED.has_defect", False)
+    run = make(exit_code_on_error=0)
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    run.begin()
+    run.record("/cart", 1.5)
+    if where == "listener":
+        run.ledger.note = None
+        run.environment.events.request.fire(name="/cart", response_time=1, exception=None)
+    else:
+        run.tasks.spawn(lambda: 1 / 0).join()
+    run.end()
+    run.decide()
+    assert (run.verdict.causes, run.environment.process_exit_code) == ({Cause.DEFECT}, 1)
+
+
+def test_the_measured_time_lies_between_the_locustfiles_listeners(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    def send_for_a_second() -> None:
+        clock.now_s += 1
+        run.record("/cart", 1.5)
+
+    clock = SimpleNamespace(now_s=0)
+    monkeypatch.setattr("time.time", lambda: clock.now_s)
+    run = make()
+    hooks = run.environment.events
+    for hook in (hooks.test_start, hooks.test_stopping, hooks.test_stop):
+        hook.add_listener(send_for_a_second)
+    hooks.test_start.fire()
+    send_for_a_second()
+    hooks.test_stopping.fire()
+    hooks.test_stop.fire()
+    assert (run.window.seconds, run.window.rate_per_s, run.latencies.successes()) == (1, 1, 4)
+
+
+def test_the_host_of_our_users_class_names_the_cluster(make: Make) -> None:
+    from dkv_harness.load.users.user import KvUser
+
+    user = type("Ours", (KvUser,), {"host": "127.0.0.1:1,127.0.0.1:2"})
+    run = make(None, user)
+    assert run.nodes.known == ("127.0.0.1:1", "127.0.0.1:2")
+    user.host = "127.0.0.1:3,127.0.0.1:4"  # As a listener may.
+    run.prepare()
+    assert run.nodes.known == ("127.0.0.1:3", "127.0.0.1:4")

@@ -1,4 +1,4 @@
-"""One misbehaving locustfile under Locust alone and with dkv's import, which must never be the greener of the two."""
+"""One misbehaving locustfile with dkv's import. Where Locust alone would fail, the exit code must be Locust's."""
 
 from __future__ import annotations
 
@@ -78,55 +78,45 @@ def greet(**_):
     if "env" in globals() and not env.parsed_options.worker and env.parsed_options.processes:
         env.runner.send_message("hello")
 """
-IMPORT = "import dkv_harness.load.dkv_users\n"
+IMPORT = """
+import dkv_harness.load.dkv_users
+
+if HOW == "defect":
+    dkv_harness.load.roles.coordinating.judge = None
+"""
 ONE, WORKERS = (), ("--processes", "1")
-
-
-@pytest.mark.parametrize(
-    ("how", "processes", "told"),
-    [
-        ("stop", ONE, "verdict: PASSED"),
-        ("stop", WORKERS, "verdict: PASSED"),
-        ("failure", ONE, "requests MISSED"),
-        ("failure", WORKERS, "requests MISSED"),
-        ("no request", ONE, "load MISSED: no request ended"),
-        ("task", WORKERS, "a task raised an exception: task"),
-        ("timeout", ONE, "a user raised an exception: Timeout: 0.01 seconds"),
-        ("timeout", WORKERS, "a user raised an exception: Timeout: 0.01 seconds"),
-        ("on_start", ONE, "locustfile MISSED"),
-        ("own run", ONE, "a user raised an exception: ValueError: own run"),
-        ("on_stop of a task set", ONE, "a user raised an exception: ValueError: on_stop"),
-        ("slow on_stop", WORKERS, "a user raised an exception: ValueError: slow on_stop"),
-        ("request listener", ONE, "a listener or a greenlet raised"),
-        ("quitting listener", WORKERS, "a listener or a greenlet raised"),
-        ("message listener", WORKERS, "a listener or a greenlet raised an exception: ValueError: message"),
-    ],
-    ids=lambda value: {ONE: "one process", WORKERS: "workers"}.get(value, value)[:24],
-)
-def test_dkv_is_never_greener_than_locust_alone(how: str, processes: tuple, told: str, tmp_path: Path) -> None:
-    def outcome(name: str, imports: str) -> tuple[int, str]:
-        (folder := tmp_path / name).mkdir()
-        (folder / "locustfile.py").write_text(AFTER % "os.path.exists('done')" + LOCUSTFILE + imports)
-        with started(folder, *LOCUST, "--headless", "--only-summary", *processes, HOW=how) as process:
-            return process.wait(2 * PATIENCE_S), (folder / "told").read_text()
-
-    (alone, out_alone), (ours, out) = outcome("alone", ""), outcome("with dkv", IMPORT)
-    assert f"Shutting down (exit code {alone})" in out_alone, out_alone
-    assert (told in out, ours == 0) == (True, "PASSED" in told), out
-    assert alone in (0, ours), "where Locust fails, the exit code is Locust's"
+WITH_AN_END = ("-t", "1h", "--dkv-require", "ping.failures=0")
+"""A planned end, before which the locustfile quits by itself. Its user needs neither a host nor a cluster."""
 
 
 @pytest.mark.parametrize(
     ("how", "flags", "code", "told"),
     [
+        ("stop", WITH_AN_END, 0, "dkv: no cluster, "),
+        ("stop", (*WORKERS, *WITH_AN_END), 0, "requirement held: ping.failures=0"),
+        ("failure", ONE, 1, "requests MISSED"),
+        ("failure", WORKERS, 1, "requests MISSED"),
+        ("no request", ONE, 1, "load MISSED: no request ended"),
+        ("task", WORKERS, 1, "a task raised an exception: task"),
+        ("timeout", ONE, 1, "a user raised an exception: Timeout: 0.01 seconds"),
+        ("timeout", WORKERS, 1, "a user raised an exception: Timeout: 0.01 seconds"),
+        ("on_start", ONE, 1, "locustfile MISSED"),
+        ("own run", ONE, 1, "a user raised an exception: ValueError: own run"),
+        ("on_stop of a task set", ONE, 1, "a user raised an exception: ValueError: on_stop"),
+        ("slow on_stop", WORKERS, 1, "a user raised an exception: ValueError: slow on_stop"),
+        ("request listener", ONE, 2, "a listener or a greenlet raised"),
+        ("quitting listener", WORKERS, 2, "a listener or a greenlet raised"),
+        ("message listener", WORKERS, 2, "a listener or a greenlet raised an exception: ValueError: message"),
         ("exit", ONE, 1, "sys.exit() ended the test before its verdict"),
         ("exit", WORKERS, 1, "a user raised an exception: SystemExit: 0"),
         ("exit at the end", ONE, 0, "verdict: PASSED"),
         ("exit at the end", ("--dkv-require", "max<1us"), 1, "requirement MISSED"),
         ("quit listener", ONE, 2, "a listener or a greenlet raised"),
+        ("defect", ONE, 1, "dkv: a defect in dkv's own code"),
     ],
+    ids=lambda value: str({ONE: "one process", WORKERS: "workers"}.get(value, value))[:24],
 )
-def test_no_way_out_gets_around_the_verdict(how: str, flags: tuple, code: int, told: str, tmp_path: Path) -> None:
+def test_nothing_gets_around_the_verdict(how: str, flags: tuple, code: int, told: str, tmp_path: Path) -> None:
     (tmp_path / "locustfile.py").write_text(AFTER % "os.path.exists('done')" + LOCUSTFILE + IMPORT)
     with started(tmp_path, *LOCUST, "--headless", "--only-summary", *flags, HOW=how) as process:
         found, out = process.wait(2 * PATIENCE_S), (tmp_path / "told").read_text()

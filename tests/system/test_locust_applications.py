@@ -8,6 +8,7 @@ import shlex
 import signal
 import sys
 import threading
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
@@ -19,6 +20,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
 from dkv_harness.cluster import acts, partitions
+from dkv_harness.measures import recording
 
 from tests.free_ports import free_pair
 from tests.system.test_locust_habits import AFTER, LOCUST, run
@@ -36,6 +38,8 @@ class Shop(ThreadingHTTPServer):
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Order)
         self.asked, self.closing, self.is_broken = Counter[str](), threading.Event(), lambda: True
+        self.refused_s: dict[str, list[float]] = {"/buy": [], "/pay": []}
+        """When these paths were refused. While ``is_broken()``, the first is refused at once and the second waits."""
         self.address = f"127.0.0.1:{self.server_port}"
 
 
@@ -44,11 +48,22 @@ class Order(BaseHTTPRequestHandler):
         self.server.asked[path := self.path.partition("?")[0]] += 1
         if path == "/hang" and self.server.is_broken():
             self.server.closing.wait(4 * PATIENCE_S)
+        if path in ("/buy", "/pay") and self.server.is_broken():
+            self._refuse(waits=path == "/pay")
+            return
         if path in ("/stall", "/drip"):
             self._stream(drips=path == "/drip")
             return
         with suppress(OSError):
             self.send_response_only(500 if path == "/fail" and self.server.is_broken() else 204)
+            self.end_headers()
+
+    def _refuse(self, *, waits: bool) -> None:
+        while waits and self.server.is_broken() and not self.server.closing.wait(0.02):
+            pass
+        self.server.refused_s[self.path].append(time.time())
+        with suppress(OSError):
+            self.send_response_only(503)
             self.end_headers()
 
     def _stream(self, *, drips: bool) -> None:
@@ -111,10 +126,6 @@ def goodbye(self):
     with events.request.measure("visit", "goodbye"):
         self.client.get("/ok", name="logout")
 
-def local(self):
-    with events.request.measure("call", "local"):
-        gevent.sleep(0.01)
-
 def read_in_block(self, path):
     with self.client.get(path, name=type(self).__name__, stream=True, catch_response=True) as answer:
         list(answer.iter_content())
@@ -132,7 +143,6 @@ for prefix, kind in (("", HttpUser), ("Fast", FastHttpUser)):
     user(prefix + "Unread", kind, lambda self: read_nothing(self, "/stall"))
     user(prefix + "Fed", kind, lambda self: read_afterwards(self, "/drip"))
 
-user("Local", User, local)
 user("Measured", HttpUser, measured)
 Measured.on_stop = goodbye
 user("Parent", HttpUser, in_a_greenlet)
@@ -230,6 +240,124 @@ def test_the_load_goes_on_under_a_lasting_fault_until_the_failures_end(
     assert (code, "so the load went on for " in out, faults[:1]) == (0, True, [{"n1": 0.001}]), out
 
 
+SCRIPTED = """
+import gevent
+import dkv_harness.load.dkv_users
+from locust import FastHttpUser, constant, events
+
+def track(count):
+    for _ in range(count):
+        events.request.fire(request_type="POST", name="counted", response_time=1, response_length=0)
+
+class Tracker(FastHttpUser):
+    wait_time = constant(0.1)
+    tasks = [lambda self: self.client.post("/ok")]
+
+class Buyer(FastHttpUser):
+    wait_time = constant(0.1)
+    tasks = [lambda self: self.client.post("/buy")]
+
+    def on_start(self):
+        track(100)
+
+    def on_stop(self):
+        gevent.sleep(0.01)
+        track(300)
+
+class Payer(FastHttpUser):
+    wait_time = constant(0.1)
+    tasks = [lambda self: self.client.post("/pay")]
+
+@events.init.add_listener
+def seed_later(**_):
+    events.test_start.add_listener(lambda **_: track(500))
+"""
+"""Of the requests named "counted", exactly 100 fall into the measured time."""
+
+
+@WORKERS
+def test_the_figures_agree_with_the_applications_own_record(
+    shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
+) -> None:
+    before = len(acts.read(one_node.run_dir, 0))
+    refused_s = shop.refused_s["/buy"]
+    shop.is_broken = lambda: len(refused_s) < 10 and len(acts.read(one_node.run_dir, 0)) > before
+    (tmp_path / "locustfile.py").write_text(SCRIPTED)
+    events = with_event(one_node, 1.5, f"at 2s {LASTING_FAULT}")
+    terms = "/buy.stall<0.5s,events.failures<99,counted.rate>0"
+    flags = f"--headless -u 3 -r 3 -H http://{shop.address} {events} --dkv-require {terms} --dkv-out out {workers}"
+    code, out = run(tmp_path, *LOCUST, *shlex.split(flags))
+    assert (code, "MISSED: /buy.stall<0.5s (was " in out) == (1, True), out
+    assert "has shown nothing: the application sent this cluster no request" in out, out
+    assert re.search(r"^/buy +10 +HTTP_503", out, re.M), out
+
+    seconds = float(re.search(r"1 node, ([\d.]+) s", out)[1])
+    assert float(re.search(r"counted.rate>0 \(was ([\d.]+)", out)[1]) * seconds == pytest.approx(100, abs=3), out
+    row = recording.read(tmp_path / "out").events[1].cost
+    outage_ms = (refused_s[-1] - refused_s[0]) * 1e3
+    for figure_ms in (row["stalls_ms"]["POST /buy"], row["recovery_ms"]):
+        assert figure_ms == "never" or figure_ms >= outage_ms, out
+
+
+HOSTS = """
+import os
+import dkv_harness.load.dkv_users as dkv
+from locust import FastHttpUser, HttpUser, events, run_single_user, task
+from locust.exception import StopUser
+
+SHOP = os.environ["SHOP"]
+
+class Shopper(HttpUser):
+    abstract = True
+
+    @task
+    def look(self):
+        self.client.get(f"{SHOP if self.host == '' else ''}/{type(self).__name__}")
+        raise StopUser
+
+class ByInit(Shopper): pass
+class ByTestStart(Shopper): pass
+class Empty(Shopper): host = ""
+
+class ByConstructor(Shopper):
+    def __init__(self, environment):
+        self.host = self.host or environment.host or SHOP
+        super().__init__(environment)
+
+class Hostless(FastHttpUser):
+    @task
+    def look(self):
+        print("the node is", self.client.get("/status").json()["role"])
+        raise StopUser
+
+events.init.add_listener(lambda **_: setattr(ByInit, "host", SHOP))
+events.test_start.add_listener(lambda **_: setattr(ByTestStart, "host", ByTestStart.host or SHOP))
+
+if __name__ == "__main__":
+    class Ours(dkv.KvUser):
+        @task
+        def write(self):
+            self.set()
+            raise StopUser
+
+    for user in (ByInit, ByTestStart, Empty, ByConstructor, Hostless, Ours):
+        run_single_user(user)
+"""
+
+
+@pytest.mark.parametrize(
+    "command", [(*LOCUST, "--headless", "-u5", "-r5"), (sys.executable, "locustfile.py")], ids=["locust", "single user"]
+)
+def test_only_a_user_without_any_host_gets_the_clusters(
+    shop: Shop, one_node: Testbed, tmp_path: Path, command: tuple[str, ...]
+) -> None:
+    (tmp_path / "locustfile.py").write_text(HOSTS + AFTER % "not env.runner.user_count")
+    code, out = run(tmp_path, *command, SHOP=f"http://{shop.address}", DKV_NODES=one_node.addresses[0])
+    assert (code, "the node is leader" in out) == (0, True), out
+    assert {*shop.asked} == {"/ByInit", "/ByTestStart", "/Empty", "/ByConstructor"}, out
+    assert ("kv:set" in out) is ("locustfile.py" in command), out
+
+
 def test_a_ramp_resets_only_while_it_rises(shop: Shop, tmp_path: Path) -> None:
     (tmp_path / "locustfile.py").write_text(USERS)
     flags = f"Failing --headless --only-summary -H http://{shop.address} --reset-stats --dkv-ramp 1ms:3,3s:3,2s:0"
@@ -245,13 +373,6 @@ def test_another_kind_of_user_is_silent_only_within_a_task(
     flags = f"-H {shop.address} {with_event(one_node, 0.5)} --dkv-require failures=0,stall<1s"
     _, out = locust(tmp_path, f"Finisher {user}", flags)
     assert re.search(rf"requirement held: failures=0.*requirement MISSED: stall<1s \({told} in", out, re.S), out
-
-
-@WORKERS
-def test_a_user_with_its_own_client_needs_neither_host_nor_cluster(tmp_path: Path, workers: str) -> None:
-    code, out = locust(tmp_path, "Local", f"--dkv-require local.failures=0 {workers}", "env.dkv.latencies.successes()")
-    assert (code, "requirement held: local.failures=0" in out) == (0, True), out
-    assert "dkv: no cluster, " in out
 
 
 def test_users_that_stop_before_the_event_are_the_reason(shop: Shop, one_node: Testbed, tmp_path: Path) -> None:

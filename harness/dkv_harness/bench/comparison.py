@@ -26,7 +26,7 @@ from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.bench.whole_runs import Failures
 from dkv_harness.measures import statistics, wording
-from dkv_harness.measures.measurements import HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
+from dkv_harness.measures.measurements import DEFINITIONS, HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
@@ -62,6 +62,7 @@ class Change(StrEnum):
     SLOWER = "slower"
     SAME = "no difference seen"
     FEW = "too few rounds"
+    REDEFINED = "not judged"
 
 
 BETTER_WORSE = {True: (Change.FASTER, Change.SLOWER), False: (Change.SLOWER, Change.FASTER)}
@@ -134,6 +135,10 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     events |= {row.what for row in rows if row.what.startswith(EVENT)}
     if unjudged := {row.what: None for row in rows if row.what in events and row.verdict is Change.FEW}:
         return f"measured too seldom in one of the runs, or under other conditions: {'; '.join(unjudged)}"
+    if redefined := {row.unit if row.what in events else row.what for row in rows if row.verdict is Change.REDEFINED}:
+        return (
+            f"the runs' versions of dkv define these differently: {', '.join(sorted(redefined))}. Repeat the older run"
+        )
     return "" if _have_alike_limits(a, b) is not False else "the searches for the limit differ, or one did not end"
 
 
@@ -202,8 +207,15 @@ def _limits(a: Recording, b: Recording) -> Iterator[ComparedRow]:
     if (before := _limit(a)) and (after := _limit(b)) and _have_alike_limits(a, b):
         ratio = statistics.ratio(after.value, before.value)
         verdict = Change.FASTER if ratio > LIMIT_GAP else Change.SLOWER if ratio < 1 / LIMIT_GAP else Change.SAME
+        if _is_redefined(HIGHEST_RATE, [a.manifest, b.manifest]):
+            verdict = Change.REDEFINED
         what = figure_label(FigureKey(before.name, before.nodes, before.keys, before.unit))
         yield ComparedRow(what, before.system, "/s", before.value, after.value, NO_INTERVAL, "", None, None, verdict)
+
+
+def _is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
+    """Whether these manifests, or these rows of events, have a figure by different definitions."""
+    return len({record.get(DEFINITIONS, {}).get(figure, 1) for record in records}) > 1
 
 
 Systems = Mapping[str, Sequence[Sample]]
@@ -271,7 +283,9 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
             yield ComparedRow(what, system, unit, before or 0, after or 0, NO_INTERVAL, "", None, None, Change.FEW)
             return
         less, verdict = min(before, after), Change.SAME
-        if max(before, after) > max(EVENT_FACTOR * less, less + margin) and not _is_chance(figure, system, a, b):
+        if _is_redefined(figure, [cost for table, number in (a, b) for cost in table.costs(number, system)]):
+            verdict = Change.REDEFINED
+        elif max(before, after) > max(EVENT_FACTOR * less, less + margin) and not _is_chance(figure, system, a, b):
             verdict = Change.SLOWER if after > before else Change.FASTER
         if before or after:
             yield ComparedRow(what, system, unit, before, after, NO_INTERVAL, "", None, None, verdict)

@@ -15,7 +15,7 @@ from functools import partial
 from itertools import accumulate
 from typing import NamedTuple
 
-from dkv_harness.measures import statistics
+from dkv_harness.measures import percentiles, statistics
 from dkv_harness.measures.measurements import Sample
 
 PERCENTILES = {50: 1.0, 99: 10.0, 99.9: 100.0}
@@ -82,7 +82,7 @@ def rate(stretches: Sequence[Stretch]) -> float:
 
 def percentile_ms(per_cent: float, stretches: Sequence[Stretch]) -> float:
     """Return a latency percentile of all stretches together. Failures rank slowest, so the result may be infinite."""
-    rank = max(1, math.ceil(round(_ended([each.sample for each in stretches]) * per_cent / 100, 6)))
+    rank = percentiles.rank(_ended([each.sample for each in stretches]), per_cent)
     times = range(max((each.micros[-1] + 1 for each in stretches if each.micros), default=0))
     micros = bisect_left(times, rank, key=lambda micros: sum(each.within(micros) for each in stretches))
     return micros / statistics.US_PER_MS if micros in times else math.inf

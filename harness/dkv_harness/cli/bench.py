@@ -156,9 +156,35 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
     """Print the path of the users for Locust.
 
     They load the nodes of --host, else the cluster that `up` started, else the nodes of DKV_NODES, else at a terminal
-    a temporary cluster. Locust's own --help does not list their flags: --dkv-rate, --dkv-require, --dkv-find-limit,
-    --dkv-step-time, --dkv-workload, --dkv-out, --dkv-nodes, --dkv-run-dir, --dkv-system, --dkv-ramp, --dkv-keys,
-    --dkv-zipf, --dkv-value-size, --dkv-level, --dkv-think-time, --dkv-timeout, --dkv-events.
+    a temporary cluster. Give these flags to `locust`:
+
+    \b
+    The load:
+      --dkv-rate N          requests a second, or a ramp: 30s:1000,1m:1000
+      --dkv-ramp STAGES     users over time, in place of -u: 30s:100,10s:0
+      --dkv-think-time T    a user's pause, without a rate (20ms)
+      --dkv-workload W      a workload of YCSB, a to f, in place of the tasks
+      --dkv-keys N          the number of keys (10000)
+      --dkv-zipf S          the skew of the keys; 0 draws all alike (0.99)
+      --dkv-value-size N    the bytes of a value (100; with YCSB 1000)
+      --dkv-level L         of reads: linearizable, weak, none or strong
+      --dkv-client C        Client or AsyncClient, which retry, or raw
+      --dkv-timeout T       how long a user waits for an answer (5s)
+
+    \b
+    The test:
+      --dkv-events LIST     break the cluster: 'kill leader; start all', churn
+      --dkv-event-time T    how long each event is measured (4s)
+      --dkv-require TERMS   fail unless these hold: 'p99<20ms,stall<1s'
+      --dkv-find-limit      raise the rate until the requirement is missed
+      --dkv-step-time T     how long the search stays at each rate (5s)
+      --dkv-out DIR         keep all figures and plots, also for `compare`
+
+    \b
+    The cluster:
+      --dkv-run-dir DIR     the directory of `up` ($DKV_RUN_DIR, else .dkv)
+      --dkv-nodes N         start so many temporary nodes, if none run
+      --dkv-system NAME     load another store, such as etcd
 
     \b
     Examples:

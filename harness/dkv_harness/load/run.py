@@ -13,16 +13,17 @@ from gevent import GreenletExit, get_hub, sleep, spawn
 from locust.argument_parser import DEFAULT_CONFIG_FILES
 from locust.runners import STATE_INIT, LocalRunner, MasterRunner, WorkerRunner
 
-from dkv_harness.load.clients.targets import NoCluster
-from dkv_harness.load.measurements import calls, quick_stop, raised, streams
+from dkv_harness.load.clients.targets import NoCluster, NoneNamed
+from dkv_harness.load.measurements.calls import speaks_http
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.pacing import choices
-from dkv_harness.load.pacing.pacer import skip_needless_sleeps
 from dkv_harness.load.pages import page
+from dkv_harness.load.patches import http_clients, listeners, parts, runners, user_classes
+from dkv_harness.load.patches.exits import Exits
+from dkv_harness.load.patches.raised import DEFECT, RAISED
 from dkv_harness.load.roles.coordinating import LocalRun, MasterRun
-from dkv_harness.load.roles.exits import Exits
 from dkv_harness.load.roles.run_state import Run
-from dkv_harness.load.roles.sending import SendingRun, WorkerRun
+from dkv_harness.load.roles.sending import SendingRun, SingleRun, WorkerRun
 from dkv_harness.load.roles.workers import end_forked_workers_at_exit, hear_briefings
 from dkv_harness.masking import masked
 
@@ -31,23 +32,30 @@ events: Any = locust.events
 SEED = 1
 CONNECT_S = 1.0
 """How long a master that refuses its flags waits for workers, to tell them to quit. They dial ten times a second."""
+_without_runner: list[Any] = []
+"""The environment of ``run_single_user``. It gets a ``Run`` only if its user needs the cluster."""
 
 
-def attach(environment: Any, *, waits: bool = False) -> Run:
-    """Create ``environment.dkv``, and register it with Locust's hooks. The environment must have a runner.
+def attach(environment: Any, *, waits: bool = False, may_get_host: bool = False) -> Run:
+    """Create ``environment.dkv``, and register it with Locust's hooks.
 
     Raises NoCluster and ValueError. If ``waits`` is true, a missing cluster is no error: the web UI can name one later.
+    With ``may_get_host``, a listener of the locustfile can.
     """
     if isinstance(environment.runner, WorkerRunner):
         run: Run = WorkerRun(environment)
+    elif environment.runner is None:
+        run = SingleRun(environment)
+        run.prepare()
     else:
         run = leading = (MasterRun if isinstance(environment.runner, MasterRunner) else LocalRun)(environment)
         try:
-            leading.prepare(may_start=not waits)
+            leading.prepare(may_start=not waits, may_get_host=may_get_host)
         except NoCluster as error:
-            if not waits:
+            if waits:
+                leading.say(f"dkv: no cluster yet; the page's Host field can name one ({masked(str(error))})")
+            elif not (may_get_host and isinstance(error, NoneNamed)):
                 raise
-            leading.say(f"dkv: no cluster yet; the page's Host field can name one ({masked(str(error))})")
     environment.dkv = run
     run.listen(environment.events)
     return run
@@ -65,7 +73,20 @@ def run_of(environment: Any) -> SendingRun:
     return run
 
 
+def _give_host(user: Any) -> None:
+    environment = user.environment
+    if getattr(user, "host", "") is not None:
+        return
+    if environment in _without_runner and speaks_http(type(user)):
+        run_of(environment)
+    if isinstance(run := getattr(environment, "dkv", None), Run):
+        run.cluster.give_host(user)
+
+
 def _init(environment: Any, **_: Any) -> None:
+    if environment.runner is None:
+        _without_runner.append(environment)
+        return
     options, runner = flags.completed(environment.parsed_options), environment.runner
     try:
         (_init_worker if isinstance(runner, WorkerRunner) else _init_leading)(environment, options)
@@ -98,7 +119,7 @@ def _init_leading(environment: Any, options: Any) -> None:
                 logging.getLogger(__name__).warning("dkv: %s", sentence)
     choices.follow_ramp(environment, options)
     if isinstance(environment.runner, LocalRunner):
-        choices.hold_shape_at_start(environment.runner)
+        runners.hold_shape_at_start(environment.runner)
     choices.drop_unnamed_users(environment, options)
     choices.drop_idle_users(environment, options)
     choices.propose_users(environment, options)
@@ -108,16 +129,17 @@ def _init_leading(environment: Any, options: Any) -> None:
         locust.stats.console_logger.disabled = True
     if warning := page.exposure(environment.web_ui):
         logging.getLogger(__name__).warning("dkv: %s", warning)
-    attach(environment, waits=environment.web_ui is not None and not getattr(options, "autostart", False))
+    waits = environment.web_ui is not None and not getattr(options, "autostart", False)
+    may_get_host = listeners.has_others(environment.events.init, environment.events.test_start)
+    attach(environment, waits=waits, may_get_host=may_get_host)
 
 
 @cache
 def install() -> None:
     """Register dkv's flags and listeners with Locust, once. Every locustfile calls this, so that each works alone."""
+    parts.exit_without(parts.missing())
     events.init_command_line_parser.add_listener(flags.add_flags)
-    events.init.add_listener(_init)
-    calls.install(streams.follow)
-    raised.install()
-    quick_stop.install()
-    skip_needless_sleeps()
-    hear_briefings()
+    events.init.add_listener(RAISED.guarded(_init, then=lambda: sys.exit(f"dkv: {DEFECT}")))
+    http_clients.install()
+    user_classes.install(_give_host)
+    runners.install(hear_briefings)

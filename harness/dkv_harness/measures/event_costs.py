@@ -11,31 +11,28 @@ from __future__ import annotations
 
 import math
 import textwrap
-from array import array
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, replace
 from operator import attrgetter
-from typing import Any, NamedTuple
+from typing import Any
 
 from dkv.notation import counted
 from dkv_harness import node_names
 from dkv_harness.cluster.flood import Tally
-from dkv_harness.measures import wording
-from dkv_harness.measures.measurements import EventList, EventRow
-from dkv_harness.report.statistics import percentile
+from dkv_harness.measures import recovery, stalls, wording
+from dkv_harness.measures.measurements import DEFINITIONS, EventList, EventRow
+from dkv_harness.measures.percentiles import percentile
+from dkv_harness.measures.request_log import UNNAMED, Request, Route, title_of
 from dkv_harness.terminal import clean, table
 
 SLOW_S = 0.05
 """A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
-SLICE_S, DISTURBED_SHARE, USUAL_FACTOR = 0.25, 0.1, 2.0
-"""To find when latency recovers, a window is cut into slices of SLICE_S. A request is late if it fails or takes more
-than USUAL_FACTOR times the quiet window's p99; without an event, under 1 % are. A slice is disturbed if at least two,
-and more than DISTURBED_SHARE, of its requests are late.
-"""
-END_S = 1.0
-"""Latency never recovered if a window's last slice is disturbed, and so are its last END_S seconds as a whole."""
+USUAL_FACTOR = 2.0
+"""A request is late if it takes over USUAL_FACTOR times the quiet window's p99; without an event, under 1 % do."""
+DISTURBED_SHARE = 0.1
+"""Latency is normal while at most this share of the requests fail or are late."""
 HELD_SHARE_MAX = 0.5
 """The greatest share of a window's requests whose delay by the load generator is left out. Beyond it too few are left
 to show a stall, so all latencies count in full.
@@ -46,68 +43,6 @@ COLUMNS_MAX, TITLE_MAX = 120, 32
 """The widths in a terminal of a row and of its title. A remark has what is cut off."""
 WARM_UP, REST = "warm-up", "rest"
 """The rows of the requests before the quiet window, and of all others that are in no window, as after the last."""
-
-
-class Request(NamedTuple):
-    """One read or write. ``began_s`` is its scheduled start; ``code`` is its error code, or "" if it succeeded."""
-
-    began_s: float
-    took_s: float
-    is_write: bool
-    code: str
-    held_s: float = 0.0
-    """The part of ``took_s`` for which the load generator stood still or caught up, and not the system."""
-    is_open: bool = False
-    """Whether it had not ended when the test did. ``took_s`` is then its age."""
-
-
-class RequestLog:
-    """Every read and write of a test, in the order in which they were added.
-
-    The numbers are stored in an array. With one object per request, garbage collection would stall the load generator.
-    """
-
-    def __init__(self) -> None:
-        self._numbers = array("d")
-        """Four numbers per request: its start, its duration, 1 if it is a write, and ``held_s``."""
-        self._codes: list[str] = []
-
-    def __len__(self) -> int:
-        return len(self._codes)
-
-    def note(self, began_s: float, took_s: float, is_write: bool, code: str, held_s: float = 0.0) -> None:
-        """Add a request that has ended; the arguments are the fields of ``Request``."""
-        self._numbers.extend((began_s, took_s, is_write, held_s))
-        self._codes.append(code)
-
-    def take(self) -> Sequence[Any]:
-        """Empty the log, and return its requests as plain values that another log's ``add`` accepts."""
-        taken = list(self._numbers), self._codes
-        self._numbers, self._codes = array("d"), []
-        return taken
-
-    def add(self, taken: Sequence[Any]) -> None:
-        """Append the requests that ``take`` returned in another process."""
-        self._numbers.extend(taken[0])
-        self._codes += taken[1]
-
-    def ended_between(self, from_s: float, to_s: float) -> list[Request]:
-        """Return the requests that ended between ``from_s`` and ``to_s``.
-
-        The binary search assumes that the log is ordered by end time. Other processes' requests are appended with a
-        delay, so the bounds may be off by that delay.
-        """
-        numbers, indexes = self._numbers, range(len(self))
-        first, end = (
-            bisect_left(indexes, s, key=lambda i: numbers[4 * i] + numbers[4 * i + 1]) for s in (from_s, to_s)
-        )
-        return self.requests(first, end)
-
-    def requests(self, first: int = 0, end: int | None = None) -> list[Request]:
-        """Return the requests in the slice ``[first:end]`` of the log; by default all of them."""
-        numbers = self._numbers[4 * first : None if end is None else 4 * end]
-        codes = self._codes[first:end]
-        return [*map(Request, numbers[::4], numbers[1::4], map(bool, numbers[2::4]), codes, numbers[3::4])]
 
 
 @dataclass(slots=True)
@@ -145,12 +80,12 @@ class EventWindow:
 
 @dataclass(frozen=True, slots=True)
 class KindCost:
-    """The results for one kind of request (writes or reads) in one window. Percentiles leave failures out."""
+    """The results for one kind of request (writes or reads) in one window."""
 
     requests: int
     failed: int
     stall_ms: float
-    """The longest time that a user went without a successful result; see ``_stalls_s``."""
+    """The longest time that a user went without a successful result; see ``stalls``."""
     slow_per_cent: float
     p50_ms: float | None
     p99_ms: float | None
@@ -184,6 +119,15 @@ class Cost:
     """The rows WARM_UP and REST, if they have requests. The quiet row holds them, since they have no numbers."""
     waiting_ms: Mapping[bool, float] = field(default_factory=dict)
     """For writes (True) and reads: this window's longest wait that never ended, or that was a stream's pause."""
+    stalls_ms: Mapping[Route, float] = field(default_factory=dict)
+    """The longest stall of each route."""
+    answered_p99_ms: float | None = None
+    """The p99 of the successes alone. That of the quiet window says what is normal, which a timeout never is."""
+
+    @property
+    def stalled(self) -> str:
+        """The name with the longest stall; "" if the requests have no names."""
+        return title_of(max(self.stalls_ms, key=self.stalls_ms.__getitem__, default=UNNAMED), self.stalls_ms)
 
     @property
     def command(self) -> str:
@@ -214,8 +158,9 @@ def _longest(*times_ms: float | None) -> float | None:
 def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Cost | None = None) -> list[Cost]:
     """Compute a table row for each window. The baseline is the row ``quiet``, or by default the first window's row."""
     ordered = sorted(requests)
-    stalls_s, rows = _stalls_s(ordered), list[Cost]()
-    ended_s = sorted(each.began_s + each.took_s for each in ordered if not each.code and not each.is_open)
+    stalls_s = stalls.stalls_s(ordered)
+    rows: list[Cost] = []
+    ended_s = sorted(each.ended_s for each in ordered if each.has_succeeded)
     for window in windows:
         if window.left_out:
             rows.append(Cost(window))
@@ -243,7 +188,9 @@ def with_outside(rows: Sequence[Cost], requests: Sequence[Request]) -> list[Cost
     for name, from_s, to_s in ((WARM_UP, -math.inf, rows[0].window.from_s), *spans):
         first, end = bisect_left(begins_s, from_s), bisect_left(begins_s, to_s)
         names[first:end] = [name] * (end - first)
-    stalls_s, ended_s, outside = _stalls_s(ordered), max(each.began_s + each.took_s for each in ordered), {}
+    stalls_s = stalls.stalls_s(ordered)
+    ended_s = max(each.ended_s for each in ordered)
+    outside = {}
     for name in (WARM_UP, REST):
         if own := [index for index, each in enumerate(names) if each == name]:
             own_s = [min(stalls_s[index], ended_s - begins_s[index]) for index in own]
@@ -271,8 +218,11 @@ def _cost(
         return None if stall_s is None else _kind_cost(window, those, stall_s, usual)
 
     from_s = recovery_ms = None
-    if own and quiet and quiet.p99_ms:
-        from_s, recovery_ms = _disturbance(own, window, USUAL_FACTOR * quiet.p99_ms / 1e3, DISTURBED_SHARE)
+    if own and quiet and quiet.answered_p99_ms:
+        from_s, recovery_ms = _recovery(own, window, USUAL_FACTOR * quiet.answered_p99_ms / 1e3, DISTURBED_SHARE)
+    stalls_ms: dict[Route, float] = {}
+    for each, stall_s in zip(own, stalls_s, strict=True):
+        stalls_ms[each.route] = max(stall_s * 1e3, stalls_ms.get(each.route, 0))
     return Cost(
         window,
         writes=kind(True, quiet.writes if quiet else None),
@@ -285,6 +235,8 @@ def _cost(
         failures=Counter(each.code for each in own if each.code),
         error=window.flood_trouble,
         held=held,
+        stalls_ms=stalls_ms,
+        answered_p99_ms=_percentile_ms([each for each in own if each.has_succeeded], 99),
     )
 
 
@@ -298,28 +250,17 @@ def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usua
         p50_ms=_percentile_ms(own, 50),
         p99_ms=_percentile_ms(own, 99),
         end_p50_ms=_percentile_ms(own[len(own) * 2 // 3 :], 50),
-        median_recovery_ms=_disturbance(own, window, limit_s, 0.5)[1] if limit_s else None,
+        median_recovery_ms=_recovery(own, window, limit_s, 0.5)[1] if limit_s else None,
     )
 
 
 def _percentile_ms(requests: Sequence[Request], per_cent: float) -> float | None:
-    took_s = sorted(each.took_s for each in requests if each.took_s and (each.is_open or not each.code))
-    return percentile(took_s, per_cent / 100) * 1e3 if took_s else None
-
-
-def _stalls_s(ordered: Sequence[Request]) -> list[float]:
-    """Return, for each request, how many seconds its user went without a successful result.
-
-    For a success that is its latency. For a failure it lasts until a request of the same kind (read or write) succeeds
-    that began no earlier. So a cluster that refuses requests quickly does not look better than one that makes them
-    wait. For an open request it is the age.
-    """
-    served_s, stalls_s = {True: math.inf, False: math.inf}, []
-    for began_s, took_s, is_write, code, _, is_open in reversed(ordered):
-        if not code and not is_open:
-            served_s[is_write] = min(served_s[is_write], began_s + took_s)
-        stalls_s.append(max(took_s, served_s[is_write] - began_s) if code and not is_open else took_s)
-    return stalls_s[::-1]
+    """Return a percentile. If no request was answered, return the age of the oldest that has failed by hanging."""
+    answers = Counter(each.took_s for each in requests if each.took_s and each.has_succeeded)
+    waits = Counter(each.took_s for each in requests if not each.has_succeeded)
+    if took_s := percentile(per_cent, answers, waits):
+        return took_s * 1e3
+    return max((each.took_s * 1e3 for each in requests if each.is_open and each.code), default=None)
 
 
 def _beyond(requests: Sequence[Request], limit_s: float) -> int:
@@ -327,37 +268,27 @@ def _beyond(requests: Sequence[Request], limit_s: float) -> int:
     return sum(bool(each.code) or each.took_s > limit_s for each in requests)
 
 
-def _disturbance(
-    own: Sequence[Request], window: EventWindow, limit_s: float, share: float
-) -> tuple[float | None, float]:
-    """Return when the disturbance began, and the recovery time in ms, given the window's requests ``own``.
-
-    A request is late if it failed or took longer than ``limit_s``. A slice is disturbed if at least two, and more than
-    ``share``, of its requests are late; slices are counted back from the last request. The disturbance begins with the
-    first late request of a disturbed slice, and the recovery time runs from the event to the start of the last one.
-
-    Return (None, 0) if no slice is disturbed. The recovery time is infinite if the window ends disturbed (see END_S).
-    """
-
-    def is_disturbed(requests: Sequence[Request]) -> bool:
-        return _beyond(requests, limit_s) > max(1, share * len(requests))
-
-    slices: dict[int, list[Request]] = {}
-    for each in own:
-        slices.setdefault(int((own[-1].began_s - each.began_s) / SLICE_S), []).append(each)
-    late = [each for those in slices.values() if is_disturbed(those) for each in those if _beyond([each], limit_s)]
-    if not late:
-        return None, 0.0
-    if is_disturbed(slices[0]) and is_disturbed([each for each in own if own[-1].began_s - each.began_s < END_S]):
-        return late[0].began_s, math.inf
-    return late[0].began_s, max(0.0, (late[-1].began_s - window.at_s) * 1e3)
+def _recovery(own: Sequence[Request], window: EventWindow, limit_s: float, share: float) -> tuple[float | None, float]:
+    """Return when the window's disturbance began, if it has one, and the ms from the command until its end."""
+    found = recovery.disturbance(own, window.to_s or math.inf, limit_s, share)
+    return (found.from_s, max(0.0, found.to_s - window.at_s) * 1e3) if found else (None, 0.0)
 
 
 HEAD = (
-    ("", "", "", "stall", "", "slow %", "", "", "", "", ""),
-    ("", "event", "at", "writes", "reads", "writes", "reads", "p99", "per s", "recovery", "failures"),
+    ("", "", "", "stall", "", "slow %", "", "", "", "", "", "longest"),
+    ("", "event", "at", "writes", "reads", "writes", "reads", "p99", "per s", "recovery", "failures", "stall"),
 )
-TITLES = ("", "event", "at", "write stall", "read stall", "slow writes %", "slow reads %", *HEAD[1][-4:])
+TITLES = (
+    "",
+    "event",
+    "at",
+    "write stall",
+    "read stall",
+    "slow writes %",
+    "slow reads %",
+    *HEAD[1][-5:-1],
+    "longest stall",
+)
 """The columns of HEAD with one-line titles, for the HTML table."""
 LEGEND = f"stall: longest wait; slow: failed or over {SLOW_S * 1e3:g} ms; recovery: time until latency is normal again"
 
@@ -372,19 +303,44 @@ def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
 
 def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
     """Yield the lines of the table, followed by its legend and the ``remarks``. Times count from ``zero_s``."""
-    shown, cut_off = list[Sequence[str]](HEAD), []
-    for number, row in numbered(rows):
-        label, title, *figures, failures = cells(number, row, zero_s)
-        if len(title) > TITLE_MAX:
-            cut_off.append(f"event {number} is {title}")
-            title = f"{title[: TITLE_MAX - 1]}…"
-        if failures:
-            cut_off.append(f"failures in {_called(number, row)}: {failures}")
-        shown.append((label, title, *figures, f"{row.failures.total():,}" if failures else ""))
-    yield from table(shown)
+    yield from grid(rows, zero_s)
     yield LEGEND
-    for remark in (*cut_off, *remarks(rows)):
-        yield from textwrap.wrap(clean(remark), COLUMNS_MAX, subsequent_indent="  ")
+    yield from wrapped([*cut_off(rows), *remarks(rows)])
+
+
+def grid(rows: Sequence[Cost], zero_s: float) -> list[str]:
+    """Return the lines of HEAD, and one for each of the ``numbered`` rows. Only names need the last column."""
+    shown = list[Sequence[str]](HEAD)
+    for number, row in numbered(rows):
+        label, title, *figures, failures, stalled = cells(number, row, zero_s)
+        failed = f"{row.failures.total():,}" if failures else ""
+        shown.append((label, _shortened(title, TITLE_MAX), *figures, failed, clean(stalled)))
+    if not any(row.stalled for row in rows):
+        shown = [each[:-1] for each in shown]
+    return [_shortened(line, COLUMNS_MAX) for line in table(shown)]
+
+
+def _shortened(text: str, length: int) -> str:
+    return text if len(text) <= length else f"{text[: length - 1]}…"
+
+
+def cut_off(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence for what has no room in the ``grid``: long titles, and the codes of failures."""
+    for number, row in numbered(rows):
+        if len(row.window.title) > TITLE_MAX:
+            yield f"event {number} is {row.window.title}"
+        if row.failures:
+            yield f"failures in {_called(number, row)}: {_codes(row)}"
+
+
+def wrapped(sentences: Iterable[str]) -> Iterator[str]:
+    """Yield the lines of these sentences in a terminal."""
+    for sentence in sentences:
+        yield from textwrap.wrap(clean(sentence), COLUMNS_MAX, subsequent_indent="  ")
+
+
+def _codes(row: Cost) -> str:
+    return ", ".join(f"{count:,} {code}" for code, count in row.failures.most_common())
 
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
@@ -402,8 +358,9 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
         else:
             excused += row.held
     if overloaded:
-        yield f"WARNING: the load generator delayed most requests, and these rows contain that: {', '.join(overloaded)}"
-    if excused:
+        others = "; only the other rows leave its delay out" if excused else ", and that delay is not left out"
+        yield f"WARNING: the load generator delayed most requests in {', '.join(overloaded)}{others}"
+    elif excused:
         yield f"the load generator itself delayed {counted(excused, 'request')}; the rows leave that delay out"
 
 
@@ -429,7 +386,8 @@ def cells(number: int, row: Cost, zero_s: float) -> tuple[str, ...]:
         shown(row.p99_ms, wording.duration),
         shown(row.rate_per_s, wording.number),
         "never" if row.recovery_ms == math.inf else recovery,
-        ", ".join(f"{count:,} {code}" for code, count in row.failures.most_common()),
+        _codes(row),
+        row.stalled,
     )
 
 
@@ -454,6 +412,9 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         "nodes": window.nodes,
         **plain({name: at_s - zero_s if at_s else None for name, at_s in times_s.items()}),
         **plain({name: getattr(row, name) for name in names}),
+        "stalled": row.stalled,
+        "stalls_ms": plain({f"{method} {name}": ms for (name, method), ms in row.stalls_ms.items() if name}),
+        DEFINITIONS: {"recovery_ms": 2, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1},
         "delayed_by_generator": row.held,
         "failures": dict(row.failures),
         "writes": row.writes and plain(asdict(row.writes)),

@@ -17,6 +17,10 @@ import msgspec
 
 HIGHEST_RATE = "highest-rate"
 """The name of the figure that ``--dkv-find-limit`` records. It has a ``note`` if the search was cut short."""
+DEFINITIONS = "definitions"
+"""The field of a manifest or an event's row that numbers the definitions of its figures; one that is not named has the
+number 1. Raise a figure's number when its meaning changes, since ``compare`` judges only figures of equal numbers.
+"""
 LIMIT_GAP = 1.15
 """The search for the highest rate ends when the lowest failing rate is at most LIMIT_GAP times the highest passing one.
 Repeated runs differ by that much anyway.

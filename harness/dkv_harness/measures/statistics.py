@@ -15,6 +15,7 @@ from random import Random
 from statistics import median
 from typing import Any, TypeVar
 
+from dkv_harness.measures import percentiles
 from dkv_harness.measures.measurements import Cell, Figure, Sample
 from dkv_harness.report.statistics import percentile
 
@@ -313,4 +314,4 @@ def counts_of(encoded: str) -> Counter[int]:
 
 def p99_ms(counts: Mapping[int, int]) -> float:
     """Return the p99 in ms of ``counts``, which maps a latency in µs to a number of operations; 0 if it is empty."""
-    return float(histogram(counts).get_value_at_percentile(99)) / US_PER_MS
+    return (percentiles.percentile(99, counts) or 0) / US_PER_MS

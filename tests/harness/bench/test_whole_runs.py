@@ -84,6 +84,7 @@ def limit(value: float, note: str = "") -> tuple[Figure, ...]:
         (limit(0), {}, 1),
         (limit(500, "the test ended before the search did"), {}, 2),
         (limit(500), {"load": {"require": "p99<1ms"}}, 2),
+        (limit(500), {"definitions": {HIGHEST_RATE: 2}}, 2),
         ((), {}, 0),
     ],
 )
@@ -139,3 +140,12 @@ def killed(
 def test_each_event_of_a_load_test_is_judged(after: Recording, worse: list[str], code: int) -> None:
     found = compare(killed([5], 0.04), after, Random(1))
     assert ([row.unit for row in found.rows if row.is_regression], found.exit_code) == (worse, code), text(found)
+
+
+def test_a_figure_is_not_judged_across_a_change_of_its_definition() -> None:
+    older = killed([5], 0.04)
+    for row in older.events:
+        del row.cost["definitions"]
+    found = compare(older, killed(range(300), 0.02), Random(1))
+    assert ([row.unit for row in found.rows if row.verdict == "not judged"], found.exit_code) == (["ms to recover"], 2)
+    assert compare(older, killed(range(100), 0.06), Random(1)).exit_code == 1, "the share of slow requests is judged"

@@ -15,15 +15,8 @@ from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
-from dkv_harness.measures.event_costs import (
-    Cost,
-    EventWindow,
-    Request,
-    RequestLog,
-    costs,
-    lines,
-    numbered,
-)
+from dkv_harness.measures.event_costs import Cost, EventWindow, costs, lines, numbered
+from dkv_harness.measures.request_log import Request, RequestLog
 
 from tests.loadtests.ledgers import ledger_of
 

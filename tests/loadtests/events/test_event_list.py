@@ -72,7 +72,7 @@ def test_a_node_must_be_there_or_have_been_added() -> None:
         {"dkv_require": "2.stall<1s"},
         {"dkv_require": "1.stall<1s", "dkv_events": ""},
         {"dkv_require": "events.p50<1s"},
-        {"dkv_require": "get.stall<1s"},
+        {"dkv_require": "get.recovery<1s"},
         {"dkv_require": "slow<5"},
     ],
 )

@@ -2,7 +2,7 @@
 
 import pytest
 from dkv_harness.load.events.quiet import is_strained
-from dkv_harness.measures.event_costs import Request
+from dkv_harness.measures.request_log import Request
 
 
 @pytest.mark.parametrize(("slow", "core_share", "wanted"), [(5, 0.5, False), (50, 0.5, True), (0, 0.9, True)])

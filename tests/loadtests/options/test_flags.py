@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import argparse
+import re
 from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from dkv_harness.cli.bench import loadtests
 from dkv_harness.load.options.flags import Plan, add_flags, completed, plan_of
 from dkv_harness.load.pages.page import exposure, forbidden
 from dkv_harness.workloads.ycsb import WORKLOADS
@@ -104,3 +106,8 @@ def test_a_page_that_others_can_reach_without_a_login_says_so(host: str) -> None
     is_open = host not in LOOPBACK
     assert exposure(SimpleNamespace(host=host, web_login=False)).endswith("use --web-host 127.0.0.1") is is_open
     assert exposure(SimpleNamespace(host=host, web_login=True)) == exposure(None) == ""
+
+
+def test_the_help_of_loadtests_explains_each_flag() -> None:
+    explained = re.findall(r"^ +--(dkv[a-z-]+)(?: [A-Z]+)?  +\w+ \w+", loadtests.help, re.MULTILINE)
+    assert sorted(explained) == sorted(name.replace("_", "-") for name in vars(completed(None)))

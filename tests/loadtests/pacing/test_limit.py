@@ -9,6 +9,7 @@ from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
+from dkv_harness.load.verdict import screen
 
 from tests.loadtests.ledgers import verdict_of
 
@@ -74,3 +75,26 @@ def test_it_says_if_the_generator_was_the_limit(cpu_s: float, late_s: float, is_
     steps[-1].window.cpu_s["worker"] = cpu_s
     steps[-1].window.sent(late_s)
     assert any("load generator" in line for line in limit.conclusion(steps)) is is_ours
+
+
+@pytest.mark.parametrize(
+    ("required", "failed", "held"),
+    [
+        ("p99<20ms", 1, True),
+        ("p99<20ms", 3, False),
+        ("p99<20ms", 1_000, False),
+        ("get.failures=0", 1_000, False),
+        ("set.failures<=100%", 1_000, True),
+        ("failures<40%", 1_000, True),
+    ],
+)
+def test_a_step_allows_a_thousandth_of_the_failures_that_no_term_counts(required: str, failed: int, held: bool) -> None:
+    window = second(2_000, 1_000)
+    window.latencies.add({"failures": [("kv:set", "", [("STORE_FULL", failed)])]})
+    assert (not limit.judged(2_000 + failed, window, parse_requirement(required)).missed) is held
+
+
+def test_the_steps_are_kept_but_not_printed_again() -> None:
+    verdict = verdict_of(Plan(500, TERMS, finds_limit=True), Window(0), steps=searched(2_600))
+    assert limit.HEAD in verdict.figures("", ())
+    assert limit.HEAD not in screen.fitted(verdict.ranked_figures("", ()), 99, is_kept=True)

@@ -27,7 +27,7 @@ from dkv_harness.bench.openloop import PeriodicTimer
 from dkv_harness.bench.traffic import key
 from dkv_harness.cluster.child_process import ChildProcess, Parent
 from dkv_harness.generators import dialects
-from dkv_harness.measures.event_costs import Request, RequestLog
+from dkv_harness.measures.request_log import Request, RequestLog
 from dkv_harness.system import NotApplied, Unknown, Version
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Connection, Node

@@ -24,14 +24,12 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
 from dkv_harness.load.clients.health import Health
 from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
-from dkv_harness.load.cluster import conditions
+from dkv_harness.load.cluster import conditions, traffic
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
-from dkv_harness.load.measurements.calls import speaks_http
 from dkv_harness.load.measurements.timeline import Poll, Usage
 from dkv_harness.load.options import flags
-from dkv_harness.load.pacing import choices
 
 FOLLOW_S = 1.0
 """The interval at which the cluster is asked for its members."""
@@ -68,7 +66,9 @@ class DkvCluster(UnderLoad):
             is_wanted = not self._for_application and (options.dkv_events or (may_start and _is_at_terminal()))
             if options.dkv_nodes or is_wanted:
                 target = self._started()
-            elif (self._for_application or self._needs_no_host()) and not options.dkv_events:
+            elif (
+                self._are_users_ordinary and not options.dkv_events and (self._for_application or not _is_at_terminal())
+            ):
                 target, self._for_application = targets.NO_NODES, True
             else:
                 raise
@@ -77,11 +77,6 @@ class DkvCluster(UnderLoad):
         self.description = target.for_workers(is_temporary=is_temporary)
         unused = " (--dkv-nodes starts none beside it)" if options.dkv_nodes and not is_temporary else ""
         return target.source + unused
-
-    def _needs_no_host(self) -> bool:
-        """Whether all users bring their own clients. At a terminal they get a temporary cluster all the same."""
-        users = self._environment.user_classes
-        return not any(choices.is_ours(user) or speaks_http(user) for user in users) and not _is_at_terminal()
 
     def _target_of(self, host: str) -> Target:
         """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
@@ -190,6 +185,13 @@ class DkvCluster(UnderLoad):
         if self.run_dir or not self.addresses:
             return super().usage()
         return conditions.used_by_metrics(self.addresses, self.access)
+
+    def served(self) -> dict[str, int]:
+        counts = {}
+        for address in self.addresses:
+            with suppress(OSError, HTTPException):
+                counts[address] = traffic.served_in(self.access.read(address, "/metrics", conditions.STATUS_S))
+        return {address: count for address, count in counts.items() if count is not None}
 
     def version(self) -> str:
         for address in self.addresses:

@@ -17,6 +17,7 @@ from dkv_harness.load.clients import records
 from dkv_harness.load.clients.targets import OPEN, NoCluster
 from dkv_harness.load.cluster import conditions
 from dkv_harness.load.cluster.event_process import EventProcess
+from dkv_harness.load.measurements.calls import speaks_http
 from dkv_harness.load.measurements.timeline import Condition, Poll, Usage
 from dkv_harness.load.pacing import choices
 from dkv_harness.systems.adapter import Node
@@ -40,9 +41,13 @@ class UnderLoad(ABC):
         self._host: str | None = None
         """Locust's ``host`` as ``aim`` has left it."""
         self._for_application = False
-        self._classes = {*environment.user_classes, *(environment.available_user_classes or {}).values()}
-        self._with_host = {user for user in self._classes if user.host and not choices.is_ours(user)}
-        """The ordinary user classes that name their own host."""
+        self._given: list[str | None] = [None]
+        """The values that dkv has made Locust's ``host``. Locust copies them to the classes, whose own they are not."""
+        self._named_by_class = ""
+        """The host that one of dkv's user classes had at the last ``aim``."""
+        self._hostless: set[type] = set()
+        self.lacks_host = False
+        """Whether an HTTP user has no host, and there is no cluster to give it."""
         self._names: dict[str, str] = {}
 
     # Finding the cluster.
@@ -74,18 +79,26 @@ class UnderLoad(ABC):
         Return a message that describes the cluster, or None if there is nothing new to say.
         """
         environment = self._environment
-        users, host = environment.user_classes, environment.host or ""
-        is_ordinary = not any(map(choices.is_ours, users))
-        has_own_hosts = not self._with_host.isdisjoint(users)
-        if self.has_nodes and (self.addresses or not events) and (is_ordinary or not self._for_application):
+        is_ordinary = self._are_users_ordinary
+        users = environment.user_classes
+        with_host = [user for user in users if user.host not in self._given]
+        named = next((user.host for user in with_host if choices.is_ours(user)), "")
+        is_same = self.has_nodes and named in ("", self._named_by_class)
+        if is_same and (self.addresses or not events) and (is_ordinary or not self._for_application):
             self._learn_nodes()
             return None
-        self._for_application = is_ordinary and bool(host or has_own_hosts)
+        self._named_by_class = named
+        has_application = not all(map(choices.is_ours, with_host))
+        host = environment.host or ""
+        if named and (not host or host in self._given) and not getattr(self._options, "host", None):
+            host = named
+        self._for_application = is_ordinary and bool(host or has_application)
         source = self._find("" if self._for_application else host, events, may_start)
         self._learn_nodes()
-        if not self._for_application:  # Locust gives its host to every class, so one's own stays only if it has none.
-            environment.host = None if has_own_hosts else self._as_host()
-        self._give_hosts()
+        if not is_ordinary:  # Locust copies its host to every class, and an ordinary one may yet get its own.
+            is_for_all = all(map(choices.is_ours, users)) or (environment.host and not has_application)
+            self._set_host(self._as_host() if is_for_all else None)
+        self._host = environment.host or ""
         if not self.addresses:
             return "dkv: no cluster runs or is named, so only the application's requests are judged"
         nodes, verb = counted(len(self.addresses), "node"), "watching" if self._for_application else "loading"
@@ -99,12 +112,29 @@ class UnderLoad(ABC):
             self._learn_nodes()
         else:  # A script's master may have no ``Run``.
             self.aim((), may_start=False)
-        self._give_hosts()
-
-    def _give_hosts(self) -> None:
         self._host = self._environment.host or ""
-        for user in self._classes - self._with_host:
-            user.host = self._host or (self.url if self.addresses else None)
+
+    @property
+    def _are_users_ordinary(self) -> bool:
+        return not any(map(choices.is_ours, self._environment.user_classes))
+
+    def _set_host(self, host: str | None) -> None:
+        self._environment.host = host
+        self._host = host or ""
+        if host not in self._given:
+            self._given.append(host)
+
+    def give_host(self, user: Any) -> None:
+        """Give the cluster's host to a new user that has none. Only now have Locust's own ways had their turn."""
+        if user.host is not None:
+            return
+        if not self.addresses:
+            self.lacks_host |= speaks_http(type(user))
+            return
+        user.host = self.url if speaks_http(type(user)) else self._as_host()
+        self._hostless.add(type(user))
+        if self._hostless.issuperset(self._environment.user_classes):
+            self._set_host(user.host)
 
     @abstractmethod
     def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:
@@ -190,6 +220,10 @@ class UnderLoad(ABC):
     def usage(self) -> dict[str, Usage]:
         """Return the CPU time and memory of each node for which they can be read."""
         return conditions.used_by_processes(own) if (own := self.run_dir) else {}
+
+    def served(self) -> dict[str, int]:
+        """Return how many requests for data each node has answered, if the nodes tell that."""
+        return {}
 
     def version(self) -> str:
         """Return the dkv version of the first node that answers, or ""."""

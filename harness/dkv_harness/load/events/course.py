@@ -12,7 +12,7 @@ import gevent.event
 from gevent import sleep
 from gevent.pool import Group
 
-from dkv_harness.experiment.event_driver import planned_windows
+from dkv_harness.experiment.event_driver import WARM_S, planned_windows
 from dkv_harness.load.cluster.event_process import Order
 from dkv_harness.load.events import quiet
 from dkv_harness.load.events.event_run import EventRun
@@ -25,7 +25,7 @@ from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rates import READY_S, SHARE_S, Rates
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MIN
 from dkv_harness.load.verdict import failures
-from dkv_harness.measures.event_costs import Request
+from dkv_harness.measures.request_log import Request
 
 LOWERINGS_MAX = 3
 """How often the default rate is lowered. Each time at least halves it, so after three the rate is not the problem."""
@@ -53,7 +53,7 @@ class Steered(Protocol):
 
     def cut(self) -> Window: ...
 
-    def say(self, *lines: str) -> None: ...
+    def say(self, *lines: str, end: str = "\n") -> None: ...
 
 
 class Course:
@@ -80,7 +80,7 @@ class Course:
         elif plan.finds_limit:
             run.say(limit.HEAD)
             times_s = run.options.dkv_step_time, run.options.dkv_timeout
-            for step in self._rates.search(int(plan.rate_per_s), plan.terms, run.cut, *times_s):
+            for step in self._rates.search(int(plan.rate_per_s), plan.terms, self._cut, *times_s):
                 self.steps.append(step)
                 run.say(limit.row(step))
         elif plan.events:
@@ -105,8 +105,15 @@ class Course:
     def _measure_from_now(self) -> None:
         """Leave the time in which no user could send out of the measurement."""
         self._run.collect()
-        self._run.ledger.window.cpu_s.clear()
-        self._run.ledger.window.began_s = time.time()
+        self._run.ledger.begin(time.time())
+
+    def _cut(self) -> Window:
+        """End a step of a search, and return it with the requests that are still open."""
+        run = self._run
+        run.collect()
+        window, _ = failures.with_open(run.ledger, failures.Disturbances(), run.plan)
+        run.cut()
+        return window
 
     def _begin(self) -> int:
         """Wait for the next whole second, from which the list, the table and the chart count, and return it."""
@@ -119,6 +126,8 @@ class Course:
     def _wait_quiet(self, began_s: int) -> None:
         times_s = [began_s + event.at_s - ORDER_S for event in self._run.plan.events if event.at_s]
         until_s = min([self._events.windows[0].from_s + self._run.options.dkv_event_time, *times_s])
+        sleep(max(0, until_s - WARM_S - time.time()))
+        self._events.record()  # The first event should find writes that it could lose.
         sleep(max(0, until_s - time.time()))
 
     def _events_at(self, rate_per_s: float, lowerings: int) -> None:
@@ -186,7 +195,9 @@ class Course:
         run.collect()
         are_judged = getattr(run.options, "exit_code_on_error", 1)
         events = self._events.disturbances(time.time())
-        return bool(are_judged) and any(failures.lasting(run.ledger, events, run.plan, failures.CHANCE_TO_WAIT))
+        return bool(are_judged) and any(
+            failures.lasting(run.ledger, events, run.plan, self._events.windows, failures.CHANCE_TO_WAIT)
+        )
 
     def _wait_failures_end(self, until_s: float) -> None:
         """End the measurement, but keep up the load and the faults."""

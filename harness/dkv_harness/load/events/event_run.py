@@ -12,20 +12,27 @@ from contextlib import ExitStack
 
 import gevent
 import gevent.event
+from gevent.pool import Group
 
 from dkv_harness.cluster import acts
 from dkv_harness.experiment.event_driver import TAIL_S, planned_windows
 from dkv_harness.experiment.event_list import Event
+from dkv_harness.load.cluster.conditions import CALM_POLL_S
 from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order
+from dkv_harness.load.cluster.polling import POLL_S
+from dkv_harness.load.cluster.traffic import Traffic
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.events import by_hand, recorded_clients
 from dkv_harness.load.events.recorded_clients import RecordedClients
 from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.patches.raised import RAISED
+from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened
 from dkv_harness.measures import event_costs
-from dkv_harness.measures.event_costs import Cost, EventWindow, RequestLog, costs
+from dkv_harness.measures.event_costs import Cost, EventWindow, costs
 from dkv_harness.measures.measurements import EventList
+from dkv_harness.measures.request_log import RequestLog
 
 MARGIN_S = 5.0
 """While a test runs, a row is computed from the requests that ended in its window or within this time of it."""
@@ -49,6 +56,37 @@ class EventRun:
         self._listener: gevent.Greenlet | None = None
         self._recorded: RecordedClients | None = None
         self._rows_so_far: dict[tuple[float, float], Cost] = {}
+        self._traffic: Traffic | None = None
+        self._is_recording = False
+
+    def watch_traffic(self, tasks: Group) -> None:
+        """Find out whether the application uses this cluster. Call it before ``prepare``, and before the load.
+
+        A node cannot tell the recorded clients from the application, so those wait for the answer, or for ``record``.
+        """
+        traffic = self._traffic = Traffic(self._cluster.served())
+
+        def watch() -> None:
+            while traffic.is_absent and not self._is_recording:
+                gevent.sleep(POLL_S if self.windows else CALM_POLL_S)
+                self._look_for_traffic()
+            self.record()
+
+        tasks.spawn(watch)
+
+    def _look_for_traffic(self) -> None:
+        if self._traffic and self._traffic.is_absent:
+            served = self._cluster.served()
+            if not self._is_recording:
+                self._traffic.note(served)
+
+    def record(self) -> None:
+        """Let the recorded clients begin, unless they have."""
+        if self._recorded is not None and not self._is_recording:
+            self._look_for_traffic()
+        if self._recorded is not None and not self._is_recording:  # Another greenlet may have been quicker.
+            self._is_recording = True
+            self._recorded.begin()
 
     def prepare(self, events: Sequence[Event], system: str) -> None:
         """Start the processes of the events and of the recorded clients, until ``finish``. Raises HarnessError."""
@@ -61,8 +99,10 @@ class EventRun:
         finally:
             self._recorded = starting.get()
         self._listed_by = self._process.pid
+        if not (self._traffic and self._traffic.is_absent):
+            self.record()
 
-    def carry_out(self, order: Order, say: Callable[[str], None]) -> None:
+    def carry_out(self, order: Order, say: Callable[..., None]) -> None:
         """Have the events carried out, and return when the load may stop."""
         process, over = self._process, gevent.event.Event()
         assert process is not None, "the events were not prepared"
@@ -70,14 +110,21 @@ class EventRun:
             return
 
         def listen() -> None:
+            is_in_line = False
             for report in process.reports():
-                self.windows, self.error = report.windows or self.windows, report.error
-                if report.kind == "done":
+                self.windows = report.windows or self.windows
+                self.error = report.error
+                if report.kind != "done":
+                    say(end="\n" if is_in_line else "")
+                    is_in_line = False
+                    over.set()
+                elif report.number == 1 or len(order.events) <= screen.EVENT_LINES_MAX:
                     say(event_costs.progress(self.windows, report.number, order.began_s))
                 else:
-                    over.set()
+                    say(f", {report.number}" if is_in_line else f"then event {report.number}", end="")
+                    is_in_line = True
 
-        self._listener = gevent.spawn(listen)
+        self._listener = gevent.spawn(RAISED.guarded(listen))
         self._listener.link(lambda _: over.set())
         process.send(order)
         over.wait()
@@ -112,7 +159,10 @@ class EventRun:
     def happened(self, measured_s: float, ended_s: float) -> Happened:
         """Return the events of a finished test. They have windows, up to ``measured_s``, if it kept its requests."""
         windows = self._windows(min(self._ended_s, measured_s)) if self.windows or len(self._log) else []
-        return Happened(windows, self.disturbances(ended_s), self.judged.check if self.judged else None)
+        when = "before the first event" if self.windows else "during the test"
+        unused = when if self._traffic and self._traffic.is_absent else ""
+        history = self.judged.check if self.judged else None
+        return Happened(windows, self.disturbances(ended_s), history, unused_cluster=unused)
 
     def listed(self, title: str, rows: Sequence[Cost]) -> EventList | None:
         """Describe the events of ``rows``, including those by hand, for the saved run; None if there were none."""

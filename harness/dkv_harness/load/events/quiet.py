@@ -6,7 +6,8 @@ from collections.abc import Sequence
 
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX
-from dkv_harness.measures.event_costs import SLOW_S, Request
+from dkv_harness.measures.event_costs import SLOW_S
+from dkv_harness.measures.request_log import Request
 
 JUDGED_S_MIN = 2.0
 """The shortest load whose rate is judged. In a shorter one, opening the connections would decide."""

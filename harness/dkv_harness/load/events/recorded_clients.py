@@ -71,7 +71,7 @@ class Job(msgspec.Struct):
 
 
 class RecordedClients:
-    """Starts the process, and waits until its clients are running. If they fail, the verdict says why."""
+    """Starts the process, and waits until it is ready. If it fails, the verdict says why."""
 
     def __init__(self, run_dir: RunDir, system: str, nodes: Sequence[Node]) -> None:
         self._child = ChildProcess("their process", _work, Job(str(run_dir.path), system, nodes, sys.path))
@@ -80,6 +80,11 @@ class RecordedClients:
             self._child.receive(str)
         except HarnessError as error:
             self._failure = str(error)
+
+    def begin(self) -> None:
+        """Have the clients begin. Call it once."""
+        if not self._failure:
+            self._child.send("begin")
 
     def verdict(self) -> Judged:
         """Stop the clients, wait for the final reads and the checker, and return the result."""
@@ -177,9 +182,6 @@ def _client_maker(run_dir: RunDir, system: str, nodes: Sequence[Node]) -> Callab
 def _work(job: Job, parent: Parent) -> None:
     sys.path += job.import_paths
     make_client = _client_maker(RunDir(Path(job.run_dir)), job.system, job.nodes)
-
-    def wait_for_end() -> None:
-        parent.send("ready")
-        parent.receive(object)
-
-    parent.send(asyncio.run(record_and_judge(make_client, wait_for_end)))
+    parent.send("ready")
+    parent.receive(object)
+    parent.send(asyncio.run(record_and_judge(make_client, lambda: parent.receive(object))))

@@ -1,27 +1,29 @@
 """Counts latencies in microseconds and failures by error code, in addition to Locust's own statistics. Pure.
 
-Locust rounds latencies below 100 ms to whole milliseconds, which is too coarse for dkv; an HDR histogram keeps three
-significant digits. Failed requests are not timed: a refused connection is quick and says nothing about the store.
+Locust rounds latencies below 100 ms to whole milliseconds, which is too coarse for dkv; these keep three significant
+digits. Every request is counted, as in Locust's table, but the figures are about the measured interval.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
-from itertools import accumulate
+from collections.abc import Collection
+from enum import StrEnum
 from typing import Any
 
 from dkv.notation import counted
-from dkv_harness.measures import statistics, wording
+from dkv_harness.measures import percentiles, statistics, wording
+from dkv_harness.measures.request_log import Route, title_of
 from dkv_harness.terminal import table
 
 LATENCY_MICROS_MAX = statistics.HIGHEST_US
-"""The largest latency that is recorded: two minutes, more than any deadline. Longer ones are clamped to it."""
+"""The largest latency in ``Latencies.histogram``. The figures have no such bound."""
 BITS = 11
 """The leading bits of a latency that are kept, as in an HDR histogram with three significant digits. Counting rounded
 values in a dict takes a tenth of the time of recording them in the histogram.
 """
+UNTIMED = -1
+"""Stands for the latency of a success that was reported without one. It counts in rates and shares."""
 PERCENTILES = (50, 90, 99, 99.9)
 
 
@@ -36,99 +38,176 @@ def spellings(name: str, method: str) -> tuple[str, ...]:
     return name, name.removeprefix("kv:"), f"{method} {name}"
 
 
-Counts = defaultdict[tuple[str, str], defaultdict[Any, int]]
-"""For each name and method, the number of requests with each latency or code."""
+class Part(StrEnum):
+    """How and when requests ended. The values are the fields of a worker's report."""
+
+    ANSWERED = "counts"
+    """Successes within the interval, by latency. Only these make the rate."""
+    ANSWERED_LATER = "later"
+    """Successes that were due within the interval and ended after it, by latency."""
+    ANSWERED_OUTSIDE = "outside"
+    """Successes of what a locustfile sends before or after the interval, by latency."""
+    FAILED = "failures"
+    FAILED_OUTSIDE = "failures outside"
+    """FAILED and FAILED_OUTSIDE count by code."""
+    WAITED = "waited"
+    """The requests of FAILED once more, by the time until they failed."""
+    OPEN = "open"
+    """Requests without an end, by age."""
+
+
+SUCCESSES = (Part.ANSWERED, Part.ANSWERED_LATER, Part.ANSWERED_OUTSIDE)
+FAILURES = (Part.FAILED, Part.FAILED_OUTSIDE)
+Which = str | Collection[Route] | None
+"""Chooses requests: by one of their ``spellings``, by their routes, or all."""
 
 
 class Latencies:
-    """Latencies and failures by request. Locust workers ``encode`` theirs, and the master sums them by ``add``.
-
-    A method that reads them takes one of a request's ``spellings``, or None for all requests.
-    """
+    """The requests of each route, and their figures. Workers ``encode`` theirs, and the master sums them by ``add``."""
 
     def __init__(self) -> None:
-        self._answered: Counts = defaultdict(lambda: defaultdict(int))
-        self._failed: Counts = defaultdict(lambda: defaultdict(int))
-        self._open: Counts = defaultdict(lambda: defaultdict(int))
+        self._parts = {part: defaultdict[Route, Counter[Any]](Counter) for part in Part}
 
-    def succeeded(self, name: str, seconds: float, method: str = "") -> None:
+    def succeeded(self, name: str, seconds: float | None, method: str = "", part: Part = Part.ANSWERED) -> None:
         """Count a successful request and its latency."""
-        self._answered[name, method][rounded(round(seconds * 1e6))] += 1
+        self._parts[part][name, method][UNTIMED if seconds is None else rounded(round(seconds * 1e6))] += 1
 
-    def failed(self, name: str, code: str, method: str = "") -> None:
-        """Count a failed request by its code."""
-        self._failed[name, method][code] += 1
+    def failed(self, name: str, code: str, method: str = "", seconds: float = 0, *, is_outside: bool = False) -> None:
+        """Count a failed request by its code, and the time until it failed."""
+        self._parts[Part.FAILED_OUTSIDE if is_outside else Part.FAILED][name, method][code] += 1
+        if seconds and not is_outside:
+            self._parts[Part.WAITED][name, method][rounded(round(seconds * 1e6))] += 1
 
     def waiting(self, name: str, seconds: float, method: str = "") -> None:
-        """Count an open request's age among the latencies. That request is no success."""
-        self._open[name, method][rounded(round(seconds * 1e6))] += 1
+        """Count an open request's age. That request is no success."""
+        self._parts[Part.OPEN][name, method][rounded(round(seconds * 1e6))] += 1
+
+    def put_outside(self) -> None:
+        """Note that all requests so far came before the interval."""
+        for inside, outside in ((Part.ANSWERED, Part.ANSWERED_OUTSIDE), (Part.FAILED, Part.FAILED_OUTSIDE)):
+            for route, counts in self._parts[inside].items():
+                self._parts[outside][route].update(counts)
+            self._parts[inside].clear()
+        self._parts[Part.WAITED].clear()
 
     def encode(self) -> dict[str, Any]:
-        """Return the ended requests as plain values, which a worker can send to the master."""
-        parts = {"counts": self._answered, "failures": self._failed}
-        return {part: [(*key, [*counts.items()]) for key, counts in rows.items()] for part, rows in parts.items()}
+        """Return the requests as plain values, which a worker can send to the master."""
+        return {
+            part.value: [(*route, [*counts.items()]) for route, counts in rows.items()]
+            for part, rows in self._parts.items()
+        }
 
-    def add(self, encoded: dict[str, Any]) -> None:
-        """Add the measurements that ``encode`` returned in another process."""
-        for part, rows in (("counts", self._answered), ("failures", self._failed)):
-            for name, method, counts in encoded[part]:
-                for value, count in counts:
-                    rows[name, method][value] += count
+    def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
+        """Add what ``encode`` returned in another process. ``is_later`` says that the interval had ended before."""
+        for part in Part:
+            rows = self._parts[Part.ANSWERED_LATER if is_later and part is Part.ANSWERED else part]
+            for name, method, counts in encoded.get(part, ()):
+                rows[name, method].update(dict(counts))
+
+    def routes(self, name: Which = None) -> set[Route]:
+        """Return the chosen routes."""
+        if name is not None and not isinstance(name, str):
+            return {*name}
+        return {route for rows in self._parts.values() for route in rows if name in (None, *spellings(*route))}
+
+    def _sum(self, name: Which, *parts: Part) -> Counter[Any]:
+        together = Counter[Any]()
+        for route in self.routes(name):
+            for part in parts:
+                together.update(self._parts[part].get(route, ()))
+        return together
+
+    def _timed(self, name: Which, *parts: Part) -> Counter[int]:
+        counts = self._sum(name, *parts)
+        del counts[UNTIMED]
+        return counts
 
     @property
     def failures(self) -> Counter[tuple[str, str]]:
         """The number of failures by name and code."""
         found = Counter[tuple[str, str]]()
-        for (name, _), counts in self._failed.items():
-            found.update({(name, code): count for code, count in counts.items()})
+        for route in self.routes():
+            found.update({(route[0], code): count for code, count in self._sum([route], *FAILURES).items()})
         return found
 
-    def histogram(self, name: str | None = None) -> Any:
-        """Return an HDR histogram of the latencies of answered requests, and the ages of open ones."""
-        return statistics.histogram(_sum(*_called(name, self._answered), *_called(name, self._open)))
+    def successes(self, name: Which = None) -> int:
+        return self._sum(name, *SUCCESSES).total()
 
-    def slowest_s(self, name: str | None = None) -> float:
+    def failure_count(self, name: Which = None) -> int:
+        return self._sum(name, *FAILURES).total()
+
+    def failed_per_cent(self, name: Which = None) -> float | None:
+        """Return the share of failures in the interval, or of all requests if that is greater; None if none ended."""
+        failed = self.failure_count(name)
+        ended = failed + self.successes(name)
+        if not ended:
+            return None
+        ended_inside = self._sum(name, Part.FAILED, Part.ANSWERED, Part.ANSWERED_LATER).total()
+        return max(100 * failed / ended, 100 * self._sum(name, Part.FAILED).total() / max(1, ended_inside))
+
+    def rate_per_s(self, seconds: float, name: Which = None) -> float:
+        """Return the successes that ended within the interval, divided by its length."""
+        return self._sum(name, Part.ANSWERED).total() / seconds
+
+    def _times(self, name: Which) -> tuple[Counter[int], Counter[int]]:
+        """Return the answers and the waits. A name that is used only outside the interval, as a logout, has those."""
+        answers = self._timed(name, Part.ANSWERED, Part.ANSWERED_LATER)
+        waits = self._sum(name, Part.WAITED, Part.OPEN)
+        return (answers, waits) if answers or waits else (self._timed(name, Part.ANSWERED_OUTSIDE), waits)
+
+    def percentile_ms(self, per_cent: float, name: Which = None) -> float | None:
+        """Return a percentile of the latency; None if no request was answered."""
+        micros = percentiles.percentile(per_cent, *self._times(name))
+        return None if micros is None else micros / 1e3
+
+    def mean_ms(self, name: Which = None) -> float | None:
+        """Return the mean latency; None if no request was answered."""
+        micros = percentiles.mean(*self._times(name))
+        return None if micros is None else micros / 1e3
+
+    def histogram(self, name: Which = None) -> Any:
+        """Return an HDR histogram of all successes and the ages of open requests, for a script's own figures."""
+        return statistics.histogram(self._timed(name, *SUCCESSES, Part.OPEN))
+
+    def slowest_s(self, name: Which = None) -> float:
         """Return the longest latency of a success; 0 if there was none."""
-        return float(max(map(max, _called(name, self._answered)), default=0)) / 1e6
-
-    def successes(self, name: str | None = None) -> int:
-        return sum(sum(counts.values()) for counts in _called(name, self._answered))
-
-    def failure_count(self, name: str | None = None) -> int:
-        return sum(sum(counts.values()) for counts in _called(name, self._failed))
+        return float(max(self._timed(name, *SUCCESSES), default=0)) / 1e6
 
     def lines(self, seconds: float) -> list[str]:
-        """Format a table with one row per request name, then the failures by code. ``seconds`` is the time covered."""
+        """Format the whole table. ``seconds`` is the length of the interval."""
+        return [*self.success_lines(seconds), *self.remarks(), *self.failure_lines()]
+
+    def success_lines(self, seconds: float) -> list[str]:
+        """Format a heading, a row for each route, and a row for all if there are several."""
+        routes = sorted(self.routes())
+        chosen = [(title_of(route, routes), [route]) for route in routes if self.successes([route])]
+        if len(chosen) > 1:
+            chosen.append(("all", routes))
         rows = [["succeeded", "requests", "per s", *(f"p{percentile:g}" for percentile in PERCENTILES), "max"]]
-        names = sorted({name for name, _ in self._answered})
-        for name in [*names, *([None] if len(names) > 1 else [])]:
-            answered, waiting = (
-                _sum(*(part[key] for key in part if name in (None, key[0]))) for part in (self._answered, self._open)
+        for title, those in chosen:
+            times_ms = (self.percentile_ms(per_cent, those) for per_cent in (*PERCENTILES, 100))
+            times = (wording.NOTHING if ms is None else wording.duration(ms) for ms in times_ms)
+            rows.append([title, str(self.successes(those)), f"{self.rate_per_s(seconds, those):.1f}", *times])
+        return table(rows, 1)
+
+    def remarks(self) -> list[str]:
+        """Return a line on the requests outside the interval, and one on the open ones, if there are any."""
+        lines = []
+        if outside := self._sum(None, Part.ANSWERED_OUTSIDE, Part.ANSWERED_LATER).total():
+            lines.append(f"in no rate: {counted(outside, 'request')} that ended before or after the measured time")
+        if ages := self._sum(None, Part.OPEN):
+            oldest = wording.duration(max(ages) / 1e3)
+            lines.append(
+                f"still open: {counted(ages.total(), 'request')}, for up to {oldest}; the latencies contain that"
             )
-            count, times = answered.total(), map(wording.duration, _percentiles_ms(answered + waiting))
-            rows.append([name or "all", str(count), f"{count / seconds:.1f}", *times])
-        failed = [(name, str(count), code) for (name, code), count in sorted(self.failures.items())]
-        lines = table(rows, 1)
-        if still := sum(sum(counts.values()) for counts in self._open.values()):
-            oldest = wording.duration(max(map(max, self._open.values())) / 1e3)
-            lines.append(f"still open: {counted(still, 'request')}, for up to {oldest}; the latencies contain that")
-        return lines + (table([("failed", "requests", "code"), *failed]) if failed else ["no failures"])
+        return lines
 
-
-def _percentiles_ms(counts: Mapping[int, int]) -> list[float]:
-    """Return PERCENTILES and the maximum, by the ranks of an HDR histogram. Building one takes 10 ms for each row."""
-    micros = sorted(counts)
-    ranks = [*accumulate(counts[each] for each in micros)]
-    return [micros[bisect_left(ranks, int(ranks[-1] * at / 100 + 0.5))] / 1e3 for at in (*PERCENTILES, 100)]
-
-
-def _called(name: str | None, rows: Counts) -> Iterator[Mapping[Any, int]]:
-    """Yield the counts of the requests that can be spelled so."""
-    return (counts for key, counts in rows.items() if name in (None, *spellings(*key)))
-
-
-def _sum(*parts: Mapping[int, int]) -> Counter[int]:
-    together = Counter[int]()
-    for counts in parts:
-        together.update(counts)
-    return together
+    def failure_lines(self) -> list[str]:
+        """Format the failures by route and code."""
+        routes = sorted(self.routes())
+        failed = [
+            (title_of(route, routes), str(count), code)
+            for route in routes
+            for code, count in sorted(self._sum([route], *FAILURES).items())
+        ]
+        return table([("failed", "requests", "code"), *failed]) if failed else ["no failures"]

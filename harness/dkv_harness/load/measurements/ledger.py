@@ -11,17 +11,19 @@ from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
 from dkv_harness.load.clients.replies import is_write
-from dkv_harness.load.measurements.latency import spellings
-from dkv_harness.load.measurements.requirement import FAILURES, Term
+from dkv_harness.load.measurements.latency import Part, spellings
+from dkv_harness.load.measurements.requirement import Term, counts_failures
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.measurements.window import PAUSE_S_MIN, Window
 from dkv_harness.masking import masked
-from dkv_harness.measures.event_costs import RequestLog
+from dkv_harness.measures.request_log import RequestLog
 
 NAMES_MAX, OTHERS = 100, "(other names)"
 """A process counts NAMES_MAX names apart, besides those of terms, and the rest together. A locustfile that does not
 name its requests has a name for each URL.
 """
+OTHER_CODES = "(other codes)"
+"""Stands for all codes after the first NAMES_MAX, since a locustfile's own message may differ for each failure."""
 
 
 class Wait(NamedTuple):
@@ -50,7 +52,7 @@ class Row(NamedTuple):
     name: str
     is_write: bool
     has_term: bool
-    """Whether a term on failures names these requests. That term alone then judges their failures."""
+    """Whether a term counts all failures of these requests."""
 
 
 class Ledger:
@@ -63,7 +65,12 @@ class Ledger:
         self.abandoned: list[Wait] = []
         """The requests whose users Locust has stopped, with their ages then."""
         self.reset_s = 0.0
+        self.is_preparing = False
+        """Whether the measured interval has yet to begin."""
+        self.closed_s = math.inf
+        """When the measured interval ended."""
         self.is_stopping = False
+        self._codes: set[str] = set()
         self.at_list_end: Ledger | None = None
         """The ledger whose window and open requests are those of ``prolong``."""
         self._frozen: Ledger | None = None
@@ -72,16 +79,17 @@ class Ledger:
 
     def require(self, terms: Iterable[Term]) -> None:
         """Count apart the requests that these terms name."""
-        self._terms = [term for term in terms if term.name]
+        self._terms = [*terms]
         self._rows: dict[tuple[str, str], Row] = {}
 
     def row(self, method: str, name: str) -> Row:
         if row := self._rows.get((method, name)):
             return row
         has_room = len(self._rows) < NAMES_MAX
-        shown = masked(name) if has_room or self._terms else OTHERS
-        measures = [term.measure for term in self._terms if term.name in spellings(shown, method)]
-        row = Row(shown if has_room or measures else OTHERS, is_write(method, name), FAILURES in measures)
+        shown = masked(name) if has_room or any(term.name for term in self._terms) else OTHERS
+        if not has_room and not any(term.name in spellings(shown, method) for term in self._terms):
+            shown = OTHERS
+        row = Row(shown, is_write(method, name), counts_failures(self._terms, (shown, method)))
         if has_room:
             self._rows[method, name] = row
         return row
@@ -89,27 +97,54 @@ class Ledger:
     def note(self, now_s: float, took_s: float | None, method: str, name: str, code: str, held_s: float = 0.0) -> None:
         """Count a request that has just ended. ``code`` is "" for a success; ``held_s`` is as in ``Request``."""
         window, (name, writes, has_term) = self.window, self.row(method, name)
+        due_s = now_s - (took_s or 0)
+        part = self._part(due_s, now_s)
         if code:
-            window.latencies.failed(name, code, method)
+            code = self._bounded(code)
+            window.latencies.failed(name, code, method, took_s or 0, is_outside=part is Part.ANSWERED_OUTSIDE)
             if not has_term:
                 window.failed_at[round(now_s, 1), writes] += 1
                 window.last_s[name, writes, True] = now_s
         else:
-            if took_s is not None:
-                window.latencies.succeeded(name, took_s, method)
+            window.latencies.succeeded(name, took_s, method, part)
             if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
                 window.last_s[name, writes, False] = now_s
                 window.answered[name, writes] += 1
         if self.keeps_seconds:
             self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
         if self.keeps_requests:
-            self.log.note(now_s - (took_s or 0), took_s or 0, writes, code, held_s)
+            self.log.note(due_s, took_s or 0, writes, code, held_s, (name, method))
+
+    def _part(self, due_s: float, ended_s: float) -> Part:
+        if self.is_preparing or due_s > self.closed_s:
+            return Part.ANSWERED_OUTSIDE
+        return Part.ANSWERED_LATER if ended_s > self.closed_s else Part.ANSWERED
+
+    def _bounded(self, code: str) -> str:
+        if len(self._codes) < NAMES_MAX:
+            self._codes.add(code)
+        return code if code in self._codes else OTHER_CODES
+
+    def begin(self, now_s: float) -> None:
+        """Begin the measured interval, or begin it anew. What has ended so far lies outside of it."""
+        self.is_preparing = False
+        self.window.began_s = now_s
+        self.window.latencies.put_outside()
+        self.window.cpu_s.clear()
+
+    def advance(self, now_s: float) -> None:
+        """Extend the measured interval up to now, unless it has ended."""
+        self.window.ended_s = min(now_s, self.closed_s)
+
+    def close(self) -> None:
+        """End the measured interval where it stands."""
+        self.closed_s = self.window.ended_s
 
     def note_pause(self, pause: Wait) -> None:
         """Count a wait for a stream's data that has just ended."""
         if self._keeps_pause(pause.age_s):
             row = self.row(pause.method, pause.name)
-            key = row.name, row.is_write, round(pause.began_s, 2 if self.keeps_requests else 0)
+            key = row.name, pause.method, round(pause.began_s, 2 if self.keeps_requests else 0)
             self.window.pauses_s[key] = max(pause.age_s, self.window.pauses_s.get(key, 0))
 
     def _keeps_pause(self, age_s: float) -> bool:
@@ -153,6 +188,11 @@ class Ledger:
     def open(self) -> list[Wait]:
         return [*self.abandoned, *(wait for users in self.users.values() for wait in users.open)]
 
+    @property
+    def users_stopped_s(self) -> float:
+        """When the last user of all processes ended by itself, which may be never."""
+        return max((users.stopped_s for users in self.users.values()), default=math.inf)
+
     def cut(self) -> Window:
         """End the current window, begin the next, and return the one that ended."""
         window, self.window, self.abandoned = self.window, Window(self.window.ended_s), []
@@ -168,7 +208,7 @@ class Ledger:
     def add(self, taken: dict[str, Any]) -> None:
         """Add what a worker's ``take`` returned."""
         pauses_s = [(key, age_s) for key, age_s in taken.get("pauses_s", ()) if self._keeps_pause(age_s)]
-        self.window.add(taken | {"pauses_s": pauses_s})
+        self.window.add(taken | {"pauses_s": pauses_s}, is_later=self.closed_s < math.inf)
         self.timeline.shares.add(taken["nodes"])
         self.abandoned += map(Wait._make, taken["abandoned"])
         for process, (requests, silent, stopped_s) in taken["users"].items():

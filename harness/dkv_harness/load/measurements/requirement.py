@@ -13,17 +13,19 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
-from dkv_harness.load.measurements.latency import Latencies
+from dkv_harness.load.measurements.latency import Latencies, spellings
 from dkv_harness.masking import masked
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import REST, Cost
+from dkv_harness.measures.request_log import Route
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
 RATE, FAILURES = "rate", "failures"
 SLOW = "slow"
+STALL = "stall"
 EVENT_TIMES = {
-    "stall": "stall_ms",
+    STALL: "stall_ms",
     "write-stall": "write_stall_ms",
     "read-stall": "read_stall_ms",
     "recovery": "recovery_ms",
@@ -104,6 +106,8 @@ def _term(text: str) -> Term:
         term = term._replace(event=int(name))
     elif name:
         term = term._replace(text=masked(name) + text[len(name) :], name=masked(re.sub(r'^"(.+)"$', r"\1", name)))
+        if measure == STALL:
+            term = term._replace(event=EACH_EVENT)
     if flaw := _flaw(term):
         raise ValueError(f"--dkv-require: {text!r} {flaw}")
     return term
@@ -134,11 +138,13 @@ def _flaw(term: Term) -> str:
         return (
             "" if is_right else f"must give the longest time, as in {term.measure}<20ms, written as {TIMES_WITH_UNIT}"
         )
+    if term.measure in (*EVENT_TIMES, SLOW):
+        return "is not measured for one name: of an event's figures only the stall is, as in buy.stall<1s"
     return "measures nothing that is known: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
 
 
 def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
-    """Evaluate each term. The rate covers successes, and latencies also the requests that are still open.
+    """Evaluate each term. ``seconds`` is the length of the measured interval.
 
     ``costs`` is the table of events, whose first row is the quiet (baseline) window.
     """
@@ -165,6 +171,8 @@ def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
         return Finding(term, _of_event(term, costs[term.event or 0]))
     each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
     each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
+    if term.name:  # A rare name need not come in each window.
+        each = [found for found in each if found.value is not None] or each
     if each and (rest := costs[0].outside.get(REST)) and (value := _of_event(term, rest)) is not None:
         each.append(Finding(term, value, f" in the {REST}"))
     sign, no_event = -1 if term.measure == RATE else 1, Finding(term, None, ", since no event came")
@@ -172,28 +180,37 @@ def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
 
 
 def _of_event(term: Term, cost: Cost) -> float | None:
+    if term.name:
+        stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
+        return _in_unit(max(stalls_ms, default=None), term)
     if not cost.requests and term.measure not in EVENT_TIMES:
         return None
     if term.measure == FAILURES:
         return cost.failures.total() * (100 / cost.requests if term.unit else 1)
     if term.measure in (RATE, SLOW):
         return cost.rate_per_s if term.measure == RATE else cost.slow_per_cent
-    ms: float | None = getattr(cost, EVENT_TIMES.get(term.measure, "p99_ms"))
-    return None if ms is None else ms * 1_000 / _MICROS[term.unit]
+    return _in_unit(getattr(cost, EVENT_TIMES.get(term.measure, "p99_ms")), term)
+
+
+def _in_unit(ms: float | None, term: Term) -> float | None:
+    return None if ms is None else round(ms * 1_000, 3) / _MICROS[term.unit]
 
 
 def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
-    succeeded, failed = latencies.successes(term.name), latencies.failure_count(term.name)
     if term.measure == RATE:
-        return succeeded / seconds
+        return latencies.rate_per_s(seconds, term.name)
     if term.measure == FAILURES:
-        return None if not succeeded + failed else 100 * failed / (succeeded + failed) if term.unit else failed
-    if not (histogram := latencies.histogram(term.name)).get_total_count():
-        return None
+        per_cent = latencies.failed_per_cent(term.name)
+        return per_cent if term.unit or per_cent is None else latencies.failure_count(term.name)
     if term.measure == "mean":
-        return float(histogram.get_mean_value() / _MICROS[term.unit])
-    per_cent = 100 if term.measure == "max" else float(term.measure[1:])
-    return float(histogram.get_value_at_percentile(per_cent) / _MICROS[term.unit])
+        return _in_unit(latencies.mean_ms(term.name), term)
+    return _in_unit(latencies.percentile_ms(100 if term.measure == "max" else float(term.measure[1:]), term.name), term)
+
+
+def counts_failures(terms: Iterable[Term], route: Route) -> bool:
+    """Whether a term counts all failures of a route, whenever they come. That term alone then judges them."""
+    names = (None, *spellings(*route))
+    return any(term.measure == FAILURES and term.event is None and term.name in names for term in terms)
 
 
 def verdict_lines(findings: Sequence[Finding]) -> list[str]:

@@ -12,8 +12,9 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, NamedTuple
 
-from dkv_harness.load.measurements.latency import LATENCY_MICROS_MAX, rounded
+from dkv_harness.load.measurements.latency import rounded
 from dkv_harness.load.measurements.shares import Shares
+from dkv_harness.measures.percentiles import percentile
 
 BITS = 7
 """The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
@@ -32,12 +33,9 @@ class Second(NamedTuple):
         return self.micros.total()
 
     def percentile_ms(self, per_cent: float) -> float | None:
-        """Return a latency percentile by the nearest-rank method; None if no request succeeded."""
-        wanted = self.succeeded * per_cent / 100
-        for micros in sorted(self.micros):
-            if (wanted := wanted - self.micros[micros]) <= 0:
-                return micros / 1_000
-        return None
+        """Return a percentile of the successes; None if there was none."""
+        micros = percentile(per_cent, self.micros)
+        return None if micros is None else micros / 1_000
 
 
 class Condition(NamedTuple):
@@ -86,7 +84,7 @@ class Span:
 class Timeline:
     """Requests, conditions and resource use over time.
 
-    It grows by up to 5 KB per second for each process that generates load, so it is filled only if it will be shown.
+    It grows by up to 10 KB per second for each process that generates load, so it is filled only if it will be shown.
     """
 
     def __init__(self) -> None:
@@ -96,7 +94,7 @@ class Timeline:
         self.cores: defaultdict[str, dict[int, float]] = defaultdict(dict)
         self.memory_bytes: defaultdict[str, dict[int, int]] = defaultdict(dict)
         self._failed: Counter[int] = Counter()
-        self._packed: defaultdict[int, array[int]] = defaultdict(lambda: array("I"))
+        self._packed: defaultdict[int, array[int]] = defaultdict(lambda: array("Q"))
         """For each finished second, a flat array of pairs: a latency in µs, and the number of requests with it."""
         self._figures: dict[range, tuple[int, tuple[int, int, dict[float, float | None]]]] = {}
         self._at_s = 0
@@ -129,7 +127,7 @@ class Timeline:
 
     def _pack(self) -> None:
         for micros, count in self._micros.items():
-            self._packed[self._at_s].extend((min(max(micros, 0), LATENCY_MICROS_MAX), count))
+            self._packed[self._at_s].extend((max(micros, 0), count))
         self._micros.clear()
 
     def during(self, seconds: Iterable[int]) -> Second:

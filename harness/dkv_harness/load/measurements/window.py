@@ -12,7 +12,8 @@ from typing import Any
 
 from dkv.notation import counted
 from dkv_harness.load.measurements.latency import Latencies, rounded
-from dkv_harness.measures import statistics, wording
+from dkv_harness.measures import wording
+from dkv_harness.measures.percentiles import percentile
 
 BY_LOCUST = "failures by Locust"
 """The counter of the failures that Locust's own statistics were given."""
@@ -44,13 +45,13 @@ class Window:
         self.began_s = self.ended_s = began_s
         self.latencies = Latencies()
         self.failed_at: Counter[tuple[float, bool]] = Counter()
-        """The failures that no term names, by their end in tenths of a second, and by whether they are writes."""
+        """The failures without ``Row.has_term``, by their end in tenths of a second and by whether they are writes."""
         self.last_s: dict[tuple[str, bool, bool], float] = {}
         """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
         self.answered: Counter[tuple[str, bool]] = Counter()
         """The successes of which ``last_s`` has the last, by their name and by whether they are writes."""
-        self.pauses_s: dict[tuple[str, bool, float], float] = {}
-        """The longest wait after which a stream got data: by its name, whether it is a write, and when it began."""
+        self.pauses_s: dict[tuple[str, str, float], float] = {}
+        """The longest wait after which a stream got data: by its name, its method, and when it began."""
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
         """The CPU time of each process that generates load."""
         self.late_micros: Counter[int] = Counter()
@@ -69,20 +70,26 @@ class Window:
         return max(self.ended_s - self.began_s, 1e-9)
 
     @property
+    def rate_per_s(self) -> float:
+        return self.latencies.rate_per_s(self.seconds)
+
+    @property
     def generator_share(self) -> float:
         """The share of a core that the busiest process used."""
         return max(self.cpu_s.values(), default=0) / self.seconds
 
     @property
     def late_p99_ms(self) -> float:
-        return statistics.p99_ms(self.late_micros)
+        return self._late_ms(99)
+
+    def _late_ms(self, per_cent: float) -> float:
+        return (percentile(per_cent, self.late_micros) or 0) / 1e3
 
     @property
     def was_late(self) -> bool:
         """Whether the generator's own lateness dominates the median or the p99 of the latencies."""
-        late, took = statistics.histogram(self.late_micros), self.latencies.histogram()
         return any(
-            late.get_value_at_percentile(at) > max(LATE_MS_MAX * 1e3, LATE_SHARE_MAX * took.get_value_at_percentile(at))
+            self._late_ms(at) > max(LATE_MS_MAX, LATE_SHARE_MAX * (self.latencies.percentile_ms(at) or 0))
             for at in (50, 99)
         )
 
@@ -103,9 +110,9 @@ class Window:
         times = {name: [*getattr(self, name).items()] for name in ("failed_at", "last_s", "answered", "pauses_s")}
         return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
 
-    def add(self, encoded: dict[str, Any]) -> None:
-        """Add the measurements that a worker's ``encode`` returned."""
-        self.latencies.add(encoded)
+    def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
+        """Add the measurements that a worker's ``encode`` returned, which may be later than the period."""
+        self.latencies.add(encoded, is_later=is_later)
         self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
         self.answered.update({tuple(key): count for key, count in encoded.get("answered", ())})
         greatest: dict[Any, float]
@@ -133,11 +140,10 @@ class Window:
             parts.append(f"{counted(added, 'user')} added to keep the rate")
         yield f"load generator: {'; '.join(parts)}"
         if self.generator_share > GENERATOR_SHARE_MAX:
-            less = "a lower --dkv-rate" if self.late_micros else "fewer users, a longer --dkv-think-time"
-            yield "WARNING: the load generator was too busy: these latencies contain its own queue."
-            yield f"Use {less}, or --processes."
+            less = "a lower --dkv-rate" if self.late_micros else "fewer users"
+            yield f"WARNING: the load generator was too busy: latencies contain its queue. Use {less} or --processes."
         elif self.was_late:
-            yield "WARNING: the load generator was late, and these latencies contain that. Give it a core of its own."
+            yield "WARNING: the load generator was late, which the whole test's latencies contain. Give it a core."
         unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:
             yield (

@@ -8,6 +8,7 @@ from typing import Any
 from locust.argument_parser import get_parser
 
 from dkv_harness import masking
+from dkv_harness.load.patches import parts
 
 
 def hide(options: Any) -> None:
@@ -28,4 +29,4 @@ def _may_be_secret(value: object, default: object) -> bool:
 @cache
 def _arguments() -> dict[str, Any]:
     """Return the arguments of Locust's parser, with those that the locustfile has added, by their options' names."""
-    return {action.dest: action for action in get_parser()._actions}
+    return {action.dest: action for action in parts.arguments_of(get_parser())}

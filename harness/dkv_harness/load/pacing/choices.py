@@ -6,9 +6,8 @@ from collections.abc import Sequence
 from pathlib import PurePath
 from typing import Any
 
-from gevent import getcurrent, sleep
 from locust import LoadTestShape
-from locust.runners import STATE_INIT, WorkerRunner
+from locust.runners import WorkerRunner
 
 from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
 
@@ -16,8 +15,6 @@ PROPOSED_USERS, PROPOSED_SPAWN_RATE = 12, 6
 """What the page's form proposes for dkv's users. With their pauses they make about 500 requests a second, which five
 nodes on two cores can serve, and in which a failover stands out.
 """
-TICK_S, POLL_S = 1.0, 0.01
-"""How often Locust asks a shape, and how often a shape that is held looks whether its test has begun."""
 
 
 class Ramp(LoadTestShape):
@@ -59,21 +56,6 @@ def left_out(environment: Any) -> list[str]:
     return [] if environment.shape_class else [f"{user.__name__} has no user: raise -u" for user in idle]
 
 
-def limit_user_settings(environment: Any) -> None:
-    """Let the page change only those attributes of dkv's users for which it has fields.
-
-    Locust sets any attribute that is posted, and a visitor's ``proxy_host`` would get the token.
-    """
-    update = environment.update_user_class
-
-    def update_fields(settings: dict[str, Any]) -> None:
-        user = environment.available_user_classes[settings["user_class_name"]]
-        fields = {"user_class_name", *(user.json() if is_ours(user) else settings)}
-        update({name: value for name, value in settings.items() if name in fields})
-
-    environment.update_user_class = update_fields
-
-
 def propose_users(environment: Any, options: Any) -> None:
     """Fill in the form of Locust's page, unless a number of users was given or the test starts without the form."""
     has_form = environment.web_ui is not None and not getattr(options, "autostart", False)
@@ -89,27 +71,6 @@ def follow_ramp(environment: Any, options: Any) -> None:
         raise ValueError("--dkv-ramp: the locustfile has a load shape already; leave out one of the two")
     environment.shape_class = Ramp(parse_stages(options.dkv_ramp), options.run_time)
     environment.shape_class.runner = environment.runner
-
-
-def hold_shape_at_start(runner: Any) -> None:
-    """Let a shape of the only process wait for the ``test_start`` listeners and count from then, as a master's does.
-
-    Otherwise each new level kills the greenlet that prepares the test, and the preparation begins again.
-    """
-    start = runner.start
-
-    def start_and_hold(*arguments: Any, **options: Any) -> None:
-        is_first_level = getcurrent() is runner.shape_greenlet and runner.state == STATE_INIT
-        start(*arguments, **options)
-        if not is_first_level:
-            return
-        while runner.state == STATE_INIT and not runner.spawning_greenlet.dead:
-            sleep(POLL_S)
-        if runner.state != STATE_INIT:
-            runner.environment.shape_class.reset_time()
-            sleep(TICK_S)  # Locust takes the wait off its own pause, and the ticks should fall on whole seconds.
-
-    runner.start = start_and_hold
 
 
 def fit_users(environment: Any, operations: Sequence[str]) -> None:
@@ -148,7 +109,7 @@ def drop_unnamed_users(environment: Any, options: Any) -> None:
 def drop_idle_users(environment: Any, options: Any) -> None:
     """Remove the user classes that the tags leave without a task: Locust would start them, and they would fail.
 
-    Raises ValueError if no class is left.
+    Raises ValueError if no class is left and dkv's users were among them. For other users Locust has its own message.
     """
     wanted, unwanted = (set(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags"))
     if not wanted and not unwanted:
@@ -159,9 +120,9 @@ def drop_idle_users(environment: Any, options: Any) -> None:
         return hasattr(task, "tasks") or (bool(tags & wanted or not wanted) and not tags & unwanted)
 
     busy = [user for user in environment.user_classes if any(map(stays, user.tasks))]
-    if not busy:
+    if not busy and any(map(is_ours, environment.user_classes)):
         raise ValueError(
             "the tags leave no task. There are read, write, get, set and delete; scan and txn if WideUser is named; "
             "watch if WatchUser is named"
         )
-    environment.user_classes[:] = busy
+    environment.user_classes[:] = busy or environment.user_classes

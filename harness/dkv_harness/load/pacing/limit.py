@@ -9,23 +9,23 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dkv_harness.load.measurements.requirement import RATE, Finding, Term, judge
+from dkv_harness.load.measurements.requirement import RATE, Finding, Term, counts_failures, judge, parse_requirement
 from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX, Window
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
 from dkv_harness.measures import wording
 from dkv_harness.measures.measurements import LIMIT_GAP
 
 FIRST_PER_S = 500
-USUAL_REQUIREMENT = "p99<100ms,failures<0.1%"
+USUAL_FAILURES = "failures<0.1%"
+"""What a step must meet with the requests whose failures no term counts."""
+USUAL_REQUIREMENT = f"p99<100ms,{USUAL_FAILURES}"
 GAP = LIMIT_GAP
 FAILED_MAX = 5
 """The search ends after this many failed steps, since each overloads the cluster. Five are enough to halve the first
 rate down to a sixteenth.
 """
 ENDED_SHARE_MIN = 0.95
-"""A step holds only if this share of the offered requests ends, in success or failure. Latencies cover only answered
-requests, so they would not reveal a cluster that answers just some.
-"""
+"""A step holds only if this share of the offered requests ends, in success or failure. Failures are judged apart."""
 
 
 class Step(NamedTuple):
@@ -39,16 +39,19 @@ class Step(NamedTuple):
     def is_generators_limit(self) -> bool:
         """Whether the load generator may be the bottleneck: too busy, or late by over half of the p99 latency."""
         window = self.window
-        p99_ms = float(window.latencies.histogram().get_value_at_percentile(99)) / 1_000
+        p99_ms = window.latencies.percentile_ms(99) or 0
         return window.generator_share > GENERATOR_SHARE_MAX or window.late_p99_ms > p99_ms / 2 > 0
 
 
 def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
     """Judge a step by the requirement's ``terms``. A term such as ``rate>2000`` applies only to the final result."""
     findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
+    uncounted = [route for route in window.latencies.routes() if not counts_failures(terms, route)]
+    if per_cent := window.latencies.failed_per_cent(uncounted):
+        findings += [Finding(term, per_cent) for term in parse_requirement(USUAL_FAILURES)]
     missed = [str(finding) for finding in findings if not finding.held]
     if _is_behind(rate_per_s, window):
-        missed.append(f"only {wording.number(_ended(window) / window.seconds)} a second were answered")
+        missed.append(f"only {wording.number(window.rate_per_s)} a second were answered")
     return Step(rate_per_s, window, tuple(missed))
 
 
@@ -64,7 +67,7 @@ def pause_s(step: Step, timeout_s: float) -> float:
     """Return how long to pause after a step, so that its outstanding requests do not count in the next step."""
     if _is_behind(step.rate_per_s, step.window) or step.window.latencies.failures:
         return timeout_s
-    return min(float(step.window.latencies.histogram().get_max_value()) / 1e6, timeout_s)
+    return min((step.window.latencies.percentile_ms(100) or 0) / 1e3, timeout_s)
 
 
 def best(steps: Sequence[Step]) -> Step | None:
@@ -95,10 +98,11 @@ HEAD = f"{'offered':>9}{'per s':>10}{'p50 ms':>9}{'p99 ms':>9}{'failed':>8}{'gen
 
 def row(step: Step) -> str:
     """Format a step as a row of the table whose heading is HEAD."""
-    latencies, histogram = step.window.latencies, step.window.latencies.histogram()
-    times = "".join(f"{wording.number(histogram.get_value_at_percentile(at) / 1_000):>9}" for at in (50, 99))
+    latencies = step.window.latencies
+    times_ms = (latencies.percentile_ms(at) for at in (50, 99))
+    times = "".join(f"{wording.NOTHING if ms is None else wording.number(ms):>9}" for ms in times_ms)
     return (
-        f"{step.rate_per_s:>9}{latencies.successes() / step.window.seconds:>10.1f}{times}"
+        f"{step.rate_per_s:>9}{step.window.rate_per_s:>10.1f}{times}"
         f"{latencies.failure_count():>8}{step.window.generator_share:>11.0%}  "
         + (f"missed {', '.join(step.missed)}" if step.missed else "held")
     )

@@ -19,16 +19,15 @@ from typing import Any
 import gevent
 from gevent.hub import Waiter
 from gevent.pool import Group
-from locust import TaskSet
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
 from dkv_harness import linux
-from dkv_harness.load.measurements.raised import RAISED, USER
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.choices import is_addable
 from dkv_harness.load.pacing.mix import Mix
 from dkv_harness.load.pacing.schedule import Schedule
+from dkv_harness.load.patches.raised import RAISED, USER
 
 USERS_MAX = 1_000
 """The most users in one process. Each has a connection to every node, and Locust allows for 10,000 open files."""
@@ -122,7 +121,6 @@ class Pacer:
         intended_s = self._schedule.take(perf_counter()) if self._schedule else None
         if intended_s is None:
             intended_s = self._wait(self._idle[user_class])
-            gevent.getcurrent().dkv_has_waited = True
         self._mix.sent(user_class)
         self._sent_s = perf_counter()
         if intended_s <= self._full_s:
@@ -163,14 +161,8 @@ class Pacer:
         self._start_timer(max(1 / self._rate_per_s, TICK_S_MIN))
         gevent.get_hub().loop.run_callback(self._tick)
 
-    def stop(self) -> float:
-        """Stop the added users, and Locust's users that are waiting to send, which ``--stop-timeout`` would wait for.
-
-        Return the seconds before this call in which the process was blocked and could not send, as by a locustfile's
-        ``test_stopping`` listener.
-        """
-        idle_s = perf_counter() - max(self._ticked_s, self._sent_s)
-        blocked_s = idle_s - 1 / self._rate_per_s if self._rate_per_s else 0
+    def stop(self) -> None:
+        """Stop the added users, and Locust's users that wait to send, which ``--stop-timeout`` would wait for."""
         self._is_stopped = True
         self.set_rate(0, {})
         for greenlet in self._added:
@@ -179,7 +171,6 @@ class Pacer:
         # Without a stop timeout Locust kills the waiting users, and the kill must not find them in ``on_stop``.
         if self._environment.stop_timeout:
             gevent.get_hub().loop.run_callback(self._dismiss)
-        return max(0, blocked_s)
 
     def join(self) -> None:
         """Wait for the added users to end after ``stop``. They get the same stop timeout as Locust's own users."""
@@ -276,40 +267,3 @@ class Pacer:
     def _await_first_request(self, greenlet: Any, name: str) -> None:
         self._starting[greenlet] = name
         greenlet.rawlink(lambda ended: self._starting.pop(ended, None))
-
-
-def skip_needless_sleeps() -> None:
-    """Let a user that has waited for the pacer in its task skip Locust's sleep of 0 s after that task. Call it once.
-
-    That sleep only gives other greenlets a chance, which they have had. It takes a twentieth of a request's time.
-    """
-    task_set: Any = TaskSet
-    inner = task_set._sleep
-
-    def sleep(tasks: Any, seconds: float) -> None:
-        if not vars(gevent.getcurrent()).pop("dkv_has_waited", False) or seconds:
-            inner(tasks, seconds)
-
-    task_set._sleep = sleep
-
-
-class PacedEvent:
-    """Wraps a user's ``self.client``, so that requests sent through it are paced too.
-
-    It replaces the client's ``request`` method and its ``request_event``.
-    """
-
-    WAITED = "dkv_waited_ms"
-
-    def __init__(self, client: Any, wait_until_due: Callable[[], float]) -> None:
-        self._event, self._request, self._wait_until_due = client.request_event, client.request, wait_until_due
-        client.request_event, client.request = self, self._paced
-
-    def _paced(self, *arguments: Any, context: Mapping[str, Any] | None = None, **options: Any) -> Any:
-        intended_s = self._wait_until_due()
-        waited = {self.WAITED: (perf_counter() - intended_s) * 1e3}
-        return self._request(*arguments, context={**(context or {}), **waited}, **options)
-
-    def fire(self, *, response_time: float, context: dict[str, Any], **fields: Any) -> None:
-        """Fire Locust's request event, with the latency counted from the request's scheduled start."""
-        self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **fields)

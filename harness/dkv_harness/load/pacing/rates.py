@@ -19,6 +19,7 @@ from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.choices import is_addable, is_ours
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.mix import by_weight
+from dkv_harness.load.patches import runners
 
 SHARE_S = 0.02
 """How often the rate is offered again, which divides it among the processes that can send at that moment."""
@@ -76,8 +77,7 @@ class Rates:
             if runner.state != STATE_RUNNING:
                 counts = getattr(runner, "reported_user_classes_count", None) or runner.user_classes_count
             ours = [*filter(is_ours, self._environment.user_classes)]
-            # A shape or a script may name the classes to start, and only Locust's dispatcher keeps that choice.
-            chosen = getattr(runner._users_dispatcher, "_user_classes", ours)
+            chosen = runners.chosen_classes(self._environment)
             weights = {user.__name__: user.weight for user in ours if user in chosen and is_addable(user)}
             self._users = by_weight({user.__name__: counts.get(user.__name__, 0) for user in ours}, weights)
             self._counted_s = now_s

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 from collections.abc import Callable, Mapping, Sequence
 from html import escape
@@ -28,6 +29,10 @@ GUARDED_OPTIONS = (
     *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),
 )
 """The options that name a file or a module, or start nodes. They have no field, but Locust takes any that is posted."""
+START = "locust.swarm"
+USER_SETTINGS = "locust.update_user"
+GUARDED_VIEWS = (START, USER_SETTINGS)
+"""The views of Locust's page whose input dkv checks first."""
 START_S = 0.2
 """How long the answer to Start waits for a refusal. One that comes later is shown in dkv's section alone."""
 
@@ -47,7 +52,8 @@ def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
 
 
 def verdict_banner(verdict: Verdict) -> str:
-    return banner(PASSED if verdict.held else FAILED, [*verdict.missed, *verdict.met], GREEN if verdict.held else RED)
+    judged = banner(PASSED if verdict.held else FAILED, [*verdict.missed, *verdict.met], GREEN if verdict.held else RED)
+    return judged + banner("Warning", verdict.warnings, AMBER)
 
 
 def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = False) -> str:
@@ -99,6 +105,30 @@ def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> 
     return ""
 
 
+def _not_a_number(form: Mapping[str, str], given: Mapping[str, Any]) -> str:
+    """Return why Locust could not convert a field to the type of its flag, or ""."""
+    kinds = {name: type(value) for name, value in given.items()} | {"user_count": int, "spawn_rate": float}
+    for name, text in form.items():
+        if kinds.get(name) in (int, float) and name != "run_time":
+            try:
+                kinds[name](text)
+            except ValueError as error:
+                return f"a field needs a number: {error}"
+    return ""
+
+
+def forbidden_setting(settings: Mapping[str, Any], users: Mapping[str, Any]) -> str:
+    """Return why a visitor may not post these settings of a user class, or "".
+
+    Locust sets any attribute that is posted, and a visitor's ``proxy_host`` would get the token of dkv's users.
+    """
+    from dkv_harness.load.pacing.choices import is_ours  # It imports Locust, which a kept run's page does not need.
+
+    user = users[settings["user_class_name"]]
+    names = [name for name in settings if is_ours(user) and hasattr(user, name) and name not in user.json()]
+    return f"{names[0]} can be set only in the locustfile" if names else ""
+
+
 def exposure(web_ui: Any) -> str:
     """Return a warning if there is a page that other machines can reach without a login, or else ""."""
     if web_ui is None or web_ui.web_login or is_loopback(web_ui.host or ""):
@@ -127,7 +157,7 @@ def extend(
             response.set_data(with_section(response.get_data(as_text=True), live, "locust.css"))
         elif response.status_code == 200 and flask.request.endpoint == "locust.request_stats" and is_preparing():
             response.set_data(flask.json.dumps(response.json | {"state": "spawning"}))
-        elif response.status_code == 200 and flask.request.endpoint == "locust.swarm" and response.json["success"]:
+        elif response.status_code == 200 and flask.request.endpoint == START and response.json["success"]:
             gevent.sleep(START_S)
             if refusal := on_start(flask.request.form):
                 return refused(refusal)
@@ -136,15 +166,16 @@ def extend(
     def refused(message: str) -> Any:
         return flask.jsonify(success=False, message=masked(message), host=masked(web_ui.environment.host or ""))
 
-    def checked_start() -> Any:
-        try:
-            refusal = forbidden(flask.request.form, given, Path.cwd())
-            return refused(refusal) if refusal else start()
-        except ValueError as error:  # Locust converts each field to its flag's type.
-            return refused(f"a field needs a number: {error}")
+    @web_ui.auth_required_if_enabled  # type: ignore[untyped-decorator]
+    def check() -> Any:
+        if flask.request.endpoint == USER_SETTINGS:
+            refusal = forbidden_setting(json.loads(flask.request.data), web_ui.environment.available_user_classes)
+            return (refused(refusal), 403) if refusal else None
+        refusal = forbidden(flask.request.form, given, Path.cwd()) or _not_a_number(flask.request.form, given)
+        return refused(refusal) if refusal else None
 
-    views, given = web_ui.app.view_functions, dict(getattr(web_ui.environment.parsed_options, "__dict__", {}))
-    start, views["locust.swarm"] = views["locust.swarm"], web_ui.auth_required_if_enabled(checked_start)
+    given = dict(getattr(web_ui.environment.parsed_options, "__dict__", {}))
+    web_ui.app.before_request(lambda: check() if flask.request.endpoint in GUARDED_VIEWS else None)
     base = getattr(web_ui.environment.parsed_options, "web_base_path", "") or ""
     web_ui.app.add_url_rule(f"{base}/{ROUTE}", "dkv_section", web_ui.auth_required_if_enabled(lambda: current()))
     web_ui.app.after_request(add_to)

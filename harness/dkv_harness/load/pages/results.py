@@ -32,7 +32,7 @@ from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
 from dkv_harness.masking import masked
 from dkv_harness.measures import plots, statistics, wording
 from dkv_harness.measures.event_costs import kept_rows
-from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
+from dkv_harness.measures.measurements import DEFINITIONS, HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.report import fields, theme
@@ -115,7 +115,12 @@ def free_place(path: Path) -> Path:
 
 def write(path: Path, outcome: Outcome) -> None:
     """Write all files of the run. Raises Refused and OSError."""
-    judged = {"held": outcome.verdict.held, "missed": outcome.verdict.missed}
+    judged = {
+        "held": outcome.verdict.held,
+        "missed": outcome.verdict.missed,
+        "warnings": outcome.verdict.warnings,
+        DEFINITIONS: {HIGHEST_RATE: 2},
+    }
     files, kept = RunFiles(path, outcome.manifest | judged), list(samples(outcome))
     for sample in kept:
         files.sample(sample)
@@ -222,9 +227,8 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
         points = zip(steps, values_ms, strict=True)
         return Line(name, tuple(Point(step.rate_per_s, statistics.spread([value])) for step, value in points))
 
-    histograms = [step.window.latencies.histogram() for step in steps]
     lines = [
-        line(name, [histogram.get_value_at_percentile(at) / 1_000 for histogram in histograms])
+        line(name, [step.window.latencies.percentile_ms(at) or 0 for step in steps])
         for name, at in ((median, 50), (tail, float(tail[1:])))
     ]
     lines += [line("allowed", [bounded.limit_ms] * len(steps))] if bounded and bounded.limit_ms else []
@@ -280,10 +284,10 @@ def abstract(outcome: Outcome) -> str:
     load = (
         f"{cell.offered_per_s:,} requests a second offered" if cell.offered_per_s else counted(cell.connections, "user")
     )
-    p50, p99 = (wording.number(latencies.histogram().get_value_at_percentile(at) / 1_000) for at in (50, 99))
+    p50, p99 = (wording.NOTHING if ms is None else wording.number(ms) for ms in map(latencies.percentile_ms, (50, 99)))
     return (
         f"Locust on {counted(cell.nodes, 'node')} for {window.seconds:.0f} s, {load}: "
-        f"{wording.number(latencies.successes() / window.seconds)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
+        f"{wording.number(window.rate_per_s)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
         f"{latencies.failure_count():,} of {latencies.successes() + latencies.failure_count():,} failed."
     )
 

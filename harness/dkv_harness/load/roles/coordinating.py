@@ -10,7 +10,6 @@ from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum, auto
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -29,7 +28,6 @@ from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
 from dkv_harness.load.measurements import bottleneck
-from dkv_harness.load.measurements.raised import LISTENER, RAISED, USER
 from dkv_harness.load.measurements.requirement import check_names, missed_so_far, verdict_lines
 from dkv_harness.load.measurements.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, unused
@@ -37,11 +35,15 @@ from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.pacing.rise import HOLD_S, Rise
 from dkv_harness.load.pages import page, results
-from dkv_harness.load.roles.exits import is_success
+from dkv_harness.load.patches import listeners, parts, runners
+from dkv_harness.load.patches.exits import is_success
+from dkv_harness.load.patches.raised import DEFECT, LISTENER, OWN, RAISED, USER
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun
 from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
+from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.masking import masked
 from dkv_harness.terminal import clean
@@ -79,7 +81,12 @@ class CoordinatingRun(Run):
         """What the keys were written for, or were tried to be."""
         self._has_preload_failed = False
         self._manifest: dict[str, Any] = {}
-        self._unprinted: list[str] = []
+        self._unprinted: list[screen.Line] = []
+        self._concluded: list[str] = []
+        """The conclusion that was printed for the last test."""
+        self._is_kept = False
+        self._said = 0
+        """The number of lines that were printed since the last report."""
         self._ending = RLock()
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
         self._phase = Phase.IDLE
@@ -87,26 +94,27 @@ class CoordinatingRun(Run):
         self._started_s = time.monotonic()
 
     def listen(self, hooks: Any) -> None:
-        hooks.quitting.add_listener(self.quitting)
+        listeners.add(hooks.quitting, self.quitting)
         # Locust calls these in reverse. The verdict comes last, so that a locustfile's own exit code is a part of it.
-        hooks.quitting._handlers.insert(0, self.decide)
-        hooks.quit.add_listener(self.decide)  # Once more, for what the locustfile's ``quit`` listeners have raised.
-        hooks.quit.add_listener(self.report)
-        hooks.spawning_complete.add_listener(self.spawned)
+        listeners.add_first(hooks.quitting, self.decide)
+        listeners.add(hooks.quit, self.decide)  # Once more, for what the locustfile's ``quit`` listeners have raised.
+        listeners.add(hooks.quit, self.report)
+        listeners.add(hooks.spawning_complete, self.spawned)
         if getattr(self.options, "html_file", None):
-            hooks.quit.add_listener(self.draw)
+            listeners.add(hooks.quit, self.draw)
         if self.environment.web_ui:
+            parts.exit_without({*page.GUARDED_VIEWS} - {*self.environment.web_ui.app.view_functions})
             page.extend(self.environment.web_ui, self.section, self._on_form, lambda: self._phase is Phase.PREPARING)
-            choices.limit_user_settings(self.environment)
         super().listen(hooks)
 
     @abstractmethod
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         """Have the load generators send at this rate. Return whether any is ready."""
 
-    def say(self, *lines: str) -> None:
+    def say(self, *lines: str, end: str = "\n") -> None:
         """Print lines. With ``--json`` they go to stderr, so that stdout holds only JSON."""
-        print(*lines, sep="\n", file=sys.stderr if getattr(self.options, "json", False) else None, flush=True)
+        self._said += ("\n".join(lines) + end).count("\n")
+        print(*lines, sep="\n", end=end, file=sys.stderr if getattr(self.options, "json", False) else None, flush=True)
 
     # Starting a test.
 
@@ -134,7 +142,8 @@ class CoordinatingRun(Run):
     def _has_only_packaged_users(self) -> bool:
         return all(user.__module__.endswith("dkv_users") for user in self.environment.user_classes)
 
-    def prepare(self, *, may_start: bool = True) -> None:
+    def prepare(self, *, may_start: bool = True, may_get_host: bool = False) -> None:
+        """``may_get_host`` says that listeners of the locustfile have yet to run, which may name an application."""
         options = self.options
         self._adopt(flags.plan_of(options, can_pace=self._has_our_users))
         if self._has_only_packaged_users:
@@ -145,6 +154,8 @@ class CoordinatingRun(Run):
         self._out = out
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
+        if may_get_host and not (self._has_our_users or self.environment.host or options.dkv_nodes or self.foreign):
+            return
         if sentence := self.cluster.aim(plan.events, may_start=may_start):
             self.say(sentence)
         if plan.events:
@@ -190,6 +201,7 @@ class CoordinatingRun(Run):
         super()._clear()
         self._users_max = self._added_before = 0
         self._stopped_s = math.inf
+        self._wanted_users = False
         self._warnings: list[str] = []
         self._troubles: list[Reason] = []
         self._edits = Edits(self.options)
@@ -210,20 +222,21 @@ class CoordinatingRun(Run):
             versions = {"locust": f"Locust {locust.__version__}"}
             self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
             self.tasks.spawn(self._note_version)
+        if not self._has_our_users and any(term.event is not None for term in plan.terms):
+            self._events.watch_traffic(self.tasks)
         if plan.events:
             if plan.rate_per_s and not str(options.dkv_rate).strip():
                 self.say(f"dkv: events are measured at {plan.rate_per_s} requests a second; --dkv-rate chooses another")
             self._events.prepare(plan.events, options.dkv_system)
         if not self.is_running:  # It was stopped meanwhile.
             raise GreenletExit
-        self.window.began_s = time.time()
         super()._start()
         self.tasks.spawn(self._supervise)
         if self.ledger.keeps_seconds:
             self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
             self.tasks.spawn(polling.usage, self.cluster, self.timeline)
         if plan.rate_per_s or plan.events:
-            self.tasks.spawn(RAISED.noting(LISTENER, self._course.follow)).link(lambda _: self._end_test())
+            self.tasks.spawn(self._course.follow).link(lambda _: self._end_test())
 
     # While a test runs.
 
@@ -305,7 +318,10 @@ class CoordinatingRun(Run):
 
     def _stop(self) -> None:
         self._preloaded, ran_s = None, time.monotonic() - self._started_s
-        if self.options.dkv_require.strip() and self._is_cut_short(ran_s):
+        is_by_locustfile = runners.is_stopped_by_locustfile() and not self.plan.finds_limit
+        has_run_time = getattr(self.options, "run_time", None) and not self.environment.shape_class
+        self._wanted_users = bool(has_run_time) and not is_by_locustfile
+        if self.options.dkv_require.strip() and not is_by_locustfile and self._is_cut_short(ran_s):
             stopped = f"it was stopped after {ran_s:.1f} s"
             self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
         super()._stop()
@@ -317,7 +333,7 @@ class CoordinatingRun(Run):
         if self._course.is_over or self.plan.events or (run_time_s and ran_s >= run_time_s - EARLY_S):
             return False
         if shape is not None:
-            return shape.tick() is not None
+            return RAISED.noting(LISTENER, shape.tick)() is not None
         return bool(run_time_s or self.plan.finds_limit or ":" in self._edits.rates[-1])
 
     def end(self, **_: Any) -> None:
@@ -333,7 +349,7 @@ class CoordinatingRun(Run):
 
     def _has_no_sequel(self) -> bool:
         """Whether Locust has nothing left to do after this test. Otherwise a locustfile may start another."""
-        return bool(self.refusal or self.plan.events or self.plan.finds_limit)
+        return bool(self.refusal or self.cluster.lacks_host or self.plan.events or self.plan.finds_limit)
 
     def quitting(self, **_: Any) -> None:
         """Stop a test that still runs when Locust quits, as after a signal."""
@@ -356,7 +372,7 @@ class CoordinatingRun(Run):
             when = "within a test_start listener" if self._phase is Phase.STARTING else "while it was being prepared"
             if not self.refusal:
                 self.say(f"dkv: the test ended {when}, so nothing was measured")
-            self.environment.process_exit_code = 2 if locust.log.unhandled_greenlet_exception else 1  # As in Locust.
+            self.environment.process_exit_code = 2 if RAISED.is_flagged else 1  # As in Locust.
 
     def breaking_off(self, error: SystemExit) -> None:
         if is_success(error) and self._phase is not Phase.IDLE:
@@ -389,6 +405,8 @@ class CoordinatingRun(Run):
             yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(of_tasks[0]['msg'])}")
         elif USER in raised:
             yield Reason(Cause.TASK_RAISED, f"a user raised an exception: {raised[USER]}")
+        if OWN in raised:
+            yield Reason(Cause.DEFECT, f"{DEFECT} ({raised[OWN]})")
         if LISTENER in raised:
             what = f": {raised[LISTENER]}" if raised[LISTENER] else "; the log of its process has the traceback"
             yield Reason(Cause.LISTENER_RAISED, f"a listener or a greenlet raised an exception{what}")
@@ -399,6 +417,7 @@ class CoordinatingRun(Run):
             steps=self._course.steps,
             requests_by_locust=self.environment.stats.total.num_requests,
             troubles=[*self._all_troubles()],
+            wanted_users=self._wanted_users,
             own_exit_code=self.environment.process_exit_code,
         )
 
@@ -411,19 +430,24 @@ class CoordinatingRun(Run):
         nodes = self._nodes_at_start
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
-        figures = verdict.figures(cluster, shares, rate_varies=self._edits.rate_varies)
+        figures = verdict.ranked_figures(cluster, shares, rate_varies=self._edits.rate_varies)
         if not self.plan.rate_per_s and verdict.window.user_s:
-            figures.append(self._bottleneck(verdict.window))
-        self._unprinted = ["", *figures]
+            figures += screen.lines(Rank.REMARKS, self._bottleneck(verdict.window))
+        self._unprinted = [*screen.lines(Rank.FIGURES, ""), *figures]
+        self._concluded = []
+        self._is_kept = False
         for crash in self._events.seen().crashes[:1]:  # A temporary cluster's logs are about to be deleted.
             log = self.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end)
-            self._unprinted += [f"the log of {crash.node} ends with:", *(f"  {clean(masked(line))}" for line in log)]
+            self._unprinted += screen.lines(
+                Rank.ALWAYS, f"the log of {crash.node} ends with:", *(f"  {clean(masked(line))}" for line in log)
+            )
         if self._out or self.plan.finds_limit or (self._events.judged and self._events.judged.events):
             try:
-                self._keep(verdict, figures)
+                self._keep(verdict, [line.text for line in figures])
             except (HarnessError, OSError) as error:
                 unsaved = Reason(Cause.UNSAVED, f"the run could not be saved: {error}")
                 verdict = replace(verdict, reasons=[*verdict.reasons, unsaved])
+        self._unprinted += verdict.ranked_table(self.timeline.zero_s)
         self.verdict = verdict
 
     @property
@@ -450,18 +474,24 @@ class CoordinatingRun(Run):
         path, system = results.free_place(self._out or Path("runs", name)), options.dkv_system
         if (judged := self._events.judged) and judged.events:
             history = recorded_clients.keep(path / results.HISTORY, judged, system, self._events.seen().acts)
-            self._unprinted.append(f"history: {history}")
+            self._unprinted += screen.lines(Rank.ALWAYS, f"history: {history}")
         listed = self._events.listed(self.plan.listed, verdict.costs)
         results.write(path, results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed))
-        self._unprinted.append(f"plots: {path / results.PAGE}")
+        self._unprinted += screen.lines(Rank.ALWAYS, f"plots: {path / results.PAGE}")
+        self._is_kept = True
 
     def report(self, **_: Any) -> None:
-        """Print dkv's figures after Locust's own, once for each test, and then the last test's events and verdict."""
+        """Print the last test's figures, events and verdict after Locust's own. A second call adds only what is new."""
         self._judge()
         if self.verdict is not None:
-            events = self.verdict.table(self.timeline.zero_s)
-            self.say(*self._unprinted, *events, *map(clean, self.verdict.conclusion()))
+            *reasons, last = map(clean, self.verdict.conclusion())
+            news = [line for line in reasons if line not in self._concluded]
+            lines = [*self._unprinted, *screen.lines(Rank.ALWAYS, *news, last)]
+            room = screen.LINES_MAX - self._said - len(self._warnings) if self.verdict.held else len(lines)
+            self.say(*screen.fitted(lines, room, is_kept=self._is_kept))
+            self._concluded = reasons
         self._unprinted = []
+        self._said = 0
 
     def draw(self, **_: Any) -> None:
         """Add dkv's section to the report that Locust has just written. After SIGTERM it has written none."""
@@ -498,13 +528,13 @@ class MasterRun(CoordinatingRun):
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
         self._workers, self._lost_workers = Workers(environment.runner, self.receive), False
+        self._awaits_load = False
 
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
-        hooks.worker_report.add_listener(self.receive)
-        hooks.worker_connect.add_listener(self._brief)
-        runner = self.environment.runner
-        runner.quit = partial(self._workers.quit, runner.quit)
+        listeners.add(hooks.worker_report, self.receive)
+        listeners.add(hooks.worker_connect, self._brief)
+        runners.around_quit(self.environment.runner, self._workers.quit)
 
     def _reset_everywhere(self) -> None:
         super()._reset_everywhere()
@@ -512,6 +542,7 @@ class MasterRun(CoordinatingRun):
 
     def _start(self) -> None:
         super()._start()
+        self._awaits_load = True
         self._brief()
         self.tasks.spawn(self._workers.follow)
 
@@ -529,10 +560,12 @@ class MasterRun(CoordinatingRun):
         """Add a worker's report. It has no ledger if the worker has no ``Run`` yet, or lacks dkv's import."""
         RAISED.add(data.get(EXCEPTIONS, {}))
         if LEDGER in data:
+            if data[LEDGER]["is_running"] and self._awaits_load:  # Until now the workers' own listeners ran.
+                self._awaits_load = False
+                self.ledger.begin(time.time())
             self.ledger.add(data[LEDGER])
-            # Users without a rate keep sending until the master has cleaned up, and has told their worker to quit.
-            if data[LEDGER]["is_running"] and not self.plan.rate_per_s:
-                self.window.ended_s = time.time()
+            if data[LEDGER]["is_running"]:
+                self.ledger.advance(time.time())
         elif "stats_total" in data:
             self.window.counts[BY_LOCUST] += data["stats_total"]["num_failures"]
 
@@ -541,6 +574,7 @@ class MasterRun(CoordinatingRun):
         self._workers.collect()
 
     def _stop(self) -> None:
+        self._awaits_load = False
         self._lost_workers = self._workers.are_gone
         if self._lost_workers:
             self._troubles.append(Reason(Cause.NO_LOAD, "the last worker was lost, which ended the test early"))

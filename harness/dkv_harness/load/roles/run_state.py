@@ -9,9 +9,8 @@ import logging
 import sys
 import time
 from abc import ABC, abstractmethod
+from contextlib import suppress
 from typing import Any
-
-from gevent.pool import Group
 
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness import masking
@@ -25,9 +24,12 @@ from dkv_harness.load.measurements.calls import CALLS
 from dkv_harness.load.measurements.hiccups import Hiccups
 from dkv_harness.load.measurements.latency import Latencies
 from dkv_harness.load.measurements.ledger import Ledger, Wait
+from dkv_harness.load.measurements.requirement import parse_requirement
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.measurements.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, secret_values
+from dkv_harness.load.patches import listeners, runners
+from dkv_harness.load.patches.raised import DEFECT, RAISED, OwnGreenlets
 from dkv_harness.systems import registry
 from dkv_harness.workloads.zipf import Zipf
 
@@ -43,10 +45,11 @@ class Run(ABC):
         self._system = ""
         self._choose_system()
         self.plan = flags.Plan()
-        self.tasks = Group()
+        self.tasks = OwnGreenlets()
         """The greenlets that end with the test."""
         self.ledger = Ledger(time.time())
         self.is_running = False
+        runners.prepare_stop()
         # Take over --reset-stats (see ``Rise``). The process that leads the test decides for all.
         self._leaves_out_rise, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self.hide_secrets()
@@ -66,35 +69,19 @@ class Run(ABC):
             self.cluster = self.foreign = Foreign(self.environment, self.options)
 
     def listen(self, hooks: Any) -> None:
-        """Register with Locust's hooks."""
-        # These come first, because a locustfile's listener may take long, or raise an exception that skips the rest.
-        hooks.test_start._handlers.insert(0, self.starting)
-        hooks.request._handlers.insert(0, self.record)
-        hooks.test_start.add_listener(self.begin)
-        hooks.test_stopping.add_listener(self.stopping)
-        hooks.test_stopping.add_listener(self._put_end_last)
-        hooks.test_stop.add_listener(self.end)
-        hooks.quit.add_listener(lambda **_: self.cluster.stop())
-        self._follow(self.environment.stats)
+        """Register with Locust's hooks.
 
-    def _put_end_last(self, **_: Any) -> None:
-        """Let what a locustfile's listeners do at a test's end be a part of that test, whenever they were added."""
-        self.environment.events.test_stop._handlers.sort(key=lambda handler: handler == self.end)
-
-    def _follow(self, stats: Any) -> None:
-        """Hear of each failure and reset of Locust's statistics. A locustfile can cause both without any event."""
-        log_error, reset_all = stats.log_error, stats.reset_all
-
-        def count_error(*arguments: Any, **named: Any) -> None:
-            self.window.counts[BY_LOCUST] += 1
-            log_error(*arguments, **named)
-
-        def reset_both() -> None:
-            self.reset()
-            reset_all()
-
-        self.window.counts[BY_LOCUST] += stats.total.num_failures
-        stats.log_error, stats.reset_all = count_error, reset_both
+        What a locustfile's listeners do at the start and the end is a part of the test, but not of its measured time.
+        """
+        listeners.add_first(hooks.test_start, self.starting)
+        listeners.add_last(hooks.test_start, RAISED.guarded(self.begin, then=lambda: self._refuse(DEFECT)))
+        listeners.add_first(hooks.request, self.record)
+        listeners.add_first(hooks.test_stopping, self._close)
+        listeners.add(hooks.test_stopping, self.stopping)
+        listeners.add_last(hooks.test_stop, self.end)
+        listeners.add(hooks.quit, lambda **_: self.cluster.stop())
+        self.window.counts[BY_LOCUST] += self.environment.stats.total.num_failures
+        runners.follow_statistics(self.environment.stats, lambda: self.window.counts.update([BY_LOCUST]), self.reset)
 
     @property
     def has_nodes(self) -> bool:
@@ -124,7 +111,10 @@ class Run(ABC):
     def starting(self, **_: Any) -> None:
         """Open a test's ledger, before the locustfile's own listeners prepare that test."""
         self.ledger = Ledger(time.time())
+        self.ledger.is_preparing = True
         self.hide_secrets()
+        with suppress(ValueError):  # ``begin`` reports it.
+            self.ledger.require(parse_requirement(self.options.dkv_require))
 
     def hide_secrets(self) -> None:
         """Tell ``masking`` the secrets among the arguments, which the web UI may have changed."""
@@ -134,6 +124,7 @@ class Run(ABC):
 
     def begin(self, **_: Any) -> None:
         """Start a test. The web UI may have changed the host and the flags since the last one."""
+        began_s = time.monotonic()
         try:
             self.prepare()
             self._clear()
@@ -141,6 +132,7 @@ class Run(ABC):
             self._start()
         except (NoCluster, ValueError, HarnessError) as error:
             self._refuse(masking.masked(str(error)))
+        runners.leave_out(self.environment.stats, time.monotonic() - began_s)
 
     @abstractmethod
     def prepare(self) -> None:
@@ -155,6 +147,7 @@ class Run(ABC):
         self._hiccups: Hiccups | None = None
 
     def _start(self) -> None:
+        self.ledger.begin(time.time())
         self.tasks.spawn(self.cluster.follow_members)
 
     def _refuse(self, error: str) -> None:
@@ -190,10 +183,16 @@ class Run(ABC):
 
     def collect(self) -> None:
         """Bring the ledger up to now."""
-        self.window.ended_s = time.time()
+        self.ledger.advance(time.time())
+
+    def _close(self, **_: Any) -> None:
+        """End the measured interval."""
+        if self.is_running:
+            self.collect()
+            self.ledger.close()
 
     def stopping(self, **_: Any) -> None:
-        """End the measurement, before Locust stops its users."""
+        """End the load, before Locust stops its users."""
         if self.is_running:
             self.is_running = False
             self._stop()

@@ -8,9 +8,9 @@ import os
 import time
 import uuid
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
-import locust
 from gevent import get_hub, sleep, spawn
 from gevent.event import Event
 
@@ -19,9 +19,10 @@ from dkv_harness.load.clients.records import Records
 from dkv_harness.load.measurements.calls import CALLS, speaks_http, wait_of
 from dkv_harness.load.measurements.hiccups import BEAT_S, Hiccups
 from dkv_harness.load.measurements.ledger import Users
-from dkv_harness.load.measurements.raised import LISTENER, RAISED
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
+from dkv_harness.load.patches import listeners
+from dkv_harness.load.patches.raised import LISTENER, RAISED
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, Master
 from dkv_harness.workloads import ycsb
@@ -44,6 +45,7 @@ class SendingRun(Run):
         super()._start()
         plan, options = self.plan, self.options
         CALLS.ledger = self.ledger
+        CALLS.user_ended_s = time.time()
         gc.freeze()  # A collection of the imported modules' objects would hold up all users for a tenth of a second.
         if plan.workload:
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
@@ -83,7 +85,8 @@ class SendingRun(Run):
     def collect(self) -> None:
         super().collect()
         before_s, self._cpu_s = self._cpu_s, time.process_time()
-        self.window.cpu_s[self._process] += self._cpu_s - before_s
+        if self.ledger.closed_s == math.inf:
+            self.window.cpu_s[self._process] += self._cpu_s - before_s
         self._note_users()
 
     @property
@@ -99,9 +102,10 @@ class SendingRun(Run):
         self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())])
 
     def _stop(self) -> None:
-        blocked_s, self._hiccups = self.pacer.stop() if self.pacer else 0, None
+        self._hiccups = None
+        if self.pacer:
+            self.pacer.stop()
         super()._stop()
-        self.window.ended_s -= blocked_s
 
     def end(self, **_: Any) -> None:
         super().end()
@@ -115,6 +119,17 @@ class SendingRun(Run):
             self.python_client.close()
 
 
+class SingleRun(SendingRun):
+    """Serves Locust's ``run_single_user``, which has no runner: it finds the cluster, and neither paces nor judges."""
+
+    def prepare(self) -> None:
+        self._adopt(replace(flags.plan_of(self.options), rate_per_s=None))
+        self.cluster.aim(())
+
+    def breaking_off(self, error: SystemExit) -> None:
+        """Do nothing, since there is no verdict."""
+
+
 class WorkerRun(SendingRun):
     """A worker: it takes the flags, the cluster and its rate from the master, and reports what it measures."""
 
@@ -126,11 +141,10 @@ class WorkerRun(SendingRun):
 
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
-        hooks.report_to_master.add_listener(self.send)
+        listeners.add(hooks.report_to_master, self.send)
         # Locust calls these in reverse. Its own says farewell to the master, so the last report comes just before that.
-        hooks.quitting._handlers.insert(0, self._report_last)
-        hooks.quitting._handlers.sort(key=lambda handler: getattr(handler, "__module__", "") != "locust.runners")
-        hooks.quitting.add_listener(self._quitting)
+        listeners.add_after_locusts(hooks.quitting, self._report_last)
+        listeners.add(hooks.quitting, self._quitting)
 
     def _quitting(self, **_: Any) -> None:
         """Keep the master waiting for the locustfile's listeners. Locust has ended its own heartbeat by now."""
@@ -139,7 +153,7 @@ class WorkerRun(SendingRun):
 
     def _report_last(self, **_: Any) -> None:
         self._master.report_ending(is_over=True)
-        locust.log.unhandled_greenlet_exception = RAISED.has_taken_flag  # For this worker's own exit code.
+        RAISED.restore_flag()  # For this worker's own exit code.
 
     def prepare(self) -> None:
         briefing = self._master.briefing
@@ -150,6 +164,7 @@ class WorkerRun(SendingRun):
 
     def _start(self) -> None:
         super()._start()
+        self._master.report()  # The measured time of a closed loop begins with the first such report.
         self.tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
 
     def send(self, data: dict[str, Any], **_: Any) -> None:

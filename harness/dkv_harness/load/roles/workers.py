@@ -16,7 +16,9 @@ from weakref import WeakKeyDictionary
 
 import gevent
 import psutil
-from locust.runners import STATE_RUNNING, WorkerRunner
+from locust.runners import STATE_RUNNING
+
+from dkv_harness.load.patches import runners
 
 BRIEFING, RATE, ASK, REPORT, RESET = "dkv_briefing", "dkv_rate", "dkv_ask", "dkv_report", "dkv_reset"
 LEDGER, EXCEPTIONS = "dkv_ledger", "dkv_exceptions"
@@ -48,17 +50,10 @@ class Briefing(NamedTuple):
 _briefings = WeakKeyDictionary[Any, Briefing]()
 
 
-def hear_briefings() -> None:
-    """Have each worker keep its briefing. One that joins a running test is briefed before Locust fires ``init``."""
-    runner_class: Any = WorkerRunner
-    connect = runner_class.connect_to_master
-
-    def connect_to_master(runner: Any) -> None:
-        if BRIEFING not in runner.custom_messages:
-            runner.register_message(BRIEFING, lambda msg, **_: _briefings.update({runner: Briefing(*msg.data)}))
-        connect(runner)
-
-    runner_class.connect_to_master = connect_to_master
+def hear_briefings(runner: Any) -> None:
+    """Have a worker keep its briefing. One that joins a running test is briefed before Locust fires ``init``."""
+    if BRIEFING not in runner.custom_messages:
+        runner.register_message(BRIEFING, lambda msg, **_: _briefings.update({runner: Briefing(*msg.data)}))
 
 
 class Workers:
@@ -156,7 +151,7 @@ class Workers:
         The listener of a message runs in the greenlet that hears the workers, so another must hear them while it waits.
         """
         runner = self._runner
-        if getattr(gevent.getcurrent(), "_run", None) == runner.client_listener:
+        if runners.is_hearing_workers(runner):
             if self._quits_under_way:
                 return
             runner.greenlet.spawn(runner.client_listener)

@@ -25,7 +25,7 @@ from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.connection import Connection
 from dkv_harness.load.clients.replies import Response, document, failure, found_nothing
 from dkv_harness.load.measurements.calls import CALLS
-from dkv_harness.load.pacing.pacer import PacedEvent
+from dkv_harness.load.patches.http_clients import PacedEvent
 from dkv_harness.load.run import SEED, run_of
 from dkv_harness.workloads import ycsb
 

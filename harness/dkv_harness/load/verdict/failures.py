@@ -1,6 +1,6 @@
 """Decides which requests have failed without an excuse. Pure.
 
-A failure has two excuses only. A term allows it, or it follows an event that was listed or made by hand and the
+A failure has two excuses only. A term counts it, or it follows an event that was listed or made by hand and the
 failures then end. Whether the event's fault was ended does not matter: a cluster with a dead node should serve.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_right
 from collections.abc import Iterator, Sequence
+from copy import deepcopy
 from functools import cache
 from itertools import pairwise
 from typing import NamedTuple
@@ -18,12 +19,13 @@ from dkv_harness.load.measurements.ledger import Ledger, Row
 from dkv_harness.load.measurements.requirement import EACH_EVENT, FAILURES
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import Plan
-from dkv_harness.measures.event_costs import Request
+from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.measures.request_log import Request
 
 UNANSWERED_S, PACED_UNANSWERED_S, UNKNOWN_NAME_S = 2.0, 1.0, 10.0
 """An open request has failed if it is older than UNANSWERED_S, and than twice the slowest answer of its name or
 the longest pause of its streams. A name without any answer may be a slow one, so it gets half of the test, up to
-UNKNOWN_NAME_S. dkv's own requests at a rate take milliseconds, and get PACED_UNANSWERED_S.
+UNKNOWN_NAME_S. dkv's own requests at a rate take milliseconds, and get PACED_UNANSWERED_S, except in a search.
 """
 RECONNECT_S = 1.0
 """How long after a change of the cluster is over failures still belong to that change."""
@@ -54,8 +56,8 @@ class Count(NamedTuple):
     unanswered: int = 0
 
 
-def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[tuple[Row, str, Request]]:
-    """Yield each open request with its row and method. One that is not merely under way has the code UNANSWERED.
+def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[tuple[Row, Request]]:
+    """Yield each open request with its row. One that is not merely under way has the code UNANSWERED.
 
     The limits come from what was measured, so that a late answer after the list's end does not excuse those that hang.
     """
@@ -75,46 +77,66 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
 
     for began_s, age_s, method, name, may_be_asleep in ledger.open:
         row = ledger.row(method, name)
-        if plan.rate_per_s and row.name.startswith("kv:") and began_s < ledger.frozen_s:
+        if plan.rate_per_s and not plan.finds_limit and row.name.startswith("kv:") and began_s < ledger.frozen_s:
             is_late = age_s > PACED_UNANSWERED_S
         else:
             is_late = age_s > UNANSWERED_S and age_s > limit_s(row.name)
         code = UNANSWERED if is_late and not may_be_asleep else ""
-        yield row, method, Request(began_s, age_s, row.is_write, code, is_open=True)
+        yield row, Request(began_s, age_s, row.is_write, code, is_open=True, route=(row.name, method))
+
+
+def with_open(ledger: Ledger, events: Disturbances, plan: Plan) -> tuple[Window, list[Request]]:
+    """Return a copy of the ledger's window that counts the open requests too, and those requests."""
+    window = deepcopy(ledger.window)
+    waiting = [request for _, request in open_requests(ledger, events, plan)]
+    for request in waiting:
+        name, method = request.route
+        window.latencies.waiting(name, request.took_s, method)
+        if request.code:
+            window.latencies.failed(name, request.code, method)
+    return window, waiting
 
 
 def are_undecided(ledger: Ledger, events: Disturbances, plan: Plan, before_s: float) -> bool:
     """Whether a user still waits for a request from before ``before_s`` that is too young to have failed."""
     awaited_s = {wait.began_s for users in ledger.users.values() for wait in users.open if wait.began_s < before_s}
-    return any(each.began_s in awaited_s and not each.code for _, _, each in open_requests(ledger, events, plan))
+    return any(each.began_s in awaited_s and not each.code for _, each in open_requests(ledger, events, plan))
 
 
 def before_events(ledger: Ledger, events: Disturbances, plan: Plan) -> Count:
-    """Count the failures that no event can excuse and no term names."""
+    """Count the failures that no event can excuse and no term counts."""
     reported = sum(count for (at_s, _), count in ledger.window.failed_at.items() if at_s < events.first_s)
     return Count(reported, sum(at_s < events.first_s for at_s in _unanswered_at(ledger, events, plan)))
 
 
-def lasting(ledger: Ledger, events: Disturbances, plan: Plan, chance: float = CHANCE_TO_FAIL) -> Count:
-    """Count the failures that have followed an event and have not ended, unless a term judges all of them."""
-    terms = [term for term in plan.terms if term.measure == FAILURES and not term.name]
-    if any(term.event in (None, EACH_EVENT) for term in terms):
+def lasting(
+    ledger: Ledger, events: Disturbances, plan: Plan, windows: Sequence[EventWindow], chance: float = CHANCE_TO_FAIL
+) -> Count:
+    """Count the failures that have followed an event and have not ended, and that no term counts."""
+    numbers = {term.event for term in plan.terms if term.measure == FAILURES and not term.name}
+    if numbers & {None, EACH_EVENT}:
         return Count()
+    with_term = [window for number, window in enumerate(windows) if number in numbers]
+
+    def has_term(at_s: float) -> bool:
+        return any(window.from_s <= at_s < (window.to_s or 0) for window in with_term)
+
     reported = 0
     for writes in (False, True):
         failed_at = ledger.window.failed_at.items()
         counts = {at_s: count for (at_s, kind), count in failed_at if kind == writes and at_s >= events.first_s}
-        if counts and not _have_ended(failed_s := _of_last_change(sorted(counts), events), ledger.window, writes):
-            reported += sum(counts[at_s] for at_s in failed_s)
-        else:
-            reported += sum(counts.get(at_s, 0) for at_s in {*_given_up_at(ledger.window, writes, chance).values()})
-    return Count(reported, sum(at_s >= events.first_s for at_s in _unanswered_at(ledger, events, plan)))
+        failed_s = _of_last_change(sorted(counts), events) if counts else ()
+        if not failed_s or _have_ended(failed_s, ledger.window, writes):
+            failed_s = [*{*_given_up_at(ledger.window, writes, chance).values()}]
+        reported += sum(counts.get(at_s, 0) for at_s in failed_s if not has_term(at_s))
+    unanswered_s = [at_s for at_s in _unanswered_at(ledger, events, plan) if at_s >= events.first_s]
+    return Count(reported, sum(not has_term(at_s - UNANSWERED_S) for at_s in unanswered_s))
 
 
 def _unanswered_at(ledger: Ledger, events: Disturbances, plan: Plan) -> list[float]:
-    """Return when each unanswered request that no term names became a failure at the earliest."""
+    """Return when each unanswered request that no term counts became a failure at the earliest."""
     found = open_requests(ledger, events, plan)
-    return [each.began_s + UNANSWERED_S for row, _, each in found if each.code and not row.has_term]
+    return [each.began_s + UNANSWERED_S for row, each in found if each.code and not row.has_term]
 
 
 def _of_last_change(failed_s: Sequence[float], events: Disturbances) -> Sequence[float]:

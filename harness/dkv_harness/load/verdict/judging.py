@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Sequence
-from copy import deepcopy
 from dataclasses import dataclass, replace
 
 from dkv_harness.history.records import Check, Validity
@@ -18,11 +17,11 @@ from dkv_harness.load.measurements.window import BY_LOCUST, STREAMS, Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
-from dkv_harness.load.verdict import failures, table
+from dkv_harness.load.verdict import doubts, failures, table
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.verdict import LOST_USERS, Cause, Reason, Verdict
 from dkv_harness.measures import event_costs
-from dkv_harness.measures.event_costs import REST, Cost, EventWindow, Request
+from dkv_harness.measures.event_costs import REST, Cost, EventWindow
 
 LOST_USERS_S_MAX = 1.5
 """The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.
@@ -45,17 +44,21 @@ class Happened:
     lost_users_s: float = 0
     """The load lost to silent workers, in seconds of full load."""
     requests_by_locust: int = 0
-    """The requests in Locust's own statistics. These also have the ones without a time, and without an event."""
+    """The requests in Locust's own statistics. These also have the ones without an event."""
     troubles: Sequence[Reason] = ()
     """What fails the test whatever its requests did, such as a crash."""
     own_exit_code: int | None = None
     """The exit code that the locustfile has set. Without a list of events, 0 excuses the failures that Locust saw."""
+    wanted_users: bool = False
+    """Whether users should have run until the end: the test had a planned time, and the locustfile did not end it."""
+    unused_cluster: str = ""
+    """When the cluster is known to have had no request of the application, in words; "" if it had one or may have."""
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
     """Judge a finished test. ``code_on_error`` is Locust's ``--exit-code-on-error``: 0 excuses failed requests."""
     measured = ledger.measured
-    window, waiting = _with_open(measured, happened.events, plan)
+    window, waiting = failures.with_open(measured, happened.events, plan)
     costs = table.rows(measured, waiting, happened.windows)
     if plan.finds_limit:
         findings = limit.findings(happened.steps, plan.terms)
@@ -73,30 +76,27 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     if code_on_error and not plan.finds_limit:
         reasons += _of_failures(ledger, costs, happened, plan)
     reasons += _of_load(ledger, happened, plan)
+    warnings = [*doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster)]
+    if early := _stopped_early(measured, happened, plan):
+        if plan.terms:
+            reasons.append(Reason(Cause.USERS_STOPPED, early))
+        else:
+            warnings.append(early)
     if not reasons and not _has_requests(measured, costs, happened, plan):
         reasons.append(Reason(Cause.NO_LOAD, "no request ended while the test measured, so it shows nothing"))
     if happened.own_exit_code:
         reasons.append(Reason(Cause.OWN_EXIT_CODE, f"it has set the exit code {happened.own_exit_code}"))
     verdict = Verdict(plan, window, reasons, findings, costs, happened.steps, happened.history, happened.lost_users_s)
-    return replace(verdict, code_on_error=code_on_error, overtime_s=ledger.window.ended_s - window.ended_s)
-
-
-def _with_open(ledger: Ledger, events: Disturbances, plan: Plan) -> tuple[Window, list[Request]]:
-    """Return a copy of the ledger's window that counts the open requests too, and those requests."""
-    window, waiting = deepcopy(ledger.window), list[Request]()
-    for row, method, request in failures.open_requests(ledger, events, plan):
-        window.latencies.waiting(row.name, request.took_s, method)
-        waiting.append(request)
-        if request.code:
-            window.latencies.failed(row.name, request.code, method)
-    return window, waiting
+    return replace(
+        verdict, warnings=warnings, code_on_error=code_on_error, overtime_s=ledger.window.ended_s - window.ended_s
+    )
 
 
 def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
     """Return the terms on the whole test that were missed before the wait for answers, whose load dilutes shares."""
     if ledger.at_list_end is None:
         return {}
-    window, _ = _with_open(ledger.at_list_end, events, plan)
+    window, _ = failures.with_open(ledger.at_list_end, events, plan)
     findings = requirement.judge([term for term in plan.terms if term.event is None], window.latencies, window.seconds)
     missed = [finding for finding in findings if finding.value is not None and not finding.held]
     return {finding.term: finding._replace(where=" when the list ended") for finding in missed}
@@ -109,12 +109,23 @@ def _of_events(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: 
             numbers.setdefault(cost.error, []).append(number)
     for error, (first, *others) in numbers.items():
         yield Reason(Cause.EVENT, error, f"event {first}{f' and {len(others)} more' if others else ''} MISSED")
-    stopped_s = max((users.stopped_s for users in ledger.users.values()), default=math.inf)
     listed = enumerate(costs[1 : len(plan.events) + 1], 1)
-    if unloaded := [number for number, cost in listed if stopped_s < cost.window.at_s]:
+    if unloaded := [number for number, cost in listed if ledger.users_stopped_s < cost.window.at_s]:
         yield Reason(Cause.USERS_STOPPED, f"all users had stopped before event {unloaded[0]}: give them more work")
     if (history := happened.history) and history.validity is not Validity.VALID:
         yield Reason(Cause.HISTORY, history.sentence, f"recorded clients MISSED linearizability ({history.validity})")
+
+
+def _stopped_early(ledger: Ledger, happened: Happened, plan: Plan) -> str:
+    """Return a sentence if all users had stopped well before the planned end, or else ""."""
+    idle_s = ledger.window.ended_s - ledger.users_stopped_s
+    if not happened.wanted_users or plan.events or not _is_much_load(idle_s, ledger.window):
+        return ""
+    return f"all users had stopped {idle_s:.1f} s before the end: give them more work, or end by runner.quit()"
+
+
+def _is_much_load(lost_s: float, window: Window) -> bool:
+    return lost_s > max(LOST_USERS_S_MAX, window.seconds / 100)
 
 
 def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
@@ -122,7 +133,7 @@ def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan
     before = failures.before_events(ledger.measured, happened.events, plan)
     # The list's faults are taken back after the stop, so what recovers only then has not recovered from them.
     ledgers = (ledger, ledger.at_stop) if plan.events else (ledger,)
-    lasting = max((failures.lasting(each, happened.events, plan) for each in ledgers), key=sum)
+    lasting = max((failures.lasting(each, happened.events, plan, happened.windows) for each in ledgers), key=sum)
     if happened.own_exit_code == 0 and not plan.events:
         before, lasting = before._replace(reported=0), lasting._replace(reported=0)
     failed, rows = sum(before), [row for _, row in event_costs.numbered(costs[:1]) if row.command != REST]
@@ -140,10 +151,10 @@ def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan
 
 
 def _are_allowed(failed: int, requests: int, plan: Plan) -> bool:
-    """Whether terms allow the failures before the first event. Where events count, they must hold for that time."""
+    """Whether terms allow the failures before the first event. A term on each event counts that time as one more."""
     terms = [term for term in plan.terms if term.measure == FAILURES and not term.name and not term.event]
-    if not plan.events and all(term.event is None for term in terms):
-        return bool(terms)
+    if any(term.event is None for term in terms):
+        return True
     return bool(terms) and all(Finding(term, 100 * failed / requests if term.unit else failed).held for term in terms)
 
 
@@ -165,7 +176,7 @@ def _of_load(ledger: Ledger, happened: Happened, plan: Plan) -> Iterator[Reason]
             f"Locust counted {by_locust:,} as failed and dkv only {known:,}, so they cannot be judged: report each "
             "by events.request, and give every worker the same locustfile and the same dkv",
         )
-    if not plan.rate_per_s and happened.lost_users_s > max(LOST_USERS_S_MAX, window.seconds / 100):
+    if not plan.rate_per_s and _is_much_load(happened.lost_users_s, window):
         yield Reason(Cause.NO_LOAD, LOST_USERS.format(happened.lost_users_s))
     elif plan.rate_per_s and not plan.finds_limit and (shortfall := window.shortfall(plan.rate_per_s)):
         yield Reason(Cause.NO_LOAD, shortfall)

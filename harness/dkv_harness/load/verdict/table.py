@@ -9,7 +9,8 @@ from dataclasses import replace
 from dkv_harness.load.clients.replies import UNANSWERED, is_write
 from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.measures import event_costs
-from dkv_harness.measures.event_costs import REST, Cost, EventWindow, Request
+from dkv_harness.measures.event_costs import REST, Cost, EventWindow
+from dkv_harness.measures.request_log import Request
 
 
 def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[Cost]:
@@ -20,16 +21,32 @@ def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow])
     if not windows:
         return []
     requests = ledger.log.requests() + waiting
-    silent = [wait for users in ledger.users.values() for wait in users.silent]
-    waits = [Request(wait.began_s, wait.age_s, is_write(wait.method, wait.name), "", is_open=True) for wait in silent]
-    pauses = [Request(at_s, age_s, writes, "") for (_, writes, at_s), age_s in ledger.window.pauses_s.items()]
-    inside = [_with_waits(row, waiting + waits + pauses) for row in event_costs.costs(requests, windows)]
-    counted = [each for each in requests if each.began_s + each.took_s >= ledger.reset_s]
+    paused = pauses(ledger)
+    waits = [*waiting, *silences(ledger), *paused]
+    inside = [_with_waits(row, waits) for row in event_costs.costs(requests, windows)]
+    counted = [each for each in requests if each.ended_s >= ledger.reset_s]
     quiet, *others = event_costs.with_outside(inside, counted)
-    if rest_ms := _longest_ms((each.took_s, each.is_write) for each in pauses if _is_in_rest(each.began_s, windows)):
-        rest = replace(quiet.outside.get(REST, Cost(EventWindow(REST))), waiting_ms=rest_ms)
+    if in_rest := [(each.took_s, each) for each in paused if _is_in_rest(each.began_s, windows)]:
+        rest = _with_stalls(quiet.outside.get(REST, Cost(EventWindow(REST))), in_rest)
         quiet = replace(quiet, outside={**quiet.outside, REST: rest})
     return [quiet, *others]
+
+
+def silences(ledger: Ledger) -> list[Request]:
+    """Return, as open requests, the silences of users that have clients of their own."""
+    silent = [(wait, ledger.row(wait.method, wait.name)) for users in ledger.users.values() for wait in users.silent]
+    return [
+        Request(wait.began_s, wait.age_s, row.is_write, "", is_open=True, route=(row.name, wait.method))
+        for wait, row in silent
+    ]
+
+
+def pauses(ledger: Ledger) -> list[Request]:
+    """Return, as requests, the waits for the data of streams."""
+    return [
+        Request(at_s, age_s, is_write(method, name), "", route=(name, method))
+        for (name, method, at_s), age_s in ledger.window.pauses_s.items()
+    ]
 
 
 def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:
@@ -42,13 +59,18 @@ def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:
     def stall_s(wait: Request) -> float:
         return wait.took_s if wait.is_open else wait.took_s - max(0, from_s - wait.began_s)
 
-    own = [(stall_s(each), each.is_write) for each in waits if from_s - each.took_s < each.began_s < to_s]
+    own = [(stall_s(each), each) for each in waits if from_s - each.took_s < each.began_s < to_s]
     recovery_ms = math.inf if row.failures[UNANSWERED] and row.recovery_ms is not None else row.recovery_ms
-    return replace(row, waiting_ms=_longest_ms(own), recovery_ms=recovery_ms)
+    return replace(_with_stalls(row, own), recovery_ms=recovery_ms)
 
 
-def _longest_ms(stalls: Iterable[tuple[float, bool]]) -> dict[bool, float]:
-    return {writes: stall_s * 1e3 for stall_s, writes in sorted(stalls)}
+def _with_stalls(row: Cost, stalls_s: Iterable[tuple[float, Request]]) -> Cost:
+    waiting_ms: dict[bool, float] = {}
+    stalls_ms = {**row.stalls_ms}
+    for stall_s, wait in stalls_s:
+        waiting_ms[wait.is_write] = max(stall_s * 1e3, waiting_ms.get(wait.is_write, 0))
+        stalls_ms[wait.route] = max(stall_s * 1e3, stalls_ms.get(wait.route, 0))
+    return replace(row, waiting_ms=waiting_ms, stalls_ms=stalls_ms)
 
 
 def _is_in_rest(at_s: float, windows: Sequence[EventWindow]) -> bool:

@@ -16,6 +16,7 @@ from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
+from dkv_harness.load.verdict.screen import Line, Rank, lines
 from dkv_harness.measures import event_costs
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
@@ -44,6 +45,7 @@ class Cause(Enum):
     LISTENER_RAISED = "locustfile", auto()
     OWN_EXIT_CODE = "locustfile", auto()
     UNFINISHED = "workers", auto()
+    DEFECT = "dkv", auto()
     UNSAVED = "files", auto()
 
 
@@ -74,6 +76,8 @@ class Verdict:
     code_on_error: int = 1
     overtime_s: float = 0
     """How long the load went on after its list, for failures to end."""
+    warnings: Sequence[str] = ()
+    """Why the test shows less than it seems to. They do not fail it."""
 
     @property
     def causes(self) -> set[Cause]:
@@ -94,6 +98,10 @@ class Verdict:
         return 0 if self.held else self.code_on_error or 1
 
     def figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[str]:
+        """Return the texts of ``ranked_figures``."""
+        return [line.text for line in self.ranked_figures(cluster, shares, rate_varies=rate_varies)]
+
+    def ranked_figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[Line]:
         """Return the lines about the test as a whole. ``shares`` is the table of requests by node.
 
         After a search, the first table shows the highest step that held.
@@ -105,30 +113,66 @@ class Verdict:
         loop = f"open loop, {rate_per_s:,.10g} a second offered" if rate_per_s else "closed loop"
         if rate_varies:
             loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
-        lines = [f"{cluster}, {window.seconds:.1f} s, {loop}", *window.latencies.lines(window.seconds)]
-        lines += [*window.empty_lines(), *shares, *window.generator_lines()]
+        latencies = window.latencies
+        head, *rows = latencies.success_lines(window.seconds)
+        generator, *warnings = window.generator_lines()
+        found = [
+            *lines(Rank.FIGURES, f"{cluster}, {window.seconds:.1f} s, {loop}", head),
+            *lines(Rank.NAMES, *rows[:-1]),
+            *lines(Rank.FIGURES, *rows[-1:]),
+            *lines(Rank.REMARKS, *latencies.remarks()),
+            *lines(Rank.CODES if latencies.failure_count() else Rank.FIGURES, *latencies.failure_lines()),
+            *lines(Rank.REMARKS, *window.empty_lines()),
+            *lines(Rank.NODES, *shares),
+            *lines(Rank.REMARKS, generator),
+            *lines(Rank.ALWAYS, *warnings),
+        ]
         if self.lost_users_s and not rate_per_s and Cause.NO_LOAD not in self.causes:
-            lines.append(f"WARNING: {LOST_USERS.format(self.lost_users_s)}")
+            found += lines(Rank.ALWAYS, f"WARNING: {LOST_USERS.format(self.lost_users_s)}")
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
-            lines += ["", limit.HEAD, *map(limit.row, by_rate), *limit.conclusion(self.steps)]
-        return lines
+            found += lines(Rank.PRINTED, "", limit.HEAD, *map(limit.row, by_rate))
+            found += lines(Rank.ALWAYS, *limit.conclusion(self.steps))
+        return found
 
     def table(self, zero_s: float) -> list[str]:
+        """Return the texts of ``ranked_table``."""
+        return [line.text for line in self.ranked_table(zero_s)]
+
+    def ranked_table(self, zero_s: float) -> list[Line]:
         """Return the lines of the table of events, if there is one. Its times count from ``zero_s``."""
         if not any(cost.requests for cost in self.costs):
             return []
-        lines = ["", *event_costs.lines(self.costs, zero_s), *([] if self.plan.rate_per_s else [CLOSED_LOOP])]
-        return lines + ([OVERTIME.format(self.overtime_s)] if self.overtime_s else [])
+        ranks = [Rank.ALWAYS] * len(event_costs.HEAD)
+        for _, row in event_costs.numbered(self.costs):
+            is_outside = row.command in (event_costs.WARM_UP, event_costs.REST)
+            ranks.append(Rank.OUTSIDE_WINDOWS if is_outside and not row.failures else Rank.ALWAYS)
+        found = [
+            *lines(Rank.FIGURES, ""),
+            *map(Line, ranks, event_costs.grid(self.costs, zero_s)),
+            *lines(Rank.ALWAYS, event_costs.LEGEND),
+            *lines(Rank.CODES, *event_costs.wrapped(event_costs.cut_off(self.costs))),
+            *lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.remarks(self.costs))),
+        ]
+        if not self.plan.rate_per_s:
+            found += lines(Rank.ALWAYS, CLOSED_LOOP)
+        if self.overtime_s:
+            found += lines(Rank.ALWAYS, OVERTIME.format(self.overtime_s))
+        return found
 
     @property
     def met(self) -> list[str]:
         """The lines of what was checked and has held: the recorded clients' history, and terms of the requirement."""
-        lines = verdict_lines([finding for finding in self.findings if finding.held])
+        held = verdict_lines([finding for finding in self.findings if finding.held])
         if self.history is not None and self.history.validity is Validity.VALID:
-            lines.insert(0, f"recorded clients: {self.history.sentence}")
-        return lines
+            held.insert(0, f"recorded clients: {self.history.sentence}")
+        return held
 
     def conclusion(self) -> list[str]:
         """Return the last lines of a test: what has held, what was missed, and the verdict."""
-        return [*self.met, *self.missed, f"verdict: {PASSED if self.held else FAILED}"]
+        return [
+            *self.met,
+            *(f"WARNING: {each}" for each in self.warnings),
+            *self.missed,
+            f"verdict: {PASSED if self.held else FAILED}",
+        ]

@@ -6,17 +6,22 @@ as ``gevent.Timeout``, and whatever comes from ``on_stop`` or from the listener 
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from functools import wraps
 from typing import Any
 
 import locust
 from gevent import GreenletExit
+from gevent.pool import Group
 from locust import exception as control
 
 from dkv_harness.masking import masked
 
 USER, LISTENER = "user", "listener"
+OWN = "dkv"
+"""The source of a defect in dkv's own listeners and greenlets."""
+DEFECT = "a defect in dkv's own code broke the test, so its figures may be wrong; please report the log's traceback"
 NO_ERRORS = (
     getattr(control, "StopTest", control.StopUser),  # The lowest Locust lacks it.
     *(control.StopUser, GreenletExit, KeyboardInterrupt),
@@ -28,12 +33,14 @@ TEXT_CHARACTERS_MAX = 200
 
 
 class Raised:
-    """The first exception of a USER and the first of a LISTENER that no verdict has yet. Later ones add nothing."""
+    """The first exception of each source that no verdict has yet. Later ones add nothing."""
 
     def __init__(self) -> None:
         self._first: dict[str, str] = {}
         self.has_taken_flag = False
         """Whether ``take`` has ever cleared the flag by which Locust would exit with 2."""
+        self.has_defect = False
+        """Whether ``guarded`` has ever caught an exception. The process then never exits with 0."""
 
     def add(self, taken: dict[str, str]) -> None:
         """Add what ``take`` returned, also in another process."""
@@ -46,6 +53,15 @@ class Raised:
             self.add({LISTENER: ""})
         first, self._first = self._first, {}
         return first
+
+    @property
+    def is_flagged(self) -> bool:
+        """Whether Locust would exit with 2, for an exception that no verdict has."""
+        return bool(locust.log.unhandled_greenlet_exception)
+
+    def restore_flag(self) -> None:
+        """Let Locust's own exit code reflect the exceptions that were taken."""
+        locust.log.unhandled_greenlet_exception = self.has_taken_flag
 
     def note(self, source: str, error: BaseException) -> None:
         """Note an exception. One that passes through several sources belongs to the first."""
@@ -66,33 +82,38 @@ class Raised:
 
         return noted
 
+    def guarded(self, function: Callable[..., Any], then: Callable[[], None] = lambda: None) -> Callable[..., Any]:
+        """Return a function of dkv's, wrapped so that its exception is logged and noted as OWN, and ``then`` is called.
+
+        The exception goes no further, since Locust would count it among those of the locustfile.
+        """
+
+        @wraps(function)
+        def guard(*arguments: Any, **options: Any) -> Any:
+            try:
+                return function(*arguments, **options)
+            except NO_ERRORS:
+                raise
+            except Exception as error:
+                if OWN not in self._first:  # A listener of requests would fill the log.
+                    logging.getLogger(__name__).exception("dkv: an exception reached dkv's own code")
+                self.note(OWN, error)
+                self.has_defect = True
+                return then()
+
+        return guard
+
 
 RAISED = Raised()
 """One for the process, as Locust's classes are."""
 
 
-def install() -> None:
-    """Wrap Locust's methods. Call it once."""
-    user: Any = locust.User
-    task_set: Any = locust.TaskSet
-    runner: Any = locust.runners.Runner
-    start, run_tasks, register = user.start, task_set.run, runner.register_message
+class OwnGreenlets(Group):  # type: ignore[misc]
+    """A group of dkv's own greenlets, none of which can die unnoticed."""
 
-    @wraps(start)
-    def start_noting(started: Any, group: Any) -> Any:
-        started.run = RAISED.noting(USER, started.run)  # A class may have its own, as the users of pytest files do.
-        return start(started, group)
+    def spawn(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        return super().spawn(RAISED.guarded(function), *arguments)
 
-    @wraps(run_tasks)
-    def run_noting_on_stop(tasks: Any) -> None:
-        tasks.on_stop = RAISED.noting(USER, tasks.on_stop)
-        try:
-            run_tasks(tasks)
-        finally:
-            vars(tasks).pop("on_stop", None)
 
-    @wraps(register)
-    def register_noting(runner: Any, msg_type: str, listener: Callable[..., Any], *more: Any, **options: Any) -> None:
-        register(runner, msg_type, RAISED.noting(LISTENER, listener), *more, **options)
-
-    user.start, task_set.run, runner.register_message = start_noting, run_noting_on_stop, register_noting
+def package_of(function: object) -> str:
+    return str(getattr(function, "__module__", "")).partition(".")[0]

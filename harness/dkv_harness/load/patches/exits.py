@@ -12,6 +12,8 @@ from typing import Any
 
 from gevent import get_hub
 
+from dkv_harness.load.patches.raised import DEFECT, RAISED, package_of
+
 
 class Exits:
     """Calls ``breaking_off`` with each exit that skips Locust's shutdown, so that it can report or change the code."""
@@ -36,11 +38,13 @@ class Exits:
 
     def _fire_quit(self, hook: Any, fire: Callable[..., None], exit_code: int) -> None:
         """Call dkv's listeners last, and exit with a failure that they have found in the others."""
-        hook._handlers.sort(key=lambda handler: getattr(handler, "__module__", "").startswith("dkv_harness."))
+        hook._handlers.sort(key=lambda handler: package_of(handler) == "dkv_harness")
         self._fire(hook, fire, exit_code=exit_code)
         self._has_shut_down = True
         if (code := self._environment.process_exit_code) and code != exit_code:
             sys.exit(code)
+        if RAISED.has_defect and not exit_code:
+            sys.exit(f"dkv: {DEFECT}")
 
     def _fire(self, hook: Any, fire: Callable[..., None], **arguments: Any) -> None:
         listeners, hook._handlers = hook._handlers, [partial(self._call, listener) for listener in hook._handlers]

@@ -1,0 +1,80 @@
+"""Notes and paces the beginning of each request of Locust's HTTP clients. Locust has an event only for its end."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from time import perf_counter
+from typing import Any
+
+from gevent import GreenletExit, getcurrent
+from locust.clients import HttpSession
+from locust.contrib.fasthttp import FastHttpSession
+
+from dkv_harness.load.measurements.calls import CALLS
+from dkv_harness.load.patches import streams
+from dkv_harness.load.patches.parts import wrap
+
+
+def install() -> None:
+    """Wrap Locust's methods. Call it once."""
+    wrap(HttpSession, "request", _request)
+    wrap(FastHttpSession, "request", _request)
+
+
+def _request(
+    inner: Callable[..., Any],
+    session: Any,
+    /,
+    method: str,
+    url: str,
+    name: str | None = None,
+    *more: Any,
+    **options: Any,
+) -> Any:
+    called = name or getattr(session, "request_name", None) or partial(_name, session, url, options.get("params"))
+    CALLS.open.setdefault(getcurrent(), (perf_counter(), method, called))
+    try:
+        response = inner(session, method, url, name, *more, **options)
+    except GreenletExit as error:
+        CALLS.killed(error, getattr(session.user, "greenlet", None))
+        raise
+    finally:
+        CALLS.close()
+    if options.get("stream") or any(more[2:3]):  # ``FastHttpSession`` also takes it by position.
+        streams.follow(response, method, called, session.user)
+    return response
+
+
+def _name(session: Any, url: str, params: Any) -> str:
+    """Return the name that Locust will give to a request without one."""
+    import requests  # A dependency of Locust. It must not be imported before Locust has patched the standard library.
+
+    with suppress(ValueError):
+        if isinstance(session, HttpSession):
+            whole = url if url.lower().startswith(("http://", "https://")) else f"{session.base_url}{url}"
+            return str(requests.Request("GET", whole, params=params).prepare().path_url)
+    return url
+
+
+class PacedEvent:
+    """Wraps a user's ``self.client``, so that requests sent through it are paced too.
+
+    It replaces the client's ``request`` method and its ``request_event``.
+    """
+
+    WAITED = "dkv_waited_ms"
+
+    def __init__(self, client: Any, wait_until_due: Callable[[], float]) -> None:
+        self._event, self._request, self._wait_until_due = client.request_event, client.request, wait_until_due
+        client.request_event, client.request = self, self._paced
+
+    def _paced(self, *arguments: Any, context: Mapping[str, Any] | None = None, **options: Any) -> Any:
+        intended_s = self._wait_until_due()
+        waited = {self.WAITED: (perf_counter() - intended_s) * 1e3}
+        return self._request(*arguments, context={**(context or {}), **waited}, **options)
+
+    def fire(self, *, response_time: float, context: dict[str, Any], **fields: Any) -> None:
+        """Fire Locust's request event, with the latency counted from the request's scheduled start."""
+        self._event.fire(response_time=response_time + context.pop(self.WAITED, 0), context=context, **fields)

@@ -1,0 +1,46 @@
+"""Adds dkv's listeners to Locust's events, each at its place. Locust itself can only append a listener.
+
+A locustfile's listener may take long, send requests, or raise an exception that skips the rest, so the order matters.
+Every listener is ``guarded``. Locust fires ``quitting`` in reverse, so there the first listener is called last.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from dkv_harness.load.patches.parts import wrap
+from dkv_harness.load.patches.raised import RAISED, package_of
+
+Listener = Callable[..., Any]
+
+
+def add(hook: Any, listener: Listener) -> None:
+    hook.add_listener(RAISED.guarded(listener))
+
+
+def add_first(hook: Any, listener: Listener) -> None:
+    hook._handlers.insert(0, RAISED.guarded(listener))
+
+
+def add_after_locusts(hook: Any, listener: Listener) -> None:
+    """Add a listener between Locust's own and those of the locustfile."""
+    add_first(hook, listener)
+    hook._handlers.sort(key=lambda each: package_of(each) != "locust")
+
+
+def add_last(hook: Any, listener: Listener) -> None:
+    """Add a listener that stays behind all others, even those that are added later."""
+    guarded = hook.add_listener(RAISED.guarded(listener))
+
+    def fire(inner: Listener, **arguments: Any) -> None:
+        hook.remove_listener(guarded)
+        hook.add_listener(guarded)
+        inner(**arguments)
+
+    wrap(hook, "fire", fire)
+
+
+def has_others(*hooks: Any) -> bool:
+    """Whether a locustfile or its libraries listen to one of these events."""
+    return any(package_of(each) not in ("locust", "dkv_harness") for hook in hooks for each in hook._handlers)

@@ -1,0 +1,83 @@
+"""Lists the parts of other libraries that this package patches or reads, and checks that each is there.
+
+Python lets a patch replace an attribute that nobody reads any more. A test would then miss errors, and pass.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from functools import wraps
+from pkgutil import resolve_name
+from typing import Any
+
+import locust
+
+LOWEST = "2.42.4"
+NEWEST = "2.49.0"
+"""The ends of the range of Locust's versions that was tried."""
+PARTS = {
+    "locust.log": ("unhandled_greenlet_exception",),
+    "locust:User": ("start", "run"),
+    "locust:TaskSet": ("run", "wait", "on_stop"),
+    "locust.argument_parser:LocustArgumentParser": ("_actions",),
+    "locust.event:EventHook": ("fire", "_handlers"),
+    "locust.stats:RequestStats": ("log_error", "reset_all"),
+    "locust.stats:StatsEntry": ("start_time",),
+    "locust.runners:Runner": ("register_message", "start", "stop", "quit", "_users_dispatcher"),
+    "locust.runners:MasterRunner": ("client_listener",),
+    "locust.runners:WorkerRunner": ("connect_to_master", "heartbeat"),
+    "locust.dispatch:UsersDispatcher": ("_user_classes",),
+    "locust.clients:HttpSession": ("request",),
+    "locust.contrib.fasthttp:FastHttpSession": ("request", "request_event"),
+    "geventhttpclient.useragent:CompatResponse": ("_response",),
+    "geventhttpclient.response:HTTPSocketPoolResponse": ("read", "readline", "feed"),
+    "urllib3.response:HTTPResponse": ("_fp",),
+    "gevent:Greenlet": ("_run",),
+    "gevent.hub:Hub": ("handle_system_error",),
+}
+
+
+def missing() -> Iterator[str]:
+    """Yield the name of each of PARTS that is not there."""
+    for path, names in PARTS.items():
+        try:
+            owner = resolve_name(path)
+        except (ImportError, AttributeError):
+            yield path
+        else:
+            yield from (f"{path}.{name}" for name in names if not _has(owner, name))
+
+
+def _has(owner: Any, name: str) -> bool:
+    """Whether a module or a class has an attribute, or the class's constructor gives it to each instance."""
+    constructors = (inspect.unwrap(each.__init__) for each in getattr(owner, "__mro__", ()))
+    return hasattr(owner, name) or any(
+        inspect.isfunction(each) and name in each.__code__.co_names for each in constructors
+    )
+
+
+def exit_without(parts: Iterable[str]) -> None:
+    """End the process with the exit code 1, if there are any such missing parts."""
+    if names := ", ".join(parts):
+        sys.exit(
+            f"dkv: with Locust {locust.__version__} there is no {names}, so a test cannot be judged and none was run. "
+            f"Locust {LOWEST} to {NEWEST} work: pip install 'locust>={LOWEST},<={NEWEST}'"
+        )
+
+
+def wrap(owner: Any, name: str, wrapper: Callable[..., Any]) -> None:
+    """Replace a method of a class or an object by ``wrapper``, which gets that method before the call's arguments."""
+    inner = getattr(owner, name)
+
+    @wraps(inner)
+    def wrapped(*arguments: Any, **options: Any) -> Any:
+        return wrapper(inner, *arguments, **options)
+
+    setattr(owner, name, wrapped)
+
+
+def arguments_of(parser: Any) -> list[Any]:
+    """Return a parser's arguments, which ``argparse`` does not list in public."""
+    return [*parser._actions]

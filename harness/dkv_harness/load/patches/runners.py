@@ -1,0 +1,117 @@
+"""What dkv needs of Locust's runners and their statistics, beyond their events."""
+
+from __future__ import annotations
+
+import inspect
+import traceback
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from gevent import getcurrent, sleep
+from locust.runners import STATE_INIT, Runner, WorkerRunner
+
+from dkv_harness.load.patches.parts import wrap
+from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
+
+Method = Callable[..., Any]
+TICK_S, POLL_S = 1.0, 0.01
+"""How often Locust asks a shape, and how often a shape that is held looks whether its test has begun."""
+
+
+def install(before_connecting: Callable[[Any], None]) -> None:
+    """Wrap Locust's methods. Call it once. ``before_connecting`` gets each worker, which connects before any event."""
+
+    def connect(inner: Method, runner: Any) -> None:
+        before_connecting(runner)
+        inner(runner)
+
+    wrap(WorkerRunner, "connect_to_master", connect)
+    wrap(Runner, "register_message", _register)
+
+
+def _register(inner: Method, runner: Any, msg_type: str, listener: Method, *more: Any, **options: Any) -> None:
+    noted = RAISED.guarded(listener) if package_of(listener) == "dkv_harness" else RAISED.noting(LISTENER, listener)
+    inner(runner, msg_type, noted, *more, **options)
+
+
+def follow_statistics(stats: Any, on_failure: Callable[[], None], on_reset: Callable[[], None]) -> None:
+    """Hear of each failure and reset, which a locustfile can cause without any event.
+
+    ``num_failures`` would not do, since a worker clears it with each report.
+    """
+
+    def log_error(inner: Method, *arguments: Any, **options: Any) -> None:
+        on_failure()
+        inner(*arguments, **options)
+
+    def reset_all(inner: Method) -> None:
+        RAISED.guarded(on_reset)()
+        inner()
+
+    wrap(stats, "log_error", log_error)
+    wrap(stats, "reset_all", reset_all)
+
+
+def leave_out(stats: Any, seconds: float) -> None:
+    """Take dkv's preparation out of the time by which Locust divides its own rates."""
+    stats.total.start_time += seconds
+
+
+def chosen_classes(environment: Any) -> Sequence[Any]:
+    """Return the user classes that a shape or a script has chosen to start.
+
+    A ``dispatcher_class`` would not do, since a script's dispatcher is there before dkv hears of the test.
+    """
+    dispatcher = environment.runner._users_dispatcher
+    chosen: Sequence[Any] = getattr(dispatcher, "_user_classes", environment.user_classes)
+    return chosen
+
+
+def around_quit(runner: Any, quit_by: Callable[[Callable[[], None]], None]) -> None:
+    """Have a master quit by ``quit_by``, which gets Locust's method. No event comes while it hears its workers."""
+    wrap(runner, "quit", quit_by)
+
+
+def is_hearing_workers(runner: Any) -> bool:
+    """Whether the current greenlet is the one in which a master receives its messages."""
+    return bool(getattr(getcurrent(), "_run", None) == runner.client_listener)
+
+
+def prepare_stop() -> None:
+    """Have ``inspect`` index the modules now. Locust's stop would, and add 0.1 s to the age of every open request."""
+    inspect.getmodule(inspect.currentframe())
+
+
+def is_stopped_by_locustfile() -> bool:
+    """Within ``test_stopping``: whether the locustfile has called the runner, and not a signal, a timer or the page."""
+    outermost = ""
+    is_in_runner = False
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        package = frame.f_globals.get("__name__", "").partition(".")[0]
+        if is_in_runner and package not in ("locust", "dkv_harness", "gevent"):
+            break
+        is_in_runner |= package == "locust" and frame.f_code.co_name in ("stop", "quit")
+        if frame.f_globals is not wrap.__globals__ and package != "gevent":
+            outermost = frame.f_code.co_qualname
+    return is_in_runner and outermost.endswith(("Runner.stop", "Runner.quit", "Workers.quit"))
+
+
+def hold_shape_at_start(runner: Any) -> None:
+    """Let a shape of the only process wait for the ``test_start`` listeners and count from then, as a master's does.
+
+    Otherwise each new level kills the greenlet that prepares the test, and the preparation begins again.
+    """
+    start = runner.start
+
+    def start_and_hold(*arguments: Any, **options: Any) -> None:
+        is_first_level = getcurrent() is runner.shape_greenlet and runner.state == STATE_INIT
+        start(*arguments, **options)
+        if not is_first_level:
+            return
+        while runner.state == STATE_INIT and not runner.spawning_greenlet.dead:
+            sleep(POLL_S)
+        if runner.state != STATE_INIT:
+            runner.environment.shape_class.reset_time()
+            sleep(TICK_S)  # Locust takes the wait off its own pause, and the ticks should fall on whole seconds.
+
+    runner.start = start_and_hold

@@ -1,0 +1,53 @@
+"""Follows each user from its creation to its end. Locust has no event for either, nor for the wait between tasks."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any
+
+import locust
+from gevent import getcurrent
+
+from dkv_harness.load.measurements.calls import CALLS, speaks_http
+from dkv_harness.load.patches.parts import wrap
+from dkv_harness.load.patches.raised import RAISED, USER
+
+Method = Callable[..., Any]
+
+
+def install(on_creation: Callable[[Any], None]) -> None:
+    """Wrap Locust's methods. Call it once. ``on_creation`` gets each user just before Locust makes its HTTP client."""
+
+    def create(inner: Method, user: Any, *arguments: Any, **options: Any) -> None:
+        inner(user, *arguments, **options)
+        on_creation(user)
+
+    wrap(locust.User, "__init__", create)
+    wrap(locust.User, "start", _start)
+    wrap(locust.TaskSet, "run", _run_tasks)
+    wrap(locust.TaskSet, "wait", _wait)
+
+
+def _start(inner: Method, user: Any, group: Any) -> Any:
+    user.run = RAISED.noting(USER, user.run)  # A link would come too late for ``sys.exit``.
+    greenlet = inner(user, group)
+    if not speaks_http(type(user)):
+        CALLS.silent[greenlet] = time.perf_counter(), "", ""
+    greenlet.rawlink(CALLS.user_ended)
+    return greenlet
+
+
+def _run_tasks(inner: Method, tasks: Any) -> None:
+    tasks.on_stop = RAISED.noting(USER, tasks.on_stop)
+    try:
+        inner(tasks)
+    finally:
+        vars(tasks).pop("on_stop", None)
+
+
+def _wait(inner: Method, tasks: Any) -> None:
+    before = CALLS.silent.pop(getcurrent(), None) if CALLS.silent else None
+    inner(tasks)
+    if before:
+        CALLS.silent[getcurrent()] = time.perf_counter(), *before[1:]

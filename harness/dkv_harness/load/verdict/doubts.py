@@ -1,0 +1,46 @@
+"""Finds the terms on events that have held without showing anything. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+from dkv_harness.load.measurements.latency import spellings
+from dkv_harness.load.measurements.ledger import Ledger
+from dkv_harness.load.measurements.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term
+from dkv_harness.load.verdict import table
+from dkv_harness.measures import stalls, wording
+from dkv_harness.measures.event_costs import Cost
+from dkv_harness.measures.request_log import Request
+
+
+def of_terms(
+    findings: Sequence[Finding], ledger: Ledger, waiting: list[Request], costs: Sequence[Cost], unused_cluster: str
+) -> Iterator[str]:
+    """Yield the warnings. ``waiting`` has the open requests, and ``unused_cluster`` is as in ``Happened``."""
+    terms = [finding.term for finding in findings if finding.held and finding.term.event is not None]
+    if terms and unused_cluster:
+        texts = ",".join(term.text for term in terms)
+        yield f"{texts} has shown nothing: the application sent this cluster no request {unused_cluster}"
+    if of_times := [term for term in terms if term.measure in EVENT_TIMES]:
+        ordered = sorted([*ledger.log.requests(), *waiting, *table.silences(ledger), *table.pauses(ledger)])
+        for term in of_times:
+            yield from _of_sparse(term, [request for request in ordered if _is_about(term, request)], costs)
+
+
+def _is_about(term: Term, request: Request) -> bool:
+    if term.name:
+        return term.name in spellings(*request.route)
+    return term.measure != ("read-stall" if request.is_write else "write-stall")
+
+
+def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[Cost]) -> Iterator[str]:
+    """Yield a warning if a stall as long as the term's limit would have fitted between two requests."""
+    gaps_ms = [
+        (stalls.unobserved_s(ordered, cost.window.at_s, cost.window.to_s) * 1e3, number)
+        for number, cost in enumerate(costs)
+        if number and term.event in (EACH_EVENT, number) and cost.window.to_s and not cost.window.left_out
+    ]
+    gap_ms, number = max(gaps_ms, default=(0, 0))
+    if gap_ms > (term.limit_ms or 0):
+        gap = wording.duration(gap_ms)
+        yield f"{term.text} has shown nothing in event {number}: requests were too sparse, up to {gap} apart"

@@ -1,0 +1,46 @@
+"""The check of Locust's private parts, and that no other folder uses any."""
+
+import re
+from pathlib import Path
+
+import pytest
+from dkv_harness import load
+
+
+@pytest.fixture
+def parts(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.patches import parts
+
+    return parts
+
+
+@pytest.mark.parametrize(
+    ("removed", "named"),
+    [
+        ("locust.log.unhandled_greenlet_exception", "unhandled_greenlet_exception"),
+        ("locust.event.EventHook.__init__", "EventHook._handlers"),
+        ("locust.dispatch.UsersDispatcher", "UsersDispatcher"),
+    ],
+)
+def test_a_missing_part_ends_the_import_and_names_the_versions(parts, monkeypatch, removed: str, named: str) -> None:
+    from dkv_harness.load.run import install
+
+    assert [*parts.missing()] == []
+    monkeypatch.delattr(removed)
+    with pytest.raises(SystemExit, match=f"{named}, so .* Locust {parts.LOWEST} to {parts.NEWEST} work"):
+        install.__wrapped__()
+
+
+def test_the_lowest_version_is_that_of_the_package(parts) -> None:
+    assert f'"locust>={parts.LOWEST},' in (Path(__file__).parents[3] / "pyproject.toml").read_text()
+
+
+def test_only_the_patches_use_private_parts() -> None:
+    private = re.compile(r"(?<!self)(?<!super\(\))\._(?!_|replace|make)\w+|unhandled_greenlet_exception")
+    folders = {
+        path.parent.name
+        for path in Path(load.__file__).parent.rglob("*.py")
+        if path.name != "ledger.py" and private.search(path.read_text())
+    }
+    assert folders == {"patches"}
