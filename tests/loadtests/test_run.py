@@ -530,3 +530,7 @@ def test_the_host_of_our_users_class_names_the_cluster(make: Make) -> None:
     user.host = "127.0.0.1:3,127.0.0.1:4"  # As a listener may.
     run.prepare()
     assert run.nodes.known == ("127.0.0.1:3", "127.0.0.1:4")
+    run.environment.web_ui = SimpleNamespace(web_login=False)
+    user.host = "127.0.0.1:5,127.0.0.1:6"
+    run.prepare()
+    assert run.nodes.known == ("127.0.0.1:3", "127.0.0.1:4"), "a visitor's host must not get the token"

@@ -26,7 +26,7 @@ def percentile(per_cent: float, answers: Mapping[Time, int], waits: Mapping[Time
     waits = waits or {}
     counted = sum(answers.values()) + sum(waits.values())
     within = 0
-    for took in sorted({*answers, *waits}):
+    for took in sorted(set(answers) | set(waits)):
         within += answers.get(took, 0)
         counted -= waits.get(took, 0)
         if within >= rank(counted, per_cent):

@@ -43,6 +43,7 @@ class UnderLoad(ABC):
         self._for_application = False
         self._given: list[str | None] = [None]
         """The values that dkv has made Locust's ``host``. Locust copies them to the classes, whose own they are not."""
+        self._hosts_at_start = [user.host for user in environment.user_classes]
         self._named_by_class = ""
         """The host that one of dkv's user classes had at the last ``aim``."""
         self._hostless: set[type] = set()
@@ -82,7 +83,7 @@ class UnderLoad(ABC):
         is_ordinary = self._are_users_ordinary
         users = environment.user_classes
         with_host = [user for user in users if user.host not in self._given]
-        named = next((user.host for user in with_host if choices.is_ours(user)), "")
+        named = next((user.host for user in with_host if self._may_name_cluster(user)), "")
         is_same = self.has_nodes and named in ("", self._named_by_class)
         if is_same and (self.addresses or not events) and (is_ordinary or not self._for_application):
             self._learn_nodes()
@@ -117,6 +118,11 @@ class UnderLoad(ABC):
     @property
     def _are_users_ordinary(self) -> bool:
         return not any(map(choices.is_ours, self._environment.user_classes))
+
+    def _may_name_cluster(self, user: Any) -> bool:
+        """Whether a class's host may get the token. A visitor of a page without a login can change that host."""
+        page = self._environment.web_ui
+        return choices.is_ours(user) and (page is None or page.web_login or user.host in self._hosts_at_start)
 
     def _set_host(self, host: str | None) -> None:
         self._environment.host = host
