@@ -370,7 +370,9 @@ class CoordinatingRun(Run):
             self.environment.process_exit_code = self.verdict.exit_code
         elif self._phase is not Phase.IDLE:
             when = "within a test_start listener" if self._phase is Phase.STARTING else "while it was being prepared"
-            if not self.refusal:
+            if RAISED.has_defect:
+                self.say(f"dkv: {DEFECT}")
+            elif not self.refusal:
                 self.say(f"dkv: the test ended {when}, so nothing was measured")
             self.environment.process_exit_code = 2 if RAISED.is_flagged else 1  # As in Locust.
 
