@@ -27,6 +27,8 @@ def install(before_connecting: Callable[[Any], None]) -> None:
 
     wrap(WorkerRunner, "connect_to_master", connect)
     wrap(Runner, "register_message", _register)
+    # This indexes the modules. Locust's stop would do that, and add 0.1 s to the age of every open request.
+    inspect.getmodule(inspect.currentframe())
 
 
 def _register(inner: Method, runner: Any, msg_type: str, listener: Method, *more: Any, **options: Any) -> None:
@@ -75,11 +77,6 @@ def around_quit(runner: Any, quit_by: Callable[[Callable[[], None]], None]) -> N
 def is_hearing_workers(runner: Any) -> bool:
     """Whether the current greenlet is the one in which a master receives its messages."""
     return bool(getattr(getcurrent(), "_run", None) == runner.client_listener)
-
-
-def prepare_stop() -> None:
-    """Have ``inspect`` index the modules now. Locust's stop would, and add 0.1 s to the age of every open request."""
-    inspect.getmodule(inspect.currentframe())
 
 
 def is_stopped_by_locustfile() -> bool:

@@ -49,7 +49,6 @@ class Run(ABC):
         """The greenlets that end with the test."""
         self.ledger = Ledger(time.time())
         self.is_running = False
-        runners.prepare_stop()
         # Take over --reset-stats (see ``Rise``). The process that leads the test decides for all.
         self._leaves_out_rise, environment.reset_stats = getattr(environment, "reset_stats", False), False
         self.hide_secrets()
