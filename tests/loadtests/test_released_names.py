@@ -3,6 +3,8 @@
 import subprocess
 import sys
 
+import pytest
+
 SCRIPT = """
 import importlib.util, sys
 from dkv_harness.bench.load.zipf import Zipf
@@ -26,6 +28,7 @@ assert importlib.util.find_spec("dkv_harness.bench.load.nothing") is None
 """
 
 
+@pytest.mark.slow
 def test_the_released_names_are_the_same_modules() -> None:
     done = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, text=True, timeout=120, check=False)
     assert done.returncode == 0, done.stderr

@@ -294,6 +294,7 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(
 
 
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="etcd is not installed")
+@pytest.mark.root
 def test_the_links_of_another_system_are_slowed(tmp_path: Path) -> None:
     if reason := network_kernel.obstacle() or relay.obstacle():
         pytest.skip(reason)

@@ -73,6 +73,7 @@ def verdict(application: Application, required: str = "", events: str = "none", 
 @pytest.mark.parametrize("events", EVENTS)
 @pytest.mark.parametrize("until_s", [8, math.inf], ids=["briefly", "for good"])
 @pytest.mark.parametrize("how", ["hangs", "fails", "slows"])
+@pytest.mark.slow
 def test_each_misbehaviour_with_each_kind_of_test(how: str, until_s: float, events: str) -> None:
     without_terms = {
         ("hangs", math.inf): ({Cause.FAILURES}, {Cause.NO_RECOVERY}),
