@@ -23,6 +23,9 @@ from loadtests import kv_mixed, kv_read, kv_watch, kv_wide, kv_write
 for copy in (kv_mixed.MixedUser, kv_read.ReadHeavyUser, kv_watch.WatchUser, kv_wide.WideUser, kv_write.WriteHeavyUser):
     mix = lambda user: (user.__module__, user.weight, [task.locust_tag_set for task in user.tasks])
     assert mix(copy) == mix(getattr(load.dkv_users, copy.__name__)), copy
+from dkv_harness.load.measurements import quick_stop, raised, streams
+from dkv_harness.load.roles import exits
+assert (raised, streams, exits) == (load.patches.raised, load.patches.streams, load.patches.exits)
 assert pacer.__spec__.name == "dkv_harness.load.pacing.pacer"
 assert importlib.util.find_spec("dkv_harness.bench.load.nothing") is None
 """

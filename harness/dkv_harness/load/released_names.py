@@ -16,6 +16,13 @@ from types import ModuleType
 PACKAGE = "dkv_harness.load"
 RELEASED_PACKAGES = (PACKAGE, "dkv_harness.bench.load")
 """The packages that have had all these modules side by side."""
+MOVED = {
+    f"{PACKAGE}.measurements.raised": f"{PACKAGE}.patches.raised",
+    f"{PACKAGE}.measurements.streams": f"{PACKAGE}.patches.streams",
+    f"{PACKAGE}.roles.exits": f"{PACKAGE}.patches.exits",
+    **{f"{each}.quick_stop": f"{PACKAGE}.patches.runners" for each in (*RELEASED_PACKAGES, f"{PACKAGE}.measurements")},
+}
+"""The modules that were released in another folder, or whose job another module now does."""
 
 
 def install() -> None:
@@ -25,6 +32,8 @@ def install() -> None:
 
 def _moved_to(name: str) -> str | None:
     """Return the name of the module that has taken the place of ``name``, if there is one."""
+    if name in MOVED:
+        return MOVED[name]
     package, _, module = name.rpartition(".")
     if package not in RELEASED_PACKAGES or not module.isidentifier():
         return None
