@@ -346,7 +346,13 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize(
-    "command", [(*LOCUST, "--headless", "-u5", "-r5"), (sys.executable, "locustfile.py")], ids=["locust", "single user"]
+    "command",
+    [
+        (*LOCUST, "--headless", "-u5", "-r5"),
+        (*LOCUST, "--headless", "-u5", "-r5", "--processes=1"),
+        (sys.executable, "locustfile.py"),
+    ],
+    ids=["locust", "worker", "single user"],
 )
 def test_only_a_user_without_any_host_gets_the_clusters(
     shop: Shop, one_node: Testbed, tmp_path: Path, command: tuple[str, ...]
@@ -356,6 +362,39 @@ def test_only_a_user_without_any_host_gets_the_clusters(
     assert (code, "the node is leader" in out) == (0, True), out
     assert {*shop.asked} == {"/ByInit", "/ByTestStart", "/Empty", "/ByConstructor"}, out
     assert ("kv:set" in out) is ("locustfile.py" in command), out
+
+
+READS_HOST = """
+import os
+import dkv_harness.load.dkv_users
+from locust import FastHttpUser, events, task
+from locust.exception import StopUser
+
+def check(environment, **_):
+    assert environment.host == "http://" + os.environ["DKV_NODES"]
+
+class First(FastHttpUser):
+    @task
+    def look(self):
+        check(self.environment)
+        self.client.get("/status")
+        raise StopUser
+
+class NeverStarted(First): pass
+
+events.init.add_listener(lambda environment, **_: environment.parsed_options.worker or check(environment))
+for hook in (events.test_start, events.test_stopping, events.test_stop, events.quitting):
+    hook.add_listener(check)
+"""
+
+
+@WORKERS
+def test_a_locustfile_without_any_host_finds_the_cluster_in_locusts(
+    one_node: Testbed, tmp_path: Path, workers: str
+) -> None:
+    (tmp_path / "locustfile.py").write_text(READS_HOST + AFTER % "not env.runner.user_count")
+    code, out = run(tmp_path, *LOCUST, "--headless", *workers.split(), DKV_NODES=one_node.addresses[0])
+    assert (code, out.count("dkv: loading 1 node"), "AssertionError" in out) == (0, 1, False), out
 
 
 def test_a_ramp_resets_only_while_it_rises(shop: Shop, tmp_path: Path) -> None:

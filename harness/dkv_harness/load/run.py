@@ -131,7 +131,12 @@ def _init_leading(environment: Any, options: Any) -> None:
         logging.getLogger(__name__).warning("dkv: %s", warning)
     waits = environment.web_ui is not None and not getattr(options, "autostart", False)
     may_get_host = listeners.has_others(environment.events.init, environment.events.test_start)
-    attach(environment, waits=waits, may_get_host=may_get_host)
+    attach(environment, waits=waits, may_get_host=may_get_host).cluster.show_default()
+
+
+def _after_init(environment: Any, **_: Any) -> None:
+    if isinstance(run := getattr(environment, "dkv", None), Run):
+        run.cluster.hide_default()
 
 
 @cache
@@ -140,6 +145,7 @@ def install() -> None:
     parts.exit_without(parts.missing())
     events.init_command_line_parser.add_listener(flags.add_flags)
     events.init.add_listener(RAISED.guarded(_init, then=lambda: sys.exit(f"dkv: {DEFECT}")))
+    listeners.add_last(events.init, _after_init)
     http_clients.install()
     user_classes.install(_give_host)
     runners.install(hear_briefings)

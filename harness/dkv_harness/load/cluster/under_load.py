@@ -20,6 +20,7 @@ from dkv_harness.load.cluster.event_process import EventProcess
 from dkv_harness.load.measurements.calls import speaks_http
 from dkv_harness.load.measurements.timeline import Condition, Poll, Usage
 from dkv_harness.load.pacing import choices
+from dkv_harness.load.patches.raised import package_of
 from dkv_harness.systems.adapter import Node
 
 FILL_S = 30.0
@@ -47,6 +48,10 @@ class UnderLoad(ABC):
         self._named_by_class = ""
         """The host that one of dkv's user classes had at the last ``aim``."""
         self._hostless: set[type] = set()
+        self.default_host: str | None = None
+        """What a locustfile finds in Locust's ``host`` if it names none itself. A worker has its master's."""
+        self._keeps_default = False
+        """Whether no user can get a host of its own any more, so that Locust may copy ``default_host`` to all."""
         self.lacks_host = False
         """Whether an HTTP user has no host, and there is no cluster to give it."""
         self._names: dict[str, str] = {}
@@ -56,7 +61,8 @@ class UnderLoad(ABC):
     @property
     def has_nodes(self) -> bool:
         """Whether ``aim`` has found the cluster for Locust's current ``host``."""
-        return self._host == (self._environment.host or "")
+        host = self._environment.host or ""
+        return self._host == host or (self._host == "" and host == self.default_host)
 
     @property
     @abstractmethod
@@ -89,6 +95,8 @@ class UnderLoad(ABC):
             self._learn_nodes()
             return None
         self._named_by_class = named
+        self.default_host = None
+        self._keeps_default = False
         has_application = not all(map(choices.is_ours, with_host))
         host = environment.host or ""
         if named and (not host or host in self._given) and not getattr(self._options, "host", None):
@@ -102,8 +110,15 @@ class UnderLoad(ABC):
         self._host = environment.host or ""
         if not self.addresses:
             return "dkv: no cluster runs or is named, so only the application's requests are judged"
+        if not (environment.host or has_application):
+            self.default_host = self._as_host()
         nodes, verb = counted(len(self.addresses), "node"), "watching" if self._for_application else "loading"
         return f"{self._options.dkv_system}: {verb} {nodes} of {source}: {', '.join(self.addresses)}"
+
+    def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:
+        """Find the ``default_host`` for listeners that may yet name an application. The next ``aim`` begins anew."""
+        self.aim(events, may_start=may_start)
+        self._host = None
 
     def follow_master(self, description: Any) -> None:
         """At a worker: use the cluster that the master has found. Raises NoCluster."""
@@ -127,6 +142,9 @@ class UnderLoad(ABC):
     def _set_host(self, host: str | None) -> None:
         self._environment.host = host
         self._host = host or ""
+        self._note_given(host)
+
+    def _note_given(self, host: str | None) -> None:
         if host not in self._given:
             self._given.append(host)
 
@@ -139,8 +157,25 @@ class UnderLoad(ABC):
             return
         user.host = self.url if speaks_http(type(user)) else self._as_host()
         self._hostless.add(type(user))
-        if self._hostless.issuperset(self._environment.user_classes):
-            self._set_host(user.host)
+        ordinary = (each for each in self._environment.user_classes if not choices.is_ours(each))
+        if self.default_host and not self._environment.host and not any(map(self._may_get_host, ordinary)):
+            self._keeps_default = True
+            self._note_given(self.default_host)
+            self.show_default()
+
+    def _may_get_host(self, user: Any) -> bool:
+        """Whether a class has a host of its own, or a constructor that has not run yet and may choose one."""
+        return user.host not in self._given or (user not in self._hostless and package_of(user.__init__) != "locust")
+
+    def show_default(self) -> None:
+        """Let the locustfile's listeners find the cluster in Locust's ``host``, if that is empty."""
+        if self.default_host and not self._environment.host:
+            self._environment.host = self.default_host
+
+    def hide_default(self) -> None:
+        """Undo ``show_default``, since Locust would overwrite the host that a listener has given to a class."""
+        if self._environment.host == self.default_host and not self._keeps_default:
+            self._environment.host = None
 
     @abstractmethod
     def _find(self, host: str, events: Sequence[Event], may_start: bool) -> str:

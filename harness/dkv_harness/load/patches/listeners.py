@@ -41,6 +41,19 @@ def add_last(hook: Any, listener: Listener) -> None:
     wrap(hook, "fire", fire)
 
 
+def around(hook: Any, before: Listener, after: Listener) -> None:
+    """Call two functions around all listeners of an event, in whichever order Locust calls those."""
+
+    def fire(inner: Listener, **arguments: Any) -> None:
+        RAISED.guarded(before)()
+        try:
+            inner(**arguments)
+        finally:
+            RAISED.guarded(after)()
+
+    wrap(hook, "fire", fire)
+
+
 def has_others(*hooks: Any) -> bool:
     """Whether a locustfile or its libraries listen to one of these events."""
     return any(package_of(each) not in ("locust", "dkv_harness") for hook in hooks for each in hook._handlers)

@@ -155,6 +155,7 @@ class CoordinatingRun(Run):
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
         if may_get_host and not (self._has_our_users or self.environment.host or options.dkv_nodes or self.foreign):
+            self.cluster.aim_for_now(plan.events, may_start=may_start)
             return
         if sentence := self.cluster.aim(plan.events, may_start=may_start):
             self.say(sentence)
@@ -552,7 +553,8 @@ class MasterRun(CoordinatingRun):
         """Tell one worker or all about the test, before Locust has them start it."""
         if self.is_running:
             cluster, keeps_requests = self.cluster.description, self.ledger.keeps_requests
-            briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests)
+            default_host = self.cluster.default_host
+            briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, default_host)
             self.environment.runner.send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:

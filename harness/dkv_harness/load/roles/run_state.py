@@ -78,6 +78,8 @@ class Run(ABC):
         listeners.add_first(hooks.test_stopping, self._close)
         listeners.add(hooks.test_stopping, self.stopping)
         listeners.add_last(hooks.test_stop, self.end)
+        for hook in (hooks.spawning_complete, hooks.test_stopping, hooks.test_stop, hooks.quitting, hooks.quit):
+            listeners.around(hook, lambda: self.cluster.show_default(), lambda: self.cluster.hide_default())
         listeners.add(hooks.quit, lambda **_: self.cluster.stop())
         self.window.counts[BY_LOCUST] += self.environment.stats.total.num_failures
         runners.follow_statistics(self.environment.stats, lambda: self.window.counts.update([BY_LOCUST]), self.reset)
@@ -111,6 +113,7 @@ class Run(ABC):
         """Open a test's ledger, before the locustfile's own listeners prepare that test."""
         self.ledger = Ledger(time.time())
         self.ledger.is_preparing = True
+        self.cluster.show_default()
         self.hide_secrets()
         with suppress(ValueError):  # ``begin`` reports it.
             self.ledger.require(parse_requirement(self.options.dkv_require))
@@ -124,6 +127,7 @@ class Run(ABC):
     def begin(self, **_: Any) -> None:
         """Start a test. The web UI may have changed the host and the flags since the last one."""
         began_s = time.monotonic()
+        self.cluster.hide_default()
         try:
             self.prepare()
             self._clear()

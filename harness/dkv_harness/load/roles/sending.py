@@ -155,11 +155,16 @@ class WorkerRun(SendingRun):
         self._master.report_ending(is_over=True)
         RAISED.restore_flag()  # For this worker's own exit code.
 
+    def starting(self, **_: Any) -> None:
+        self.cluster.default_host = self._master.briefing.default_host
+        super().starting()
+
     def prepare(self) -> None:
         briefing = self._master.briefing
         self.ledger.keeps_seconds, self.ledger.keeps_requests = True, briefing.keeps_requests
         self._adopt(flags.plan_of(self.options, can_pace=briefing.can_pace, listed=briefing.listed))
         self._choose_system()
+        self.cluster.default_host = briefing.default_host
         self.cluster.follow_master(briefing.cluster)
 
     def _start(self) -> None:

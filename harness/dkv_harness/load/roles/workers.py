@@ -45,6 +45,7 @@ class Briefing(NamedTuple):
     listed: str | None = None
     can_pace: bool = True
     keeps_requests: bool = False
+    default_host: str | None = None
 
 
 _briefings = WeakKeyDictionary[Any, Briefing]()
