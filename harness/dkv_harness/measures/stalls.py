@@ -81,6 +81,8 @@ def _outages(ordered: Sequence[Request], keys: Iterable[object]) -> Iterator[Out
                     success = request
             elif not earlier or not ordered[places[earlier - 1]].code:
                 is_rare = (earlier - 1) * RARE_S < request.began_s - ordered[0].began_s
+                if earlier and end - earlier == 1:  # The average misleads after a burst, as of logins at the start.
+                    is_rare |= request.began_s - ordered[places[earlier - 1]].ended_s > RARE_S
                 yield Outage(places[earlier:end], success, is_rare)
 
 

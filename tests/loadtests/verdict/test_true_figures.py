@@ -99,6 +99,13 @@ def test_a_rare_name_stalls_only_while_it_is_seen_to_fail(others: str, failed_s:
     assert finding.value == pytest.approx(stall_s)
 
 
+@pytest.mark.parametrize("others", ["GET", "POST"])
+def test_a_name_that_was_frequent_only_at_the_start_is_rare_later(others: str) -> None:
+    logins = [(user / 50, 0.01, "") for user in range(50)]
+    (finding,) = judged("stall<1s", *logins, (4, 0.3, "HTTP_503"), (9, 0.01, ""), others=others).findings
+    assert finding.value == pytest.approx(0.3)
+
+
 @pytest.mark.parametrize(
     ("required", "warns"),
     [
@@ -126,6 +133,9 @@ def test_only_terms_on_events_warn_of_an_unused_cluster() -> None:
         ("failures<3%", [0.1, 0.2], True),
         ("pay.failures<3", [0.1, 0.2], True),
         ("track.failures<3", [0.1, 0.2], False),
+        ("events.failures<3", [0.1, 0.2], True),
+        ("events.failures<3", [0.1, 0.2, 0.3], False),
+        ("events.failures<3%", [0.1, 0.2], False),
         ("1.failures<3", [0.1, 0.2], False),
         ("1.failures<3", [5, 9], True),
         ("1.failures<3", [5, 9.9], False),
