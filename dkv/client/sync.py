@@ -18,6 +18,7 @@ from typing import Any, TypeVar, overload
 from dkv.client import cleanup
 from dkv.client.history import History
 from dkv.client.kernel.admission import Admission, Queue, Ticket
+from dkv.client.kernel.core import Operation
 from dkv.client.kernel.probes import Probe
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking.ephemeral import Ephemeral
@@ -495,19 +496,42 @@ class Client(Configured):
             return done.value
 
     def _drive(self, session: Session, call: Call[T], only: str | None, timeout_s: Duration | None) -> Done[T]:
-        pool, clock, timeout_s, ticket = self._pool, self._clock, session.timeout_of(timeout_s), None
+        """Run a call once it is admitted.
+
+        An interruption while a place is taken or given back may lose that place. Later calls then get new queues.
+        """
+        timeout_s = session.timeout_of(timeout_s)
+        if call.waits is not None:
+            call.waits.check()
+        ticket = None
+        is_count_right = False
+        try:
+            with self._lock:
+                began_at = self._clock()
+                queue = session.queue(self._admission, call)
+                operation = session.operation(call, only, began_at + timeout_s)
+                if queue is not None and not queue.enter():
+                    admitted = threading.Lock()
+                    admitted.acquire()
+                    queue.waiting.append(ticket := Ticket(began_at, timeout_s, admitted.release))
+            try:
+                if queue is not None and ticket is not None:
+                    began_at = self._wait_for_admission(queue, ticket, admitted)
+                return self._take_steps(session, operation, call.waits, began_at, timeout_s)
+            finally:
+                if queue is not None:
+                    self._leave(queue, ticket, began_at)
+                is_count_right = True
+        finally:
+            if not is_count_right:
+                self._admission = Admission()
+
+    def _take_steps(
+        self, session: Session, operation: Operation[T], waits: Waits | None, began_at: float, timeout_s: float
+    ) -> Done[T]:
+        pool = self._pool
+        clock = self._clock
         exchanges: list[Exchange] = []
-        if (waits := call.waits) is not None:
-            waits.check()
-        with self._lock:
-            began_at, queue = clock(), session.queue(self._admission, call)
-            operation = session.operation(call, only, began_at + timeout_s)
-            if queue is not None and not queue.enter():
-                admitted = threading.Lock()
-                admitted.acquire()
-                queue.waiting.append(ticket := Ticket(began_at, timeout_s, admitted.release))
-        if queue is not None and ticket is not None:
-            began_at = self._wait_for_admission(queue, ticket, admitted)
         try:
             with self._lock:
                 step = operation.start(began_at)
@@ -531,10 +555,6 @@ class Client(Configured):
         finally:
             with self._lock:
                 operation.close()
-                if queue is not None:
-                    if ticket is not None:
-                        queue.record(clock() - began_at)
-                    queue.leave(clock())
             if exchanges:
                 pool.abandon(exchanges)
 
@@ -552,14 +572,20 @@ class Client(Configured):
 
     def _wait_for_admission(self, queue: Queue, ticket: Ticket, admitted: threading.Lock) -> float:
         """Wait until the call is admitted, and return the clock's time at that moment. Raises ``Timeout``."""
-        try:
-            if not (admitted.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
-                raise queue.refusal()
-        except BaseException:
-            with self._lock:
-                queue.withdraw(ticket, self._clock())
-            raise
+        if not (admitted.acquire(timeout=min(ticket.timeout_s, threading.TIMEOUT_MAX)) and ticket.is_admitted):
+            raise queue.refusal()
         return self._clock()
+
+    def _leave(self, queue: Queue, ticket: Ticket | None, began_at: float) -> None:
+        """Give back a call's place, or its ticket if it has none yet."""
+        with self._lock:
+            now = self._clock()
+            if ticket is None:
+                queue.leave(now)
+                return
+            if ticket.is_admitted:
+                queue.record(now - began_at)
+            queue.withdraw(ticket, now)
 
     def _learn_members(self) -> None:
         """Refresh the list of members in the background, if due. Watches call this, as there may be no other calls."""

@@ -133,7 +133,7 @@ class Queue:
         return ticket.deadline - now >= TIME_LEFT_FACTOR * self._usual_s
 
     def withdraw(self, ticket: Ticket, now: float) -> None:
-        """Give up a ticket whose call has timed out or was cancelled."""
+        """Give up a ticket whose call is over, and its place if it got one."""
         ticket.is_waiting = False
         if ticket.is_admitted:
             ticket.is_admitted = False
