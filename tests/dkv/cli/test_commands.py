@@ -302,6 +302,7 @@ def test_an_answer_that_cannot_be_written_is_no_success(node: Any, command: list
     )
 
 
+@pytest.mark.slow
 def test_a_reader_that_has_enough_is_no_trouble(node: Any) -> None:
     script(node, val="line\n" * 100_000, revision=7, found=True)
     reading, writing = os.pipe()

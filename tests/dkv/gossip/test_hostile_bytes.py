@@ -137,6 +137,7 @@ def test_every_prefix_of_a_stream(vector: Vector) -> None:
 
 
 @pytest.mark.parametrize("vector", UDP, ids=by_name)
+@pytest.mark.slow
 def test_datagrams_with_a_wrong_bit(vector: Vector) -> None:
     understood = [try_datagram(flipped, vector) for flipped in flips(vector.data)]
     if vector.envelope.keyring:

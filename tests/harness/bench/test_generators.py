@@ -78,6 +78,7 @@ async def test_an_open_loop_counts_refusals() -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_an_open_loop_that_reaches_nobody_says_so() -> None:
     with pytest.raises(HarnessError, match="no load"):
         await openloop.load(["127.0.0.1:1"], 1, http_load(), 1.0, 10)

@@ -65,6 +65,7 @@ def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
     assert re.search(r"Set at the leader, 64 in flight: dkv [\d,]+/s \([\d,]+–[\d,]+\), etcd", quote)
 
 
+@pytest.mark.slow
 def test_every_plot_is_there(run: Path) -> None:
     shown = re.findall(r"!\[[^]]+\]\(([^)]+)\)", page(run))
     assert sorted(shown) == sorted(f"plots/{path.name}" for path in (run / "plots").iterdir())

@@ -37,6 +37,7 @@ def test_of_a_million_keys_a_sample_is_drawn_from_all_over() -> None:
 
 
 @pytest.mark.parametrize("dialect", [DKV, ETCD, ZooKeeperDialect()], ids=lambda dialect: type(dialect).__name__)
+@pytest.mark.slow
 def test_the_same_seed_makes_the_same_load(dialect: Dialect, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(traffic, "DRAWS", 2_000)
     for cell in (cell for cell in matrix.quick() if hasattr(dialect, matrix.kind(cell.operation))):

@@ -61,6 +61,7 @@ def run(*stretches: Stretch, figures: tuple[Figure, ...] = (), **manifest: Any) 
         "slow flush",
     ],
 )
+@pytest.mark.slow
 def test_a_load_test_is_judged_as_a_whole(after: list[Stretch], worse: list[str]) -> None:
     found = compare(run(*[QUIET] * 8), run(*after), Random(1))
     assert [row.unit for row in found.rows if row.is_regression] == worse, text(found)
@@ -137,6 +138,7 @@ def killed(
         (run(*[QUIET] * 3), [], 0),
     ],
 )
+@pytest.mark.slow
 def test_each_event_of_a_load_test_is_judged(after: Recording, worse: list[str], code: int) -> None:
     found = compare(killed([5], 0.04), after, Random(1))
     assert ([row.unit for row in found.rows if row.is_regression], found.exit_code) == (worse, code), text(found)

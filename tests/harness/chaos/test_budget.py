@@ -109,6 +109,7 @@ def _of_adapters_only(fingerprint: Callable[..., str], adapter: Adapter | None, 
 
 
 @pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.slow
 def test_ten_minutes_have_every_workload_and_kind(machine: Machine, seed: int) -> None:
     assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
     assert 570 < machine.now_s <= 600

@@ -58,6 +58,7 @@ def test_every_operation_is_in_the_page(runs: Path, kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["violation", "empty", "etcd"])
+@pytest.mark.slow
 def test_the_page_asks_nothing_of_a_network(runs: Path, kind: str) -> None:
     markup = re.sub(
         r'<script type="application/json".*?</script>|<noscript>.*?</noscript>', "", page(runs / kind), flags=re.S

@@ -56,6 +56,7 @@ def sent(wire: Wire[Any], *requests: Request, now_ns: int = 0) -> bytes:
 
 @pytest.mark.parametrize(("kind", "asked", "answer"), WIRES, ids=[row[0].__name__ for row in WIRES])
 @given(outcomes=st.lists(st.booleans(), max_size=12), cuts=st.lists(st.integers(1, 60), max_size=20))
+@pytest.mark.slow
 def test_answers_find_their_requests(
     kind: type[Wire[Any]], asked: Request, answer: Callable[[int, bool], bytes], outcomes: list[bool], cuts: list[int]
 ) -> None:
