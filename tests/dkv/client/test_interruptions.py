@@ -295,11 +295,11 @@ def test_ctrl_c_in_the_parser_is_raised_also_while_another_error_is_handled(kind
 
 
 @pytest.mark.plain
-def test_an_interrupted_call_keeps_no_place_among_the_calls_in_progress(changes, at_calls):
+def test_an_interrupted_call_keeps_no_place_among_the_calls_in_progress(store, at_calls):
     interrupter = Interrupter(KeyboardInterrupt, ("sync.py", "kernel/admission.py"), at_calls)
-    with Client(changes.address, PATIENCE_S) as client:
+    with Client(store.address, PATIENCE_S) as client:
         for _ in interrupter.rounds():
             with interrupter.armed():
-                client.status()
+                client.set("a", "v")
             assert not any(queue.in_progress for queue in client._admission._queues.values()), interrupter.place
         assert client._admission._queues
