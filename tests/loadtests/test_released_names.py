@@ -28,6 +28,10 @@ from dkv_harness.load.roles import exits
 assert (raised, streams, exits) == (load.patches.raised, load.patches.streams, load.patches.exits)
 assert pacer.__spec__.name == "dkv_harness.load.pacing.pacer"
 assert importlib.util.find_spec("dkv_harness.bench.load.nothing") is None
+assert importlib.util.find_spec("rundir") is None
+for old, new in dkv_harness.released_names.MOVED.items():
+    assert importlib.import_module(f"dkv_harness.{old}").__name__ == f"dkv_harness.{new}", old
+from dkv_harness.rundir import find
 """
 
 

@@ -8,8 +8,6 @@
 import sys
 
 from dkv_harness import signals
-from dkv_harness.load import released_names
 
-released_names.install()
 if "locust.main" in sys.modules:  # The command `locust` handles Ctrl-C only once it has loaded and started everything.
     signals.hide_interrupts()
