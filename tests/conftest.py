@@ -147,6 +147,7 @@ def collect_garbage() -> Iterator[None]:
     not whichever test runs much later."""
     yield
     gc.collect()
+    gc.freeze()  # What is left is mostly caches and reports, which the next 400 collections need not go through.
 
 
 @pytest.hookimpl(optionalhook=True)
