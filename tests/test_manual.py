@@ -188,6 +188,7 @@ BY_NAME = re.compile(
 """dkv is in no package index, where its name finds nothing or a stranger's package."""
 
 
+@pytest.mark.slow
 def test_nobody_is_told_to_install_dkv_by_its_name() -> None:
     suffixes = (".py", ".md", ".yml", ".yaml", ".sh", ".html", ".js", "Dockerfile")
     files = [path for top in ("dkv", "harness", "loadtests") for path in (ROOT / top).rglob("*")]

@@ -4,6 +4,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.released_names import present
 
 PATHS_OF_0_9 = {
@@ -42,6 +44,7 @@ def test_a_removal_is_found_and_an_addition_allowed():
     assert list(missing("dkv get: --level --meta\nGET /:", found)) == ["dkv get: --meta", "GET /"]
 
 
+@pytest.mark.slow
 def test_the_paths_of_0_9_work_in_a_new_program():
     lines = ["import dkv.client", "dkv.client.locks.now()"]
     for module, names in PATHS_OF_0_9.items():

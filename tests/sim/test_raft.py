@@ -81,6 +81,7 @@ def test_a_seed_is_the_same_world_always_and_everywhere() -> None:
     "mutant", [one for one in MUTANTS if one.rule.endswith("the commit")], ids=lambda one: one.rule
 )
 @pytest.mark.plain
+@pytest.mark.slow
 def test_a_promise_before_the_commit_is_found(mutant: Mutant) -> None:
     logging.disable(logging.CRITICAL)
     try:

@@ -97,6 +97,7 @@ async def test_a_draining_node_finishes_what_it_has_and_refuses_the_rest(start_e
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_draining_is_bounded(start_edge: Any) -> None:
     async with start_edge(limits=Limits(drain_timeout_s=0.05)) as edge:
         edge.store.gate = asyncio.Event()

@@ -157,6 +157,7 @@ async def test_a_misframed_body_is_400(start_edge: Any) -> None:
         assert not edge.store.writes
 
 
+@pytest.mark.slow
 async def test_a_body_that_does_not_come_is_408(start_edge: Any) -> None:
     async with start_edge(limits=Limits(body_timeout_s=0.05)) as edge, raw(edge) as connection:
         await connection.say(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 50\r\n\r\n{")

@@ -86,6 +86,7 @@ def test_a_killed_recovery_leaves_one_cluster_whole_and_can_be_repeated(survivor
     assert clusters == {old[0], look(survivor)[0]}
 
 
+@pytest.mark.slow
 def test_a_killed_restore_never_leaves_a_part_of_the_data(tmp_path):
     outcomes = set()
     for copy in after_kills(tmp_path / "n1", "restore", NEWEST):

@@ -89,6 +89,7 @@ def test_addresses_are_asked_until_a_member_answers(gone, order):
     assert len(cluster.probed()) == len(set(cluster.probed()))
 
 
+@pytest.mark.slow
 def test_an_outage_causes_few_probes():
     cluster = Changing(1, REFUSED)
     cluster.run.call(SET)

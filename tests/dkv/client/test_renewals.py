@@ -81,6 +81,7 @@ def cluster():
     assert cluster.closed.wait(PATIENCE_S), "a thread stays although nothing is left to renew"
 
 
+@pytest.mark.slow
 def test_what_stalls_takes_a_limited_number_of_threads_and_delays_no_other_queue(cluster):
     for number in range(LOCK_CREW.most + 20):
         cluster.keep(Lease(f"s{number}", is_lock=True))

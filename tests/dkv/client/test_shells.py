@@ -171,6 +171,7 @@ client.close()
 
 
 @pytest.mark.parametrize("fork", ["os.fork()", "ctypes.PyDLL(None).fork()"], ids=["told", "untold"])
+@pytest.mark.slow
 def test_a_forked_child_shares_nothing_with_its_parent(node: Any, fork: str) -> None:
     run_python(FORKS.replace("FORK", fork), node.address)
     assert [seen.command.get("val") for seen in node.seen] == [None, "child", "parent"]

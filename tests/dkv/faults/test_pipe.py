@@ -177,6 +177,7 @@ def test_without_loss_and_reorder_all_comes_once_and_in_order_however_the_shape_
     st.floats(10.0, 1e5),
     st.integers(0, 2**32),
 )
+@pytest.mark.slow
 def test_a_rate_is_obeyed(frames, rate, seed):
     pipe, now, sizes = Pipe(random.Random(seed), Shape(rate_bytes_s=rate, delay_s=0.5)), 0.0, []
     for pause_s, size in frames:

@@ -224,6 +224,7 @@ async def test_strangers_that_say_nothing_keep_nobody_out(tmp_path: Path) -> Non
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_state_of_thousands_is_taken(tmp_path: Path) -> None:
     """Larger than what is read on the event loop, and than a connection's first share of memory."""
     many = [
@@ -247,6 +248,7 @@ async def test_a_state_of_thousands_is_taken(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_monitor_that_does_not_read_is_not_waited_for(tmp_path: Path) -> None:
     async with world(tmp_path) as made:
         one = await made.ours("n1", profile=QUICK)

@@ -174,6 +174,7 @@ def test_user_events_reach_everybody_once() -> None:
 
 
 @pytest.mark.parametrize("replay", [False, True])
+@pytest.mark.slow
 def test_history(replay: bool) -> None:
     cluster = three()
     cluster.members["a"].serf.user_event("old", b"", coalesce=False)

@@ -28,6 +28,7 @@ def grown(rng: random.Random, depth: int = 0) -> str:
     return f"(?i:{grown(rng, depth + 1)})"
 
 
+@pytest.mark.slow
 def test_as_pythons() -> None:
     rng = random.Random(1)
     found = 0
@@ -107,6 +108,7 @@ def test_the_memory_limit_refuses_in_silence(capfd: pytest.CaptureFixture[str]) 
     assert capfd.readouterr().err == ""
 
 
+@pytest.mark.slow
 def test_the_library_is_imported_with_the_first_expression() -> None:
     script = (
         "import sys, dkv.gossip.agent.agent; from dkv.gossip.serf.expressions import Expression;"

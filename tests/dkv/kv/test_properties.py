@@ -54,6 +54,7 @@ def ordered_ops(source: str) -> list[int]:
     ]
 
 
+@pytest.mark.slow
 def test_no_code_classifies_ops_by_their_order():
     assert ordered_ops("command.op is GET\ncommand.op < GET\nLOCK <= op") == [2, 3]
     root = Path(dkv.__file__).parent

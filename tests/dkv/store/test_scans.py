@@ -223,6 +223,7 @@ async def test_a_count_whose_state_is_lost_begins_again(expiring: Any, monkeypat
 
 
 @pytest.mark.plain
+@pytest.mark.slow
 async def test_long_counts_wait_for_a_place_and_leave_no_view(expiring: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(long_counts, "PAUSE_S", 60.0)
     cancelled = [await begin_count(expiring) for _ in range(long_counts.AT_ONCE_MAX)]

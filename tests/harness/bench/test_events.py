@@ -193,6 +193,7 @@ def round_of(system: str, number: int, stall_s: float) -> list[EventRow]:
     return kept_rows(LISTED, system, number, costs(requests, windows), 100)
 
 
+@pytest.mark.slow
 def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> None:
     files = RunFiles(tmp_path, {"git": ""})
     for number, stall_s in enumerate((0.9, 0.1, 0.2), 1):

@@ -16,6 +16,8 @@ from dkv_harness.measures.recording import Recording
 
 from tests.harness.bench import synthetic
 
+pytestmark = pytest.mark.slow
+
 SYSTEMS = ("dkv", "etcd", "zookeeper")
 
 

@@ -201,6 +201,7 @@ async def test_keys_are_loaded_when_their_size_changes(scene: Scene) -> None:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_block_in_which_the_leadership_moved_is_done_again(scene: Scene) -> None:
     scene.contenders["dkv"].moves = {3}
     found = await scene.run(SET)
@@ -210,6 +211,7 @@ async def test_a_block_in_which_the_leadership_moved_is_done_again(scene: Scene)
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_leadership_that_never_rests_costs_that_block_alone(scene: Scene) -> None:
     scene.contenders["dkv"].moves = set(range(3, 8))
     found = await scene.run(SET)
@@ -218,6 +220,7 @@ async def test_a_leadership_that_never_rests_costs_that_block_alone(scene: Scene
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_block_that_the_servers_counted_otherwise_is_done_again(scene: Scene) -> None:
     scene.contenders["dkv"].miscounted = {3}
     found = await scene.run(SET)
@@ -227,6 +230,7 @@ async def test_a_block_that_the_servers_counted_otherwise_is_done_again(scene: S
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_each_system_keeps_the_number_of_connections_that_served_it_best(scene: Scene) -> None:
     for contender in scene.contenders.values():
         contender.connection_counts = (1, 4, 16, ONE_EACH)
@@ -291,6 +295,7 @@ def figure(number: int, **changes: Any) -> Figure:
 
 
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_run_is_measured_in_parts_and_each_thing_knows_its_own(scene: Scene) -> None:
     await scene.run(SET)
     scene.runner.files.figure(figure(1))

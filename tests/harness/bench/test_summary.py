@@ -19,6 +19,8 @@ from dkv_harness.measures.statistics import Interval, spread
 
 from tests.harness.bench import synthetic
 
+pytestmark = pytest.mark.slow
+
 SYSTEMS = ("dkv", "etcd")
 CELLS = [
     synthetic.set_cell(1),

@@ -127,6 +127,7 @@ def test_ten_minutes_have_every_workload_and_kind(machine: Machine, seed: int) -
 
 
 @pytest.mark.parametrize("seed", range(5))
+@pytest.mark.slow
 def test_two_minutes_have_the_common_faults(machine: Machine, seed: int) -> None:
     machine.chaos(f"--budget 2m --seed {seed}")
     assert {"kill", "pause", "isolate-leader", "power-loss", "add", "leave"} <= set(machine.kinds)

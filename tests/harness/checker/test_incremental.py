@@ -37,6 +37,7 @@ def test_equal_to_the_batch_at_every_look(model: str, cut_after: int) -> None:
     assert invalid > 10
 
 
+@pytest.mark.slow
 def test_cuts_leave_little_to_judge_again() -> None:
     history = events(simulated(random.Random(1), "register", 2_000, 4, unknown=0.01))
     checker = Checker("register")

@@ -29,6 +29,7 @@ def started(command: str | None) -> str:
     return subprocess.run([*shlex.split(command), "--name", "n1"], capture_output=True, text=True, check=True).stdout
 
 
+@pytest.mark.slow
 def test_an_unpacked_wheel_and_two_of_one_version(tmp_path: Path) -> None:
     folders = [unpacked(tmp_path / name, "__version__ = '0.0.7'") for name in ("a folder", "b", "c")]
     found = builds(folders)
@@ -71,6 +72,7 @@ def test_a_folder_that_has_none_is_refused(tmp_path: Path, text: str | None, tol
         builds([tmp_path])
 
 
+@pytest.mark.slow
 def test_a_build_takes_part_like_any_peer(tmp_path: Path) -> None:
     others = builds([unpacked(tmp_path, "__version__ = '0.0.7'")])
     programs = Programs(builds=others)

@@ -87,6 +87,7 @@ supervisor.main()
 
 
 @pytest.mark.parametrize("name", ["SIGTERM", "SIGCHLD"])
+@pytest.mark.slow
 def test_a_signal_while_the_supervisor_ends_leaves_its_log_whole(tmp_path: Path, name: str) -> None:
     # The only node stops the supervisor.
     RunDir(tmp_path).save(roster.new_roster(1, 0, ("sh", "-c", "kill $PPID")))

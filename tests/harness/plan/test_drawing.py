@@ -83,6 +83,7 @@ def test_a_majority_can_exist_but_for_short_outages(seed: int, nodes: int, durat
 
 @given(st.integers(0, 10**9), st.integers(1, 7), st.sampled_from([4.0, 20.0, 60.0]))
 @settings(max_examples=40, deadline=None, derandomize=True)
+@pytest.mark.slow
 def test_everything_is_healed_before_the_quiet_end(seed: int, nodes: int, duration_s: float) -> None:
     plan, operations = drawn(seed, nodes, duration_s)
     assert plan.quiet_s >= 1.5

@@ -38,6 +38,7 @@ def test_values_are_unique(workload: str) -> None:
     assert len(values) == len(set(values)) > 1000
 
 
+@pytest.mark.slow
 def test_every_operation_of_a_workload_comes_up() -> None:
     for name, workload in workloads.WORKLOADS.items():
         assert {operation.f for seed in range(5) for operation in drawn(name, 3, 100.0, 10.0, seed)} == set(

@@ -50,6 +50,7 @@ def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
     assert "5 fired, 1 did not, 1 undecided" in found
 
 
+@pytest.mark.slow
 def test_the_sub_history_lines_up(runs: Path) -> None:
     lines = told(runs / "violation").splitlines()
     start = lines.index("SUB-HISTORY OF LINEARIZABILITY")
@@ -61,6 +62,7 @@ def test_the_sub_history_lines_up(runs: Path) -> None:
     assert [row.index("[") for row in rows] == sorted(row.index("[") for row in rows)
 
 
+@pytest.mark.slow
 def test_the_headline_leaves_the_assumptions_to_their_own_place(runs: Path) -> None:
     run = recording(runs / "valid")
     [wrong] = [one for one in run.verdict.assumptions if not one.held]
@@ -112,6 +114,7 @@ def test_a_terminal_gets_no_commands_from_a_run(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("kind", "failures", "errors"), [("valid", 0, 0), ("violation", 1, 0), ("unknown", 0, 1), ("empty", 0, 1)]
 )
+@pytest.mark.slow
 def test_junit_counts(runs: Path, kind: str, failures: int, errors: int) -> None:
     suite = ElementTree.parse(runs / kind / files.JUNIT).getroot()
     cases = suite.findall("testcase")
@@ -134,6 +137,7 @@ def test_a_check_that_was_not_run_does_not_pass_for_valid() -> None:
     assert (suite.get("skipped"), [each.get("message") for each in suite.iter("skipped")]) == ("1", ["too slow"])
 
 
+@pytest.mark.slow
 def test_junit_tells_the_sentence_and_the_run(runs: Path) -> None:
     suite = ElementTree.parse(runs / "violation" / files.JUNIT).getroot()
     [failure] = suite.findall("testcase/failure")
@@ -172,6 +176,7 @@ def test_bands_join_the_phases_of_a_fault(
     assert (band.began_s, band.set_s, band.healed_s, band.fired) == (1, 1.5, healed_s, fired)
 
 
+@pytest.mark.slow
 def test_torn_ends_of_files_are_passed_over(runs: Path) -> None:
     whole = {path.name: path.read_bytes() for path in (runs / "valid").glob("*.jsonl")}
     torn = {name: content[:-9] for name, content in whole.items()}

@@ -38,6 +38,7 @@ def test_twenty_thousand_operations_are_less_than_three_megabytes(runs: Path) ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["valid", "violation", "large", "append", "unknown", "etcd", "empty"])
+@pytest.mark.slow
 def test_every_operation_is_in_the_page(runs: Path, kind: str) -> None:
     expected = [
         {
@@ -69,6 +70,7 @@ def test_the_page_asks_nothing_of_a_network(runs: Path, kind: str) -> None:
     assert set(re.findall(r'href="([^"]*)"', markup)) == {"data:,"}
 
 
+@pytest.mark.slow
 def test_the_row_of_a_removed_node_ends(tmp_path: Path) -> None:
     synthetic.write(tmp_path / "run")
     nodes = tmp_path / "run" / "nodes.jsonl"
@@ -80,6 +82,7 @@ def test_the_row_of_a_removed_node_ends(tmp_path: Path) -> None:
     assert told["removed"] == {"n4": pytest.approx(10, abs=1)}
 
 
+@pytest.mark.slow
 def test_the_same_run_gives_the_same_page(runs: Path, tmp_path: Path) -> None:
     synthetic.write(tmp_path / "again", stale=True)
     files.write(tmp_path / "again")
@@ -87,6 +90,7 @@ def test_the_same_run_gives_the_same_page(runs: Path, tmp_path: Path) -> None:
     assert again == page(runs / "violation")
 
 
+@pytest.mark.slow
 def test_the_violation_is_told_with_its_operations(runs: Path) -> None:
     told = unpacking.data(page(runs / "violation"))
     [story] = told["stories"]
@@ -98,6 +102,7 @@ def test_the_violation_is_told_with_its_operations(runs: Path) -> None:
         assert names[packed["key"][op["index"]]] == story["key"]
 
 
+@pytest.mark.slow
 def test_a_run_that_was_never_judged_says_so(runs: Path) -> None:
     told = unpacking.data(page(runs / "empty"))
     assert told["answer"]["validity"] == "unknown"
@@ -183,6 +188,7 @@ def test_a_client_keeps_its_row_when_it_goes_on_under_a_new_number() -> None:
     assert client_rows(told) == {0: 0, 1: 1, 2: 1, 3: 2, 4: 1}
 
 
+@pytest.mark.slow
 def test_rows_are_as_many_as_the_clients(runs: Path) -> None:
     assert set(client_rows(recording(runs / "large").operations).values()) == set(range(16))
 

@@ -23,6 +23,7 @@ def parts(monkeypatch: pytest.MonkeyPatch):
         ("locust.dispatch.UsersDispatcher", "UsersDispatcher"),
     ],
 )
+@pytest.mark.slow
 def test_a_missing_part_ends_the_import_and_names_the_versions(parts, monkeypatch, removed: str, named: str) -> None:
     from dkv_harness.load.run import install
 

@@ -4,6 +4,7 @@ import gevent
 import pytest
 
 
+@pytest.mark.slow
 def test_a_shape_neither_ticks_nor_counts_while_its_test_is_prepared(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.patches import runners

@@ -69,6 +69,7 @@ def test_a_long_pause_is_a_death_and_a_return() -> None:
     assert host.swim.ourselves.incarnation > 1
 
 
+@pytest.mark.slow
 def test_halves_that_forgot_each_other_find_each_other_again() -> None:
     world = World(Settings(members=6, seed=2))
     world.run(10.0)

@@ -105,6 +105,7 @@ def test_a_disk_that_forgets_at_once_has_only_what_was_promised(run_lives):
 
 
 @pytest.mark.plain
+@pytest.mark.slow
 def test_a_log_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_lives):
     careless = {"mutant": "no_sync_of_the_log", "turns": 3}
     kept, (directory, promised) = run_lives([{"disk": disk, **careless} for disk in ({}, VOLATILE)])
@@ -115,6 +116,7 @@ def test_a_log_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_liv
 
 
 @pytest.mark.parametrize("mutant", ["no_sync_of_files", "no_sync_of_directories"])
+@pytest.mark.slow
 def test_a_checkpoint_that_is_not_flushed_is_lost_and_only_because_of_the_fault(run_lives, mutant):
     lives = [{"disk": disk, "turns": 4, **life} for disk in ({}, VOLATILE) for life in ({}, {"mutant": mutant})]
     *kept, lost = run_lives(lives)
@@ -127,6 +129,7 @@ def test_a_checkpoint_that_is_not_flushed_is_lost_and_only_because_of_the_fault(
 
 
 @pytest.mark.parametrize("mutant", ["no_sync_of_files", "no_sync_of_directories"])
+@pytest.mark.slow
 def test_a_log_trimmed_to_a_lost_checkpoint_cannot_be_put_together(run_lives, mutant):
     ((directory, promised),) = run_lives([{"disk": VOLATILE, "turns": 5, "mutant": mutant}])
     assert promised["killed"]
