@@ -113,7 +113,8 @@ class Backups:
 
     async def _ready(self, group: GroupId, step_s: float) -> NodeId:
         """Choose the node whose replica of the group goes into the backup, and wait until it is ready."""
-        now, answer = self._clock.now, tuple[NodeId, int]
+        now = self._clock.now
+        answer: type[tuple[NodeId, int]] = tuple[NodeId, int]
         give_up = now() + PREPARE_S_MAX
         if group == HOME:
             node, index = await self._rpc.ask(self._routing.me, ReadyExcerpt(group), answer, now() + step_s)

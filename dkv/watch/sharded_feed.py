@@ -163,7 +163,8 @@ class ShardedFeed:
 
         async def collect(spans: dict[GroupId, Span]) -> Reading:
             (group,) = spans
-            asked, answer = ReadKeys(group, [key], Freshness()), tuple[StateVersion, list[Row | None]]
+            asked = ReadKeys(group, [key], Freshness())
+            answer: type[tuple[StateVersion, list[Row | None]]] = tuple[StateVersion, list[Row | None]]
             version, (row,) = await self._routing.ask(asked, answer, deadline, repeats=True, nearby=True)
             return Reading(group, version.revision, row)
 

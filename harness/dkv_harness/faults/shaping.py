@@ -65,37 +65,43 @@ class Shaping(Kind):
 class Delay(Shaping):
     """Delays every message equally: by around a heartbeat interval, at most a third of an election timeout."""
 
-    name, bounds = "delay", {"delay_s": (0.005, 0.2)}
+    name = "delay"
+    bounds: ClassVar = {"delay_s": (0.005, 0.2)}
 
 
 class Jitter(Shaping):
     """Delays each message by a random time."""
 
-    name, bounds = "jitter", {"delay_s": (0.0, 0.02), "jitter_s": (0.01, 0.25)}
+    name = "jitter"
+    bounds: ClassVar = {"delay_s": (0.0, 0.02), "jitter_s": (0.01, 0.25)}
 
 
 class Loss(Shaping):
     """Drops a share of the messages."""
 
-    name, bounds = "loss", {"loss": (0.02, 0.4)}
+    name = "loss"
+    bounds: ClassVar = {"loss": (0.02, 0.4)}
 
 
 class Duplicate(Shaping):
     """Delivers a share of the messages twice."""
 
-    name, bounds = "duplicate", {"duplicate": (0.1, 0.7)}
+    name = "duplicate"
+    bounds: ClassVar = {"duplicate": (0.1, 0.7)}
 
 
 class Reorder(Shaping):
     """Holds some messages back, so that later ones overtake them."""
 
-    name, bounds = "reorder", {"reorder": (0.1, 0.6), "jitter_s": (0.005, 0.05)}
+    name = "reorder"
+    bounds: ClassVar = {"reorder": (0.1, 0.6), "jitter_s": (0.005, 0.05)}
 
 
 class Bandwidth(Shaping):
     """Limits the bandwidth, so that appends queue up and heartbeats wait behind them."""
 
-    name, bounds = "bandwidth", {"rate_bytes_s": (20_000, 400_000)}
+    name = "bandwidth"
+    bounds: ClassVar = {"rate_bytes_s": (20_000, 400_000)}
 
 
 class SomeMessages(Shaping):
