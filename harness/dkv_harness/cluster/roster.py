@@ -20,7 +20,7 @@ from dkv_harness.errors import Refused, UsageError
 FORMAT = 2
 """The version of ``cluster.json``. In version 1, nodes did not gossip."""
 NODES_MAX = 99
-"""The most nodes that a cluster can have: a block of ports has room for no more (see dkv_harness.cluster.ports)."""
+"""The most nodes that a cluster can have: a block of ports has room for no more (see ``ports``)."""
 
 
 @dataclass(frozen=True, slots=True)

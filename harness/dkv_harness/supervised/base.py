@@ -64,7 +64,7 @@ class Supervised:
     """Controls the processes of a cluster in ``run_dir``, which must be new, and finds their crashes.
 
     ``sign`` recognizes log lines that show a crash, and ``exits`` says which exits are not crashes. If ``spec`` has
-    ``fuse``, each node's data directory is on the testbed's file system, which simulates faults (``dkv_harness.disk``).
+    ``fuse``, each node's data directory is on the testbed's file system, which simulates faults.
     """
 
     disk_exits: Mapping[str, str] = dict.fromkeys(("io_error", "full"), crashes.DISK_ERRORS)
