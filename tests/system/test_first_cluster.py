@@ -1,4 +1,4 @@
-"""The first tutorial works as it is printed: each command succeeds, and says what the page shows."""
+"""The first tutorial and the guide to HTTP work as printed: each command succeeds, and says what the page shows."""
 
 import shutil
 
@@ -13,8 +13,9 @@ pytestmark = [
 ]
 
 
-def test_the_tutorial(tmp_path):
-    with Reader("dkv/docs/first-cluster.md", tmp_path) as reader:
+@pytest.mark.parametrize("page", ["first-cluster.md", "http-guide.md"])
+def test_the_tutorial(tmp_path, page):
+    with Reader(f"dkv/docs/{page}", tmp_path) as reader:
         assert not reader.has_unsaved_code
         for step in reader.steps:
             reader.follow(step)

@@ -20,7 +20,7 @@ from tests.system.processes import PATIENCE_S, Process, cluster, leading
 pytestmark = pytest.mark.slow
 
 PROGRAMS = Path(__file__).parent / "libraries"
-MANUAL = (Path(__file__).parents[2] / "dkv" / "docs" / "http-api.md").read_text()
+MANUAL = (Path(__file__).parents[2] / "dkv" / "docs" / "http-guide.md").read_text()
 TEXT = "grün 绿 🟢 \u2028 \x85"
 COMMANDS = {
     **{name: [sys.executable, "caller.py", name] for name in ("requests", "httpx", "urllib", "curl")},
@@ -66,6 +66,6 @@ def test_a_set_a_get_a_condition_a_watch_and_a_redirect(nodes, library):
     ("library", "language", "frame"), [("node", "js", "%s"), ("go", "go", GO_PROGRAM)], ids=["node", "go"]
 )
 def test_the_lines_of_the_manual(nodes, tmp_path, library, language, frame):
-    code = re.search(f"### Other languages.*?```{language}\n(.*?)```", MANUAL, re.DOTALL)[1]
+    code = re.search(f"## Other languages.*?```{language}\n(.*?)```", MANUAL, re.DOTALL)[1]
     (tmp_path / COMMANDS[library][-1]).write_text(frame % code.replace("127.0.0.1:30002", nodes[1].ready["rest"]))
     assert "grün" in run(library, COMMANDS[library], tmp_path)

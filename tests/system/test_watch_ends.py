@@ -82,10 +82,10 @@ def test_a_watch_says_that_its_cluster_was_replaced(start: Start, tmp_path: Path
         assert (refusal.status, "was replaced" in refusal.json["error"]) == (400, True)
 
 
-def example(language: str, word: str) -> str:
+def example(page: str, language: str, word: str) -> str:
     (code,) = [
         code
-        for code in re.findall(rf"```{language}\n(.*?)```", (DOCS / "http-api.md").read_text(), re.S)
+        for code in re.findall(rf"```{language}\n(.*?)```", (DOCS / page).read_text(), re.S)
         if word in code
     ]
     return str(code)
@@ -104,7 +104,8 @@ def test_the_manual_s_copy_follows_every_kind_of_change(start: Start, change: st
     node = start("n1")
     node.put("config/a/1", "1")
     node.put("config/b", "2")
-    code = re.sub(r'Client\("[^"]*"\)', f"Client({rest(node)}, {PATIENCE_S})", example("python", "client.watch("))
+    shown = example("python-client.md", "python", "token=scan.token")
+    code = re.sub(r'Client\("[^"]*"\)', f"Client({rest(node)}, {PATIENCE_S})", shown)
     names: dict[str, Any] = {}
     exec(code.replace('client.set("config/colour", "red")', change), names)
     assert names["config"] == copy
@@ -129,7 +130,7 @@ def test_an_event_source_of_another_origin_outlasts_a_restart_and_an_election(st
         origin = f"http://127.0.0.1:{site.server_port}"
         flags = ("--cors-origin", origin)
         first, second = cluster(start, 2, *flags)
-        script = re.sub(r"127\.0\.0\.1:\d+", first.ready["rest"], example("js", "EventSource"))
+        script = re.sub(r"127\.0\.0\.1:\d+", first.ready["rest"], example("http-guide.md", "js", "EventSource"))
 
         def again(node: Process) -> Process:
             return start(node.name, *flags, rest=node.ready["rest"])

@@ -160,7 +160,7 @@ AsyncClient.from_env(level="none").lock("a", on_lost=stop)
 @pytest.mark.timeout(600)
 def test_the_manuals_examples_pass_mypy_and_slips_do_not(tmp_path):
     (tmp_path / "slips.py").write_text(SLIPS)
-    for page in ("README.md", *(f"dkv/docs/{name}.md" for name in ("python-client", "recipes", "http-api"))):
+    for page in ("README.md", *(f"dkv/docs/{name}.md" for name in ("python-client", "recipes"))):
         blocks = re.findall(r"^```python\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
         (tmp_path / f"{Path(page).stem.replace('-', '_')}.py").write_text("\n".join(blocks))
     command = [sys.executable, "-m", "mypy", "--follow-imports=silent", f"--cache-dir={tmp_path}/cache"]
