@@ -2,7 +2,7 @@
 
 pysyncobj 0.3.17 truncates entries that match the leader's, trusts commit indexes that it did not check, sends replies
 without a term, and counts votes instead of voters. Any of these faults loses acknowledged writes. Each rule against
-them is one method here, and ``docs/contributing.md`` lists the faults with their rules. The library still decides, but
+them is one method here, and ``docs/internals/raft.md`` has the faults with their rules. The library still decides, but
 is never shown a message that it would handle wrongly. This module does no I/O.
 """
 

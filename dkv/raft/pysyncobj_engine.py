@@ -3,7 +3,7 @@
 dkv hooks into the library in these places: a ``Transport`` (public); ``createJournal``, ``Serializer`` and
 ``monotonicTime`` (module-level names of ``pysyncobj.syncobj``); and the private methods that ``_Engine`` overrides. The
 library's version and source are pinned and checked at start, because these hooks and the guard's rules depend on that
-exact source. ``docs/contributing.md`` has the reasons.
+exact source. ``docs/internals/raft.md`` has the reasons.
 """
 
 from __future__ import annotations

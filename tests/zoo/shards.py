@@ -1,4 +1,4 @@
-"""Mutants of a sharded cluster: one or more for each of the eight rules in ``dkv/docs/contributing.md``, in order."""
+"""Mutants of a sharded cluster: one or more for each invariant in ``dkv/docs/internals/groups.md``, in order."""
 
 from __future__ import annotations
 
