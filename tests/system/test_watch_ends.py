@@ -84,9 +84,7 @@ def test_a_watch_says_that_its_cluster_was_replaced(start: Start, tmp_path: Path
 
 def example(page: str, language: str, word: str) -> str:
     (code,) = [
-        code
-        for code in re.findall(rf"```{language}\n(.*?)```", (DOCS / page).read_text(), re.S)
-        if word in code
+        code for code in re.findall(rf"```{language}\n(.*?)```", (DOCS / page).read_text(), re.S) if word in code
     ]
     return str(code)
 

@@ -1,7 +1,7 @@
 """The state machine of one call, from its first request to its end. Both clients drive it.
 
-It does no I/O: it is given the time and a random generator, and returns a ``Step`` (send, wait, done or raise). The
-contributors' guide has a diagram of its states. Three parts keep what the call has learnt, each with its invariants:
+It does no I/O: it is given the time and a random generator, and returns a ``Step`` (send, wait, done or raise).
+``docs/internals/node.md`` draws its states. Three parts keep what the call has learnt, each with its invariants:
 
 - ``attempts.Attempts``: the call's requests, and whether one may have been applied.
 - ``marks.CallMark``: the *mark* of a write, by which the cluster knows whether it may have forgotten the write's id.
