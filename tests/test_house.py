@@ -88,6 +88,34 @@ def test_the_checks_of_each_file_can_fail() -> None:
     ]
 
 
+RUNS_TESTS = {
+    "tests/harness/checker/twins.py": "runs tests on more seeds",
+    "tests/sim/damage_mutants.py": "runs tests against mutants",
+    "tests/sim/salvage_mutants.py": "runs tests against mutants",
+}
+"""File → why it may import test files."""
+
+
+def imports_tests(name: str, text: str) -> Iterator[str]:
+    if name in RUNS_TESTS:
+        return
+    for node in statements(ast.parse(text)):
+        if isinstance(node, ast.Import | ast.ImportFrom) and re.search(r"\btest_", ast.unparse(node)):
+            yield f"line {node.lineno} imports a test file: move what is shared into a support module"
+
+
+@pytest.mark.slow
+def test_tests_share_code_only_through_support_modules() -> None:
+    found = findings(imports_tests, "tests")
+    assert not found, found
+
+
+def test_each_form_of_importing_a_test_file_is_found() -> None:
+    forms = ["import tests.test_a", "from tests import b, test_a", "def f():\n    from .test_a import b"]
+    assert [text for text in forms if not any(imports_tests("bad.py", text))] == []
+    assert not any(imports_tests("good.py", "from tests.system.testbed import latest_run"))
+
+
 LINUX_ONLY = re.compile(
     r"(.*\s)?/(proc|sys)/.*|ctypes|prctl|pidfd_\w+|f(data)?sync|posix_f(allocate|advise)|O_(DIRECT|TMPFILE|PATH|NOATIME)"
     r"|F_FULLFSYNC|TCP_(?!NODELAY)[A-Z_]+|CLOCK_BOOTTIME|sched_[gs]etaffinity|waitid|epoll|eventfd|timerfd_\w+|memfd_create"

@@ -13,10 +13,9 @@ from dkv_harness.cli.main import verbs
 from dkv.cli.main import program
 from dkv.node.health import CODES
 from tests.alerts.prometheus import ALERTS, RULES
+from tests.paths import DOCS, ROOT
 from tests.results_index import ENTRIES
 
-ROOT = Path(__file__).parent.parent
-DOCS = ROOT / "dkv" / "docs"
 MANUAL = [ROOT / "README.md", *sorted(ROOT.glob("*/docs/**/*.md"))]
 PAGES = [*MANUAL, *sorted(ROOT.glob("results/**/*.md"))]
 TOPS = ("dkv", "harness", "loadtests", "tests")

@@ -23,7 +23,7 @@ from dkv_harness.survey.survey import State
 from tests.browser import browser, program
 from tests.harness.live.polls import poll, status
 from tests.harness.report import synthetic
-from tests.loadtests.pages.test_results import outcome
+from tests.loadtests.pages.outcomes import outcome
 
 NODES = tuple(f"n{number}" for number in range(1, 26))
 ODD_FROM_EVEN = between([NODES[::2], NODES[1::2]])

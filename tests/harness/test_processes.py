@@ -7,7 +7,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import time
 from contextlib import closing
 from pathlib import Path
 
@@ -16,30 +15,10 @@ import pytest
 from dkv_harness.cluster import ports, security
 
 from dkv.errors import VerbExit
-from tests.harness.command import FAKE_NODE, PORT_OFFSET, VERB_S, Harness
+from tests.harness.command import VERB_S, Harness
+from tests.harness.foreground import foreground, until_gone, until_serving
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
-
-
-def until_gone(harness: Harness) -> list[psutil.Process]:
-    """What is still there of the run directory's processes after a generous while."""
-    deadline = time.monotonic() + VERB_S
-    while (left := harness.processes()) and time.monotonic() < deadline:
-        psutil.wait_procs(left, timeout=0.2)
-    return left
-
-
-def until_serving(harness: Harness, up: subprocess.Popen[str]) -> None:
-    """Read a foreground ``up``'s output as far as its first document."""
-    assert up.stdout is not None
-    line = up.stdout.readline()
-    assert '"ok": true' in line, line
-    assert harness.status()["health"] == "healthy"
-
-
-def foreground(harness: Harness) -> subprocess.Popen[str]:
-    command = harness.command("-o", "json", "up", "2", "--node-command", FAKE_NODE, "--port-offset", PORT_OFFSET)
-    return subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
 
 
 def test_up_down_and_up_again_from_the_data(harness: Harness) -> None:

@@ -12,8 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.test_locust_habits import AFTER
-from tests.system.test_locust_verdicts import wait
+from tests.system.locust_command import AFTER, wait
 
 pytestmark = pytest.mark.slow
 

@@ -9,36 +9,15 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any
 
 import psutil
 import pytest
 
+from tests.system.chaos_command import FORGETFUL, TIMEOUT_S, chaos
+
 pytestmark = pytest.mark.slow
 
-TIMEOUT_S = 280.0
 FILES = ("manifest.json", "plan.json", "operations.jsonl", "history.jsonl", "faults.jsonl", "nodes.jsonl")
-FORGETFUL = """
-from dkv.__main__ import main
-from dkv.kv.state_machine import KeyValue
-
-delete = KeyValue._delete
-KeyValue._delete = lambda self, command: delete(self, command) if self.count % 2 else self._get(command)
-main()
-"""
-"""A node that forgets some deletes, though it says that it did them."""
-
-
-def chaos(path: Path, *options: str) -> tuple[int, dict[str, Any]]:
-    """Exit code and what it told. A run that breaks no link needs no namespaces, in which nodes cannot be forked."""
-    if "--faults" in options and options[options.index("--faults") + 1] in ("none", "rough"):
-        options = ("--network", "hook", *options)
-    command = [sys.executable, "-m", "dkv_harness", "chaos", "--out", str(path), "--output", "json", *options]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-    lines = done.stdout.splitlines()
-    assert lines, done.stderr
-    told: dict[str, Any] = json.loads(lines[-1])
-    return done.returncode, told
 
 
 def test_a_short_run_is_valid_and_is_done_again(tmp_path: Path) -> None:

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.test_chaos import chaos
+from tests.system.chaos_command import chaos
 
 pytestmark = pytest.mark.slow
 

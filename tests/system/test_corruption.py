@@ -12,8 +12,8 @@ from dkv_harness.errors import Refused, UsageError
 from dkv_harness.pytest_plugin import MakeCluster
 
 from tests.harness.command import Harness
+from tests.system.chaos_command import chaos
 from tests.system.processes import PATIENCE_S, eventually
-from tests.system.test_chaos import chaos
 from tests.system.testbed import Testbed
 
 pytestmark = pytest.mark.slow

@@ -11,10 +11,10 @@ from dkv_harness.checker import counts
 
 from dkv.client import AsyncClient, Client, Set, WaitTimeout
 from dkv.slots import SLOTS, slot_of
+from tests.system.chaos_command import chaos
 from tests.system.commands import answer, dkv
 from tests.system.kept_data import settle
 from tests.system.processes import PATIENCE_S, Process, cluster, eventually, leading
-from tests.system.test_chaos import chaos
 
 pytestmark = pytest.mark.slow
 

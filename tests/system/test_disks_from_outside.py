@@ -23,9 +23,10 @@ from dkv_harness.experiment.target import build
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.pytest_plugin import MakeCluster
-from dkv_harness.systems import Adapter, Connection, Node, Version
+from dkv_harness.systems import Adapter, Connection, Node
 
 from tests.harness.command import PORT_OFFSET
+from tests.system.idle_adapter import Idle, Nowhere
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 
@@ -36,26 +37,6 @@ PATIENCE_S = 60.0
 def _with_disks() -> None:
     if reason := mounts.obstacle():
         pytest.skip(f"no disk faults from outside here: {reason}")
-
-
-class Nowhere(Connection):
-    async def read(self, key: str) -> Version:
-        return Version(None)
-
-    async def write(self, key: str, value: str) -> Version:
-        return Version(value)
-
-    def close(self) -> None: ...
-
-
-class Idle(Adapter):
-    """It never touches its data directory."""
-
-    def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
-        return ["sleep", "200"]
-
-    async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
-        return Nowhere()
 
 
 APPEND = """

@@ -8,7 +8,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from tests.free_ports import free_pair
-from tests.system.test_locust_verdicts import SHOP, wait
+from tests.system.locust_command import SHOP, wait
 from tests.system.testbed import PATIENCE_S
 from tests.system.tutorial_reader import Reader, Step, assert_shown
 

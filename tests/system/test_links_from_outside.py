@@ -16,7 +16,7 @@ from dkv_harness.systems import NotApplied, Unknown
 
 from tests import loopback
 from tests.harness.command import PORT_OFFSET
-from tests.system.test_chaos import chaos
+from tests.system.chaos_command import chaos
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 

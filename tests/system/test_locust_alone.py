@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.test_locust_habits import AFTER, LOCUST
-from tests.system.test_locust_verdicts import started
+from tests.system.locust_command import AFTER, LOCUST, started
 from tests.system.testbed import PATIENCE_S
 
 pytestmark = pytest.mark.slow

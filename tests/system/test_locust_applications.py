@@ -23,8 +23,7 @@ from dkv_harness.cluster import acts, partitions
 from dkv_harness.measures import recording
 
 from tests.free_ports import free_pair
-from tests.system.test_locust_habits import AFTER, LOCUST, run
-from tests.system.test_locust_verdicts import started, wait
+from tests.system.locust_command import AFTER, LOCUST, run, started, wait
 from tests.system.testbed import PATIENCE_S, Testbed
 
 pytestmark = pytest.mark.slow

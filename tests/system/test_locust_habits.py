@@ -25,50 +25,15 @@ from dkv_harness.measures import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair
+from tests.system.locust_command import AFTER, LOCUST, clean, run
 from tests.system.testbed import PATIENCE_S, Testbed
 
 pytestmark = pytest.mark.slow
-
-LOCUST = (sys.executable, "-m", "locust")
-LOCUSTS_DEPRECATIONS = re.compile(r"^.*/locust/[\w/]+\.py:\d+: DeprecationWarning: .*\n  .*\n", re.MULTILINE)
-"""Locust always shows these about its own code, whatever ``-W`` says. They come and go with its dependencies."""
-AFTER = """
-import gevent
-from locust import events
-
-@events.spawning_complete.add_listener
-def begin(**_):
-    def wait():
-        while not (%s):
-            gevent.sleep(0.05)
-        env.runner.quit()
-
-    if "env" in globals() and not env.parsed_options.worker:  # A worker may hear this before its init.
-        gevent.spawn(wait)
-
-@events.init.add_listener
-def init(environment, **_):
-    global env
-    env = environment
-"""
-"""A second locustfile, which ends the run when all users are there and something has become true."""
 
 
 @pytest.fixture(scope="module")
 def node(one_node: Testbed) -> str:
     return one_node.addresses[0]
-
-
-def clean(**more: str) -> dict[str, str]:
-    return {name: value for name, value in os.environ.items() if not name.startswith(("DKV_", "LOCUST_"))} | more
-
-
-def run(folder: Path, *command: str, **environ: str) -> tuple[int, str]:
-    done = subprocess.run(
-        command, cwd=folder, env=clean(**environ), input="", capture_output=True, text=True, timeout=2 * PATIENCE_S
-    )
-    assert "Traceback" not in done.stderr, done.stderr
-    return done.returncode, done.stdout + LOCUSTS_DEPRECATIONS.sub("", done.stderr)
 
 
 def until(folder: Path, condition: str) -> str:

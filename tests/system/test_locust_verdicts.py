@@ -5,11 +5,8 @@ from __future__ import annotations
 import os
 import signal
 import socket
-import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import psutil
@@ -20,12 +17,10 @@ from dkv_harness.measures import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair
-from tests.system.test_locust_habits import LOCUST, clean, run
+from tests.system.locust_command import LOCUST, SHOP, run, started, wait
 from tests.system.testbed import PATIENCE_S, Testbed
 
 pytestmark = pytest.mark.slow
-
-SHOP = Path(__file__).parents[2] / "harness" / "docs" / "shop"
 
 
 @pytest.fixture
@@ -35,26 +30,6 @@ def testbed(one_node: Testbed) -> Testbed:
     one_node.healthy()
     one_node.run_dir.acts.unlink()
     return one_node
-
-
-def wait(condition: Callable[[], object]) -> None:
-    until_s = time.monotonic() + PATIENCE_S
-    while not condition():
-        assert time.monotonic() < until_s, "it did not come to that"
-        time.sleep(0.1)
-
-
-@contextmanager
-def started(folder: Path, *command: str, **environ: str) -> Iterator[subprocess.Popen[bytes]]:
-    """A process in a group of its own, whose output goes to the file ``told``."""
-    with (folder / "told").open("wb") as told:
-        pipes = {"stdin": subprocess.DEVNULL, "stdout": told, "stderr": told}
-        with subprocess.Popen(command, cwd=folder, env=clean(**environ), process_group=0, **pipes) as process:
-            try:
-                yield process
-            finally:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
 
 
 def locust(testbed: Testbed, events: str, flags: str, file: Path = LOADTESTS) -> tuple[str, ...]:

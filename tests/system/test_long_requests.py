@@ -15,7 +15,7 @@ import pytest
 from dkv.client import AsyncClient, Client, Set
 from dkv.client.locking import locks
 from tests.benchmarks.waits import by_client, measure
-from tests.dkv.client.test_cleanup import finish_cleanups
+from tests.dkv.client.cancelling import finish_cleanups
 from tests.system.long_requests import ANSWERED, ENDED, GAVE_UP, TTL_S, Asyncio, Blocking, Command, Http
 from tests.system.processes import PATIENCE_S, Process, cluster, eventually, leading
 

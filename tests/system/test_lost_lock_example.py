@@ -6,8 +6,8 @@ import re
 import pytest
 
 from dkv.client import AsyncClient
+from tests.paths import DOCS
 from tests.system.processes import PATIENCE_S
-from tests.test_manual import DOCS
 
 pytestmark = [pytest.mark.slow, pytest.mark.asyncio]
 

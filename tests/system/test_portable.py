@@ -17,8 +17,8 @@ import pytest
 
 from dkv.client import Client
 from tests.harness.command import FAKE_NODE, PORT_OFFSET, Harness
-from tests.harness.test_processes import foreground, until_gone, until_serving
-from tests.system.test_chaos import TIMEOUT_S, chaos
+from tests.harness.foreground import foreground, until_gone, until_serving
+from tests.system.chaos_command import TIMEOUT_S, chaos
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 

@@ -15,8 +15,8 @@ from dkv_harness.cluster.crashes import CONNECTION_ERROR
 from dkv.errors import NodeExit
 from tests.rough.planted import OF_THE_STATE, PLACES, RETRIED
 from tests.rough.soak import first_messages, soaking
+from tests.system.chaos_command import chaos
 from tests.system.processes import PATIENCE_S, eventually
-from tests.system.test_chaos import chaos
 
 pytestmark = pytest.mark.slow
 

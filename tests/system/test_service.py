@@ -14,7 +14,7 @@ import pytest
 
 from dkv.client import Client
 from dkv.runtime.reload_signals import SIGNALS
-from tests.dkv.node.test_systemd import Systemd
+from tests.dkv.node.fake_systemd import Systemd
 from tests.system.processes import PATIENCE_S, Start, cluster, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]

@@ -11,7 +11,7 @@ from dkv_harness.experiment.files import load_manifest
 from dkv_harness.pytest_plugin import MakeCluster
 
 from tests.harness.command import Harness
-from tests.system.test_chaos import chaos
+from tests.system.chaos_command import chaos
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 

@@ -17,7 +17,7 @@ from dkv.kv.history import HISTORY_BYTES_MAX
 from dkv.slots import slot_of
 from dkv.store.cursors import Cursor, Position, encode_cursor, fingerprint
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
-from tests.system.test_watch import gathering, rest
+from tests.system.watching import gathering, rest
 
 pytestmark = pytest.mark.slow
 

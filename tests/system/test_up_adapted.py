@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.harness.command import PORT_OFFSET, Harness
-from tests.harness.systems.test_maelstrom import STORE
+from tests.harness.systems.real_nodes import STORE
 
 pytestmark = pytest.mark.slow
 

@@ -6,10 +6,7 @@ import asyncio
 import json
 import signal
 import subprocess
-import sys
 import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from urllib.request import Request, urlopen
 
@@ -19,28 +16,13 @@ from dkv.client import AsyncClient, Client, WatchEvent
 from dkv.errors import Compacted
 from dkv.kv.history import SAVED_BYTES_MIN
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
+from tests.system.watching import command, gathering, rest
 
 pytestmark = pytest.mark.slow
 
 
-def rest(*nodes: Process) -> list[str]:
-    return [node.ready["rest"] for node in nodes]
-
-
 def told(event: WatchEvent) -> tuple[str, str, str | bytes | None]:
     return event.kind, event.key, event.val
-
-
-@contextmanager
-def gathering(client: Client, prefix: str) -> Iterator[list[WatchEvent]]:
-    """What a thread hears meanwhile."""
-    events: list[WatchEvent] = []
-    with client.watch(prefix) as watch:
-        thread = threading.Thread(target=events.extend, args=(watch,))
-        thread.start()
-        yield events
-    thread.join(PATIENCE_S)
-    assert not thread.is_alive(), "a closed watch ends for the thread that reads it"
 
 
 def test_every_change_once_whatever_happens_to_the_nodes(start: Start) -> None:
@@ -115,15 +97,6 @@ def test_asynchronous_watch_sees_what_its_block_writes(start: Start) -> None:
             return [told(await anext(events)) for _ in range(3)]
 
     assert asyncio.run(use()) == [("set", "a", "1"), ("set", "a2", "2"), ("expire", "a", None)]
-
-
-def command(node: Process, *arguments: str) -> subprocess.Popen[str]:
-    return subprocess.Popen(
-        [sys.executable, "-m", "dkv", "watch", "-n", node.ready["rest"], *arguments],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-    )
 
 
 def test_the_command_prints_a_line_an_event_and_ends_quietly(start: Start) -> None:

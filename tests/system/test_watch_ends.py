@@ -17,11 +17,11 @@ import pytest
 
 from dkv.client import AsyncClient, Client, ClusterReplaced
 from tests.browser import browser, program
+from tests.paths import DOCS
 from tests.system.commands import dkv
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually
-from tests.system.test_watch import command, gathering, rest
 from tests.system.testbed import Testbed
-from tests.test_manual import DOCS
+from tests.system.watching import command, gathering, rest
 
 pytestmark = pytest.mark.slow
 

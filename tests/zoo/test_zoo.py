@@ -17,7 +17,7 @@ import pytest
 
 from tests.sim.shards.world import World as ShardedWorld
 from tests.sim.world import World
-from tests.system.test_chaos import chaos
+from tests.system.chaos_command import chaos
 from tests.zoo import table, trials
 from tests.zoo.mutant import REACHED, Mutant, edit, watching
 from tests.zoo.mutants import MUTANTS

@@ -8,7 +8,7 @@ import pytest
 from dkv.api.routes.backups import Download
 from dkv.backup.take import Backup
 from dkv.protocol.backup_format import CHUNK_BYTES
-from tests.dkv.protocol.test_backup_format import one_by_one
+from tests.dkv.protocol.chunks import one_by_one
 
 pytestmark = pytest.mark.asyncio
 

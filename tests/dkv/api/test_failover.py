@@ -1,32 +1,17 @@
 """A node that forwards a write sees it through a change of leader, once, or says that its outcome is unknown."""
 
 import asyncio
-from contextlib import asynccontextmanager
 
 import pytest
 
 from dkv.errors import Busy, LeaderHint, LeadershipLost, NoLeader, NotLeader
-from dkv.kv import features
 from dkv.kv.commands import Command, Op
-from tests.dkv.api.test_forwarding import follow
-from tests.dkv.api.test_marks import marking
-from tests.dkv.api.test_planned_changes import standing_clock
-from tests.dkv.api.test_repeated_batches import command
+from tests.dkv.api.followers import marking, pair, standing_clock
+from tests.dkv.api.raw_requests import command
 
 pytestmark = pytest.mark.asyncio
 
 INCR = {"cmd": "incr", "key": "n"}
-
-
-@asynccontextmanager
-async def pair(start_edge, level=features.LATEST, clock=None):
-    async with (
-        start_edge(await marking(level)) as leader,
-        start_edge(await marking(level), clock=clock or standing_clock()) as follower,
-    ):
-        follow(follower, leader.rest)
-        follower.store.leader, follower.store.has_majority = LeaderHint("n9", leader.rest), True
-        yield leader.store, follower
 
 
 def lose_first_answer(store, then=lambda: None, *, hangs=False):

@@ -13,8 +13,8 @@ import pytest
 from dkv.api.admission import costs
 from dkv.api.admission.fair_queue import SAMPLES, SHARED_S, WINDOW_MIN, FairQueue, Job, Window
 from dkv.api.admission.limits import Limits
-from tests.dkv.api.test_planned_changes import standing_clock
-from tests.dkv.api.test_watches import eventually
+from tests.dkv.api.followers import standing_clock
+from tests.dkv.api.watching import eventually
 
 
 def batch(size, cmd="set", **fields):

@@ -11,14 +11,9 @@ from typing import Any
 import pytest
 
 from dkv.api.server import OnFollower
-from dkv.errors import LeaderHint, NotLeader
+from tests.dkv.api.followers import follow
 
 pytestmark = pytest.mark.asyncio
-
-
-def follow(edge: Any, rest: str) -> None:
-    """Make a node say that n9 at ``rest`` leads."""
-    edge.store.fail = NotLeader("This node follows.", leader=LeaderHint("n9", rest))
 
 
 @asynccontextmanager

@@ -17,23 +17,13 @@ from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.auth import hash_of
 from tests.dkv.api.conftest import FakeStore
-from tests.dkv.api.test_planned_changes import standing_clock
-from tests.dkv.api.test_watches import Watched, eventually, listening
+from tests.dkv.api.followers import standing_clock
+from tests.dkv.api.root_tokens import ROOT, ROOTS, policy, shop
+from tests.dkv.api.watching import Watched, eventually, listening
 
 pytestmark = pytest.mark.asyncio
-ROOTS = ("r" * 20, "s" * 20)
-ROOT = {"Authorization": f"Bearer {ROOTS[0]}"}
 PROBES = {"GET /livez", "GET /readyz", "GET /metrics"}
 PAGES = {"GET /docs", "GET /openapi.json"}
-
-
-def policy(**more):
-    return Policy(root_tokens=lambda: ROOTS, **more)
-
-
-async def shop(edge):
-    made = await edge.ask("PUT", "/v1/tokens/shop", {"read": ["r/"], "write": ["w/"]}, **ROOT)
-    return {"Authorization": f"Bearer {made.body['token']}"}
 
 
 async def places_with(status, edge, **headers):

@@ -10,7 +10,7 @@ import pytest
 
 from dkv.api.admission.limits import Limits
 from dkv.api.lane.protocol import BODY_BYTES_MAX
-from tests.dkv.api.test_lanes import GENEROUS_S, request
+from tests.dkv.api.raw_requests import GENEROUS_S, request
 
 pytestmark = pytest.mark.asyncio
 

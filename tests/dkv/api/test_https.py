@@ -22,7 +22,7 @@ from dkv.runtime import tls
 from dkv.runtime.certificates import Certificates
 from dkv.runtime.clock import MonotonicClock
 from tests.dkv.api.conftest import FakeStore
-from tests.dkv.api.test_watches import Watched
+from tests.dkv.api.watching import Watched
 from tests.pki import Foreign, Pki, bundle
 
 pytestmark = pytest.mark.asyncio

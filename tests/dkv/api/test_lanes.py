@@ -16,20 +16,14 @@ from dkv.api.lane.protocol import BODY_BYTES_MAX
 from dkv.client import AsyncClient
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
+from tests.dkv.api.raw_requests import GENEROUS_S, request
 
 # Both servers stand side by side here: no need to run each test with either.
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["both"])]
 
-GENEROUS_S = 60.0
 LAST = b"GET /livez HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
 _OURS = re.compile(rb"[0-9a-f]{8}-[0-9a-f]+")
 _DATE = re.compile(rb"Date: [^\r]+")
-
-
-def request(method: str, target: str, body: bytes = b"", *lines: str, version: str = "1.1") -> bytes:
-    length = [f"Content-Length: {len(body)}"] if body else []
-    head = "\r\n".join([f"{method} {target} HTTP/{version}", "Host: x", *length, *lines, "", ""])
-    return head.encode("latin-1") + body
 
 
 def command(rng: random.Random) -> bytes:

@@ -15,30 +15,14 @@ from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.kv.locks import unlock
 from dkv.runtime.clock import MonotonicClock
+from tests.dkv.api.lock_requests import begin, path, until
 
 pytestmark = pytest.mark.asyncio
-
-
-def path(id: str, **more: object) -> str:
-    return "/v1/locks/jobs?" + "&".join(f"{name}={value}" for name, value in {"id": id, **more}.items())
 
 
 def promised_s(answer: Any) -> Any:
     """The time to live that was granted: the answer's ``ttl``, and at most the time that the request has taken."""
     return pytest.approx(answer.body["ttl"], abs=answer.body["waited"] + 0.002)
-
-
-async def until(holds: Any) -> None:
-    async with asyncio.timeout(10):
-        while not holds():  # noqa: ASYNC110 - bounded
-            await asyncio.sleep(0.001)
-
-
-async def begin(edge: Any, count: int, target: str, **headers: str) -> asyncio.Task[Any]:
-    """A request that waits: begun, and ``count`` are waiting now."""
-    task = asyncio.create_task(edge.ask("PUT", target, **headers))
-    await until(lambda: len(edge.store.locks()) >= count)
-    return task
 
 
 async def test_taken_renewed_seen_and_given_back(start_edge: Any) -> None:

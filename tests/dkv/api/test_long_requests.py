@@ -10,9 +10,9 @@ from dkv.errors import LeaderHint, LeadershipLost
 from dkv.kv import locks
 from dkv.kv.commands import Op
 from dkv.runtime.clock import MonotonicClock
-from tests.dkv.api.test_failover import pair
-from tests.dkv.api.test_lanes import request
-from tests.dkv.api.test_locks import begin, path, until
+from tests.dkv.api.followers import pair
+from tests.dkv.api.lock_requests import begin, path, until
+from tests.dkv.api.raw_requests import request
 
 pytestmark = pytest.mark.asyncio
 

@@ -4,9 +4,8 @@ import pytest
 
 from dkv.api.write_ids import MARK_AHEAD_MS_MAX
 from dkv.errors import LeaderHint, NotLeader
-from dkv.kv import features, idempotency
-from dkv.kv.commands import Command, Op
-from tests.dkv.api.conftest import FakeStore
+from dkv.kv import idempotency
+from tests.dkv.api.followers import marking
 
 pytestmark = pytest.mark.asyncio
 SET = {"cmd": "set", "key": "k", "val": "late"}
@@ -15,12 +14,6 @@ SET = {"cmd": "set", "key": "k", "val": "late"}
 @pytest.fixture(autouse=True)
 def _table_of_one_id(monkeypatch):
     monkeypatch.setattr(idempotency, "IDS_MAX", 1)
-
-
-async def marking(level=features.MARKED_CALLS):
-    store = FakeStore()
-    await store.write([Command(Op.SET, features.KEY, str(level))], deadline=0)
-    return store
 
 
 async def overflow(edge):

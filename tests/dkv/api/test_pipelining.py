@@ -17,7 +17,7 @@ from dkv.errors import Outcome, Timeout
 from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
 from dkv.store.contract import ReadReply, elsewhere
 from tests.dkv.api.conftest import FakeStore
-from tests.dkv.api.test_lanes import GENEROUS_S, request
+from tests.dkv.api.raw_requests import GENEROUS_S, request
 
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["lane"])]
 

@@ -1,15 +1,14 @@
 """A handover holds a write back instead of refusing it, and a stop or a leave is announced before it begins."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
 from dkv.api.admission.limits import Limits
 from dkv.errors import LeaderHint, LeadershipLost, MembershipRefused, NoLeader, NotLeader, ShuttingDown
 from tests.dkv.api.conftest import FakeStore
-from tests.dkv.api.test_forwarding import follow
-from tests.dkv.api.test_watches import eventually
+from tests.dkv.api.followers import follow, standing_clock
+from tests.dkv.api.watching import eventually
 
 pytestmark = pytest.mark.asyncio
 
@@ -19,10 +18,6 @@ class RefusingOnce(FakeStore):
         error, self.fail = self.fail, None
         if error is not None:
             raise error
-
-
-def standing_clock():
-    return SimpleNamespace(now=lambda: 1000.0, until=lambda deadline: deadline - 1000.0)
 
 
 @pytest.mark.parametrize(("headers", "status"), [({}, 200), ({"X_DKV_Mark": "0"}, 503)])

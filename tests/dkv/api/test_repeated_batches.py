@@ -5,13 +5,10 @@ import random
 import pytest
 
 from dkv.kv import features
-from tests.dkv.api.test_marks import marking
+from tests.dkv.api.followers import marking
+from tests.dkv.api.raw_requests import command
 
 pytestmark = pytest.mark.asyncio
-
-
-def command(cmd, key, val=None, **more):
-    return {"cmd": cmd, "key": key, "val": val, **more}
 
 
 async def test_a_value_that_the_batch_has_replaced_is_an_error_and_no_missing_key(start_edge):

@@ -11,9 +11,9 @@ from dkv.api.routes import waits as routes
 from dkv.kv import features
 from dkv.kv.commands import Command, Op
 from dkv.watch import waits
-from tests.dkv.api.test_guard import ROOT, policy, shop
-from tests.dkv.api.test_lanes import request
-from tests.dkv.api.test_watches import Watched, eventually, listening
+from tests.dkv.api.raw_requests import request
+from tests.dkv.api.root_tokens import ROOT, policy, shop
+from tests.dkv.api.watching import Watched, eventually, listening
 
 pytestmark = pytest.mark.asyncio
 

@@ -14,7 +14,7 @@ from dkv.protocol.backup_format import CHUNK_BYTES
 from dkv.raft.contracts import Entry
 from dkv.raft.storage.checkpoint import Records
 from dkv.sharding.tasks import Tasks
-from tests.dkv.backup.test_unshard import TXN, apply
+from tests.dkv.backup.applying import TXN, apply
 
 pytestmark = pytest.mark.asyncio
 

@@ -8,19 +8,15 @@ from dkv.backup import copies, unshard
 from dkv.backup.unshard import Endings, Merge, Replica
 from dkv.kv import idempotency, locks, transactions
 from dkv.kv.blocks import BadBlocks
-from dkv.kv.commands import Batch, Code, Command, MarkedId, Op, encode_batch
+from dkv.kv.commands import Code, Command, MarkedId, Op
 from dkv.kv.sharded import entries, votes
 from dkv.kv.sharded.entries import Branch, Verdict
 from dkv.kv.state_machine import KeyValue
 from dkv.slots import slot_of
+from tests.dkv.backup.applying import TXN, apply
 
 REVISION = 10**9
 SLOT = slot_of("{m}")
-TXN = entries.TxnId("n1", 1, 1)
-
-
-def apply(machine, *commands, time_ms=0):
-    return machine.apply(machine.applied_index + 1, encode_batch(Batch(time_ms, list(commands))))[0]
 
 
 class Group:

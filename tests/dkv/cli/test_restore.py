@@ -2,7 +2,6 @@
 
 import errno
 import os
-import sys
 from contextlib import closing
 
 import pytest
@@ -18,12 +17,9 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Entry
 from dkv.raft.storage.storage import Storage
+from tests.dkv.cli.directory_states import after_kills, contents
 from tests.system.commands import answer, dkv
 from tests.system.kept_backup import NEWEST
-
-
-def contents(directory):
-    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*") if path.is_file()}
 
 
 def look(directory):
@@ -41,34 +37,6 @@ def survivor(tmp_path):
         log.append(Entry(b"\0" + encode_batch(Batch(0, [Command(Op.SET, "last", "1")])), revision + 1, log.state.term))
         storage.commit()
     return tmp_path / "n1"
-
-
-def after_kills(directory, *command):
-    """Runs the command, and yields a copy of each state that the directory had between two of its lines."""
-    states = []
-
-    def trace(frame, event, argument):
-        if not frame.f_code.co_filename.endswith(
-            ("backup/recover.py", "backup/restore.py", "storage.py", "log_creation.py", "dkv/runtime/files.py")
-        ):
-            return None
-        if (state := contents(directory)) not in states:
-            states.append(state)
-        return trace
-
-    before = sys.gettrace()
-    sys.settrace(trace)
-    try:
-        dkv(*command, "--data-dir", directory)
-    finally:
-        sys.settrace(before)
-    assert len(states) > 10
-    for number, state in enumerate(states):
-        copy = directory.with_name(f"killed-{number}")
-        for name, data in state.items():
-            (copy / name).parent.mkdir(parents=True, exist_ok=True)
-            (copy / name).write_bytes(data)
-        yield copy
 
 
 @pytest.mark.slow

@@ -26,7 +26,7 @@ from dkv.raft.storage.log_database import FORMAT_MAX, PAGE_BYTES
 from dkv.raft.storage.storage import Storage
 from dkv.runtime import files
 from dkv.runtime.files import OS_FILES
-from tests.dkv.cli.test_restore import after_kills, contents
+from tests.dkv.cli.directory_states import after_kills, contents
 from tests.sim.corruption import with_bit_flipped, with_block
 from tests.sim.old_log import empty_wal, storage_of
 from tests.sim.sweep import _without_flushes

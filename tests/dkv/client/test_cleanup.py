@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from dkv.client import AsyncClient, Client, cleanup
+from tests.dkv.client.cancelling import cancel, finish_cleanups
 
 from .conftest import Answer
 
@@ -20,26 +21,10 @@ SILENT = Answer(silent=True)
 STREAM_WITHOUT_TOKEN = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
 
 
-def finish_cleanups() -> None:
-    for thread in threading.enumerate():
-        if thread.name == "dkv-cleanup":
-            thread.join(30)
-
-
 @pytest.fixture(autouse=True)
 def no_thread_outlives_its_node(node: Any) -> Iterator[None]:
     yield
     finish_cleanups()
-
-
-async def cancel(task: asyncio.Task[Any], *, again: bool) -> None:
-    """``again``: in every pass of the loop until the task has ended, as anyio's cancel scopes do."""
-    task.cancel()
-    while again and not task.done():
-        await asyncio.sleep(0)
-        task.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await task
 
 
 def interrupt_once(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,8 +15,8 @@ from dkv.client.locking.ephemeral import Registration
 from dkv.client.locking.locks import drive
 from dkv.client.requests.protocol import ABSENT
 from dkv.client.requests.protocol import Answer as Told
+from tests.dkv.client.cancelling import cancel, finish_cleanups
 from tests.dkv.client.conftest import Answer
-from tests.dkv.client.test_cleanup import cancel, finish_cleanups
 from tests.zoo.mutant import Mutant, edit
 
 

@@ -15,8 +15,8 @@ import pytest
 
 from dkv.client import AsyncClient, BadArgument, Client, ClientClosed, Locked, LockLost, Retry, Set, Unreachable
 from tests.dkv.client.conftest import Answer
+from tests.dkv.client.interpreter import run_python
 from tests.dkv.client.store import KEYS, Store
-from tests.dkv.client.test_shells import run_python
 from tests.system.processes import PATIENCE_S, eventually
 
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import select
 import socket
-import subprocess
 import sys
 import threading
 import time
@@ -16,6 +15,7 @@ import pytest
 import dkv.client
 from dkv.client import AsyncClient, Client, DkvError, Event, Retry, Timeout
 from dkv.client.requests.protocol import ERRORS
+from tests.dkv.client.interpreter import run_python
 
 TRICKLE_S = 0.05
 
@@ -139,14 +139,6 @@ async def test_cancelled_mutations_end_as_info_and_reads_as_fail(node: Any) -> N
         ("invoke", None),
         ("fail", "CancelledError"),
     ]
-
-
-def run_python(code: str, *args: str) -> str:
-    """What it prints; it may write nothing else, such as a warning."""
-    command = [sys.executable, "-W", "always::ResourceWarning", "-W", "ignore::DeprecationWarning", "-c", code, *args]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
-    assert (done.returncode, done.stderr) == (0, "")
-    return done.stdout
 
 
 FORKS = """

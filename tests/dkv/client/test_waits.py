@@ -23,9 +23,9 @@ from dkv.client.transport import dialling_aio, pacing, pool_sync
 from dkv.client.waits import KeyWait
 from dkv.client.watches.watching import Watching
 from dkv.errors import DkvError, Locked, WaitTimeout
+from tests.dkv.client.cancelling import finish_cleanups
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, Run, refusal, reply
-from tests.dkv.client.test_cleanup import finish_cleanups
 from tests.system.processes import PATIENCE_S, eventually
 
 SERVED = {"val": "v", "revision": 7, "token": 7, "ttl": 10, "waited": 0}

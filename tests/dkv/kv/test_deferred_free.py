@@ -9,7 +9,7 @@ import pytest
 
 from dkv.kv.deferred_free import DROPPED_MAX, HELD_MAX, SLOW_LISTS, DeferredFree, emptied
 from dkv.kv.state_machine import KeyValue
-from tests.dkv.kv.test_deletions import CLOCK, apply, delete_prefix, put
+from tests.dkv.kv.changes import CLOCK, apply, delete_prefix, put
 
 
 class Thing:

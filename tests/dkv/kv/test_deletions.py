@@ -8,30 +8,15 @@ import pytest
 
 from dkv.kv import blocks, state_machine
 from dkv.kv.blocks import BadBlocks
-from dkv.kv.commands import Batch, Code, Command, Op, Result, Row, encode_batch
+from dkv.kv.commands import Code, Command, Op, Result, Row
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Query
-
-CLOCK = Command(Op.CLOCK)
+from tests.dkv.kv.changes import CLOCK, apply, delete_prefix, put
 
 
 @pytest.fixture(autouse=True)
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(KeyValue, "cleared_rows_max", 10)
-
-
-def apply(machine: KeyValue, *commands: Command, time_ms: int = 0) -> list[Result]:
-    results = machine.apply(machine.applied_index + 1, encode_batch(Batch(time_ms, list(commands))))
-    assert machine.digest() == machine.recompute_digest()
-    return results
-
-
-def put(key: str, value: str = "v", cas: int = -1, ttl_ms: int = 0) -> Command:
-    return Command(Op.SET, key, value, cas, ttl_ms)
-
-
-def delete_prefix(prefix: str, id: str = "") -> Command:
-    return Command(Op.DELETE_PREFIX, prefix, id=id)
 
 
 def filled(count: int = 45) -> KeyValue:

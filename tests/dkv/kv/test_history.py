@@ -11,6 +11,7 @@ from dkv.kv import history as history_module
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, SEGMENTS_PER_READ, Change, History, Place
 from dkv.kv.state_machine import KeyValue
+from tests.dkv.kv.changes import concerns
 
 ALL = 10**9
 
@@ -20,11 +21,6 @@ def rows(machine: KeyValue) -> dict[str, bytes]:
     prefix."""
     hidden_by = machine._rows._hidden_by
     return {key: record for key, record in machine._rows.records() if key >= "\x01" and not hidden_by(key, record)}
-
-
-def concerns(change: Change, prefix: str) -> bool:
-    """Whether who watches the prefix is to hear of it."""
-    return change.key.startswith(prefix) or (change.record == CLEARED and prefix.startswith(change.key))
 
 
 def replay(state: dict[str, bytes], changes: list[Change]) -> dict[str, bytes]:

@@ -8,15 +8,11 @@ import pytest
 
 from dkv.protocol import backup_format
 from dkv.protocol.backup_format import BadBackup, Manifest
+from tests.dkv.protocol.chunks import one_by_one
 
 MANIFEST = Manifest(
     cluster="c1", node="n2", version="1", created_ms=0, revision=7, keys=2, feature_level=2, checkpoint_bytes=10
 )
-
-
-async def one_by_one(chunks):
-    for chunk in chunks:
-        yield chunk
 
 
 async def encoded(manifest, chunks):

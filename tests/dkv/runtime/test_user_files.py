@@ -14,8 +14,8 @@ from dkv.config import load
 from dkv.errors import BadArgument, StartupError
 from dkv.protocol.auth import tokens_in
 from dkv.runtime.certificates import Certificates
-from tests.dkv.cli.test_restore import NEWEST
 from tests.system.commands import dkv
+from tests.system.kept_backup import NEWEST
 
 FILES = ("gossip_key", "gossip_rpc_auth", "secret_file", "tls_ca", "tls_cert", "tls_key", "token_file")
 KEY = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="

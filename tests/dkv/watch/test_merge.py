@@ -22,7 +22,7 @@ from dkv.watch import watchers as watchers_module
 from dkv.watch.merge import START, Merge, Offsets
 from dkv.watch.resume import completed, outline_of
 from dkv.watch.watchers import Watchers
-from tests.dkv.watch.test_watchers import Connection
+from tests.dkv.watch.fake_connection import Connection
 
 KEYS = [f"{tag}{number}" for tag, number in product(("a", "ab", "b", "{t}"), range(3))]
 PREFIXES = ["", "a", "ab", "b1", "{t}"]

@@ -8,24 +8,20 @@ from collections.abc import Callable
 import pytest
 
 from dkv.api.events import EventStream
-from dkv.client.watches.watching import StreamReader, WatchEvent
 from dkv.errors import ShuttingDown
 from dkv.kv import features
 from dkv.kv import history as history_module
 from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, History, Place
 from dkv.kv.state_machine import KeyValue
-from dkv.store.cursors import Cursor, Position, decode_cursor, encode_cursor
+from dkv.store.cursors import decode_cursor
 from dkv.watch import watchers as watchers_module
 from dkv.watch.merge import Merge
-from dkv.watch.watchers import Cohort, Watchers
-from tests.dkv.kv.test_history import concerns
+from dkv.watch.watchers import Watchers
+from tests.dkv.kv.changes import concerns
+from tests.dkv.watch.fake_connection import Connection, token
 
 KINDS = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
-
-
-def token(place: Place) -> str:
-    return encode_cursor(Cursor(0, (Position(1, *place),)))
 
 
 def place_of(text: str) -> Place:
@@ -43,36 +39,6 @@ class Node:
     @property
     def history(self) -> History:
         return self.machine.history
-
-
-class Connection:
-    """A ``Watcher`` whose reader may stop."""
-
-    def __init__(self, prefix: str, place: Place) -> None:
-        self.cohort: Cohort | None = None
-        self.prefix, self.began = prefix, place
-        self.reader = StreamReader()
-        self.events: list[WatchEvent] = []
-        self.last = token(place)
-        self.reads, self.is_halted, self.has_ended = True, False, False
-
-    def write(self, data: bytes) -> bool:
-        assert not self.is_halted, "who reads nothing is sent nothing"
-        assert not self.has_ended, "who was sent away is sent nothing"
-        for last, event in self.reader.feed(data):
-            self.last = last
-            if event is not None:
-                self.events.append(event)
-        self.is_halted = not self.reads
-        return self.reads
-
-    def end(self, data: bytes) -> None:
-        self.is_halted = False
-        self.write(data)
-        self.has_ended = True
-
-    def abort(self) -> None:
-        self.has_ended = True
 
 
 class World:

@@ -12,7 +12,7 @@ from dkv_harness.measures.measurements import Loop
 from hypothesis import given
 from hypothesis import strategies as st
 
-from tests.harness.bench.test_run import Scene
+from tests.harness.bench.fake_contenders import Scene
 
 
 def test_shares_of_the_slowest_for_all_and_more_for_the_faster() -> None:

@@ -14,7 +14,7 @@ from dkv_harness.history.records import NodeSample, Validity, Verdict
 from msgspec.structs import replace
 
 from tests.harness.chaos.runs import executed, planned
-from tests.harness.experiment.test_nemesis import fault
+from tests.harness.experiment.planned_faults import fault
 
 
 def validities(verdict: Verdict) -> dict[str, Validity]:

@@ -20,7 +20,7 @@ from dkv_harness.report import recording, summary
 from dkv_harness.system import NotApplied
 
 from tests.harness.chaos.runs import MANIFEST, executed, planned
-from tests.harness.experiment.test_nemesis import fault
+from tests.harness.experiment.planned_faults import fault
 from tests.harness.fake_system import FakeClient, FakeSystem
 from tests.harness.local_checker import LocalChecker
 from tests.harness.virtual_time import run

@@ -14,7 +14,7 @@ from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.checker.promises.solver import Solver
 from dkv_harness.history.records import Validity
 
-from tests.harness.checker import test_store
+from tests.harness.checker import store_specification
 from tests.harness.checker.definitions import apply, kept
 from tests.harness.checker.specifications import FAIL, INFO, REFUSED, in_turn, simulated
 
@@ -75,7 +75,7 @@ def test_verdicts_agree_with_the_definitions(kind, seeds):
 def test_the_solver_agrees_with_the_search_on_longer_histories_of_a_store():
     refuted = 0
     for seed in range(60):
-        events = simulated(random.Random(seed), test_store.run, {}, test_store.draw, 14, faulty=0.1)
+        events = simulated(random.Random(seed), store_specification.run, {}, store_specification.draw, 14, faulty=0.1)
         checker, judgement = judge(events, Meaning("store"), STEPS)
         try:
             footprints = footprints_of(checker.model, checker.operations)

@@ -14,7 +14,7 @@ from dkv_harness.systems import Change, Node, NotApplied, Unknown, Version
 from dkv_harness.systems.etcd import changes_of
 
 from tests.harness.systems.memory_store import Memory, judged
-from tests.harness.systems.test_transactions import one_node
+from tests.harness.systems.real_nodes import one_node
 from tests.harness.virtual_time import run
 
 

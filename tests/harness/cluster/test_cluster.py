@@ -13,7 +13,7 @@ from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.survey.survey import State, Survey
 
-from tests.harness.survey.test_survey import ELECTING, WHOLE, member
+from tests.harness.survey.members import ELECTING, WHOLE, member
 
 LED = Survey((ELECTING.members[0], member(2, "leader", 8), member(3, term=8)))
 LOST = Survey((*ELECTING.members[:2], member(3, None, state=State.KILLED, pid=None)))

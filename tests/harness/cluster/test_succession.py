@@ -9,7 +9,7 @@ from dkv_harness.cluster import links
 from dkv_harness.cluster.succession import Succession
 from dkv_harness.survey.survey import State, Survey
 
-from tests.harness.survey.test_survey import member
+from tests.harness.survey.members import member
 
 GONE = member(1, None, state=State.KILLED, pid=None)
 BEFORE = Survey((member(1, "leader"), member(2), member(3)))

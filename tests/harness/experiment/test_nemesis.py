@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Any
 
 import pytest
 from dkv_harness.experiment import assumptions
@@ -13,15 +12,10 @@ from dkv_harness.faults.fault import Fault
 from dkv_harness.history.records import FaultRecord, NodeSample, Phase
 from dkv_harness.survey.survey import Survey
 
+from tests.harness.experiment.planned_faults import fault
 from tests.harness.fake_system import FakeSystem
 from tests.harness.surveys import survey_from
 from tests.harness.virtual_time import run
-
-
-def fault(number: int, kind: str, start_s: float, duration_s: float, *targets: str, **parameters: Any) -> Fault:
-    return Fault(
-        number=number, kind=kind, start_s=start_s, duration_s=duration_s, targets=targets, parameters=parameters
-    )
 
 
 def tormented(

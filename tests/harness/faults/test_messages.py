@@ -9,7 +9,7 @@ from dkv_harness.faults.schedules import late_answers
 from dkv_harness.system import Link, MessageKind, Shape
 
 from tests.harness.fake_system import FakeSystem
-from tests.harness.faults.test_kinds import life
+from tests.harness.faults.life_cycle import life
 from tests.harness.virtual_time import run
 
 

@@ -23,7 +23,7 @@ from dkv_harness.injectors.faketime import Skews
 from dkv_harness.systems import Adapter, Node
 
 from tests.harness.command import PORT_OFFSET
-from tests.system.test_disks_from_outside import Idle
+from tests.system.idle_adapter import Idle
 
 PATIENCE_S = 60.0
 needs_the_library = pytest.mark.skipif(faketime.obstacle() is not None, reason=str(faketime.obstacle()))

@@ -19,7 +19,7 @@ from dkv_harness.report.statistics import Band
 
 from tests.browser import browser, program
 from tests.harness.report import synthetic, unpacking
-from tests.harness.report.test_page import HOSTILE
+from tests.harness.report.recordings import HOSTILE
 
 ZERO_S = 1_800_000_050.0
 """The run begins ten seconds before a minute ends."""

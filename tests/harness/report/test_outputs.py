@@ -22,7 +22,7 @@ from dkv_harness.report.statistics import bands
 from dkv_harness.terminal import duration
 
 from tests.harness.report import synthetic
-from tests.harness.report.test_page import HOSTILE, hostile, recording
+from tests.harness.report.recordings import HOSTILE, hostile, recording
 
 
 def told(run: Path) -> str:

@@ -8,22 +8,17 @@ from pathlib import Path
 
 import msgspec
 import pytest
-from dkv_harness.history.events import Event, EventType, Header
+from dkv_harness.history.events import EventType, Header
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity, Verdict
+from dkv_harness.history.records import Check, NodeSample, Validity, Verdict
 from dkv_harness.report import files
 from dkv_harness.report import page as page_module
 from dkv_harness.report.operations import client_rows
-from dkv_harness.report.recording import FILES, Recording, parse
 
 from tests.harness.report import synthetic, unpacking
+from tests.harness.report.recordings import HOSTILE, hostile, recording
 
 MEGABYTE = 1_000_000
-HOSTILE = "</script><script>alert(1)</script><!--\"'&%%data%%\u2028\x00\x1b[31m∅é\U0001f600"
-
-
-def recording(run: Path) -> Recording:
-    return parse(str(run), {name: (run / name).read_bytes() for name in FILES if (run / name).exists()})
 
 
 def page(run: Path) -> str:
@@ -107,37 +102,6 @@ def test_a_run_that_was_never_judged_says_so(runs: Path) -> None:
     told = unpacking.data(page(runs / "empty"))
     assert told["answer"]["validity"] == "unknown"
     assert "No verdict was written" in told["answer"]["sentence"]
-
-
-def hostile(run: Path) -> None:
-    event = {"process": 0, "f": HOSTILE, "key": HOSTILE}
-    history = [
-        Event(type=EventType.INVOKE, value=HOSTILE, **event),
-        Event(type=EventType.FAIL, error=HOSTILE, node=HOSTILE, time_s=0.1, **event),
-    ]
-    told = {"process": 0, "f": HOSTILE, "key": HOSTILE, "value": HOSTILE, "result": None, "type": "ok"}
-    evidence = ({**told, "invoke_s": 0.0, "return_s": 0.1, "node": HOSTILE, "error": None},)
-    check = Check(
-        name=HOSTILE,
-        validity=Validity.INVALID,
-        sentence=HOSTILE,
-        key=HOSTILE,
-        operations=evidence,
-        detail={HOSTILE: HOSTILE},
-    )
-    verdict = Verdict(
-        validity=Validity.INVALID,
-        sentence=HOSTILE,
-        checks=(check,),
-        assumptions=(Assumption(name=HOSTILE, held=False, sentence=HOSTILE),),
-        statistics={HOSTILE: HOSTILE},
-    )
-    faults = [
-        FaultRecord(fault=0, kind=HOSTILE, phase=Phase.INJECT, began_s=0, ended_s=0.1, nodes=(HOSTILE,), detail=HOSTILE)
-    ]
-    samples = [NodeSample(time_s=0, node=HOSTILE, process=HOSTILE, role=HOSTILE, leader=HOSTILE, voters=(HOSTILE,))]
-    manifest = {"command": HOSTILE, "system": HOSTILE, "nodes": [HOSTILE], "seed": 1}
-    synthetic.write_files(run, manifest, Header(workload=HOSTILE, system=HOSTILE), history, faults, samples, verdict)
 
 
 def test_what_comes_out_of_a_run_is_never_markup(tmp_path: Path) -> None:

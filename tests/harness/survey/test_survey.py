@@ -14,18 +14,9 @@ from dkv_harness.survey.wording import changes, document, headline, versions
 from dkv_harness.system import Link
 from msgspec import structs
 
+from tests.harness.survey.members import ELECTING, WHOLE, member
 
-def member(number: int, role: str | None = "follower", term: int = 7, **fields: object) -> Member:
-    """A node that runs; ``role`` None: it does not answer."""
-    voters = ("n1", "n2", "n3")
-    status = None if role is None else NodeStatus(role, term, commit_index=10, applied_index=10 - number, voters=voters)
-    found = Member(f"n{number}", f"127.0.0.1:3000{number}", State.RUNNING, pid=100 + number, status=status)
-    return replace(found, **fields)  # type: ignore[arg-type]
-
-
-WHOLE = Survey((member(1, "leader"), member(2), member(3)))
 ONE_DEAD = Survey((member(1, "leader"), member(2), member(3, None, state=State.KILLED, pid=None)))
-ELECTING = Survey((member(1, None, state=State.DEAD, pid=None, exit_code=-9), member(2), member(3)))
 LONELY = Survey((member(1, "leader"), member(2, None), member(3, None)))
 DARK = Survey((member(1, None), member(2, None), member(3, None)))
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -35,14 +35,7 @@ from dkv_harness.systems.etcd import Etcd
 from dkv_harness.systems.nats import Nats
 
 from tests.harness.command import PORT_OFFSET
-
-PATIENCE_S = 90.0
-
-
-async def until(is_so: Callable[[], Any]) -> None:
-    async with asyncio.timeout(PATIENCE_S):
-        while not is_so():  # noqa: ASYNC110
-            await asyncio.sleep(0.05)
+from tests.harness.systems.real_nodes import PATIENCE_S, is_gone, until
 
 
 async def agreed_digest(system: AdaptedSystem) -> str | None:
@@ -117,13 +110,6 @@ class Scripted(Adapter):
 
     async def connect(self, node: Node, nodes: Sequence[Node]) -> Connection:
         return Nowhere()
-
-
-def is_gone(process: psutil.Process) -> bool:
-    try:
-        return process.status() == psutil.STATUS_ZOMBIE
-    except psutil.NoSuchProcess:
-        return True
 
 
 @pytest.mark.slow

@@ -23,8 +23,7 @@ from dkv_harness.systems.maelstrom_node import MessageLog, ProtocolError, destin
 
 from tests.harness.command import PORT_OFFSET, Harness
 from tests.harness.report import unpacking
-
-STORE = shlex.join([sys.executable, str(Path(__file__).with_name("maelstrom_store.py"))])
+from tests.harness.systems.real_nodes import STORE
 
 
 def test_texts_are_numbered_and_come_back() -> None:

@@ -3,24 +3,22 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import psutil
 import pytest
 from dkv_harness.clients.adapted_client import AdaptedClient
-from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment import checks
-from dkv_harness.experiment.target import adapter_for, build, promise_for
+from dkv_harness.experiment.target import adapter_for, promise_for
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.systems import Conflict, Mismatch, Node, NotApplied, Transaction, Unknown, Version, registry
 
 from tests.harness.command import PORT_OFFSET, Harness
 from tests.harness.systems.memory_store import Memory, MemoryTransaction, judged
-from tests.harness.systems.test_adapters import PATIENCE_S, is_gone, until
+from tests.harness.systems.real_nodes import PATIENCE_S, is_gone, one_node, until
 from tests.harness.virtual_time import run
 
 NO_DRIVER = "no asyncpg: the extra postgresql has it"
@@ -118,20 +116,6 @@ def test_what_postgresql_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "asyncpg", None)
     with pytest.raises(Refused, match=r"needs the library asyncpg: run `pip install '.\[postgresql\]'`"):
         registry.find("postgresql")
-
-
-@asynccontextmanager
-async def one_node(name: str, path: Path) -> AsyncIterator[Any]:
-    try:
-        system = build(ClusterSpec(system=name, nodes=1, port_offset=int(PORT_OFFSET)), path / "a cluster").system
-    except Refused as refusal:
-        pytest.skip(str(refusal))
-    await system.start()
-    try:
-        yield system
-    finally:
-        await system.stop()
-    assert system.crashes() == []
 
 
 async def allows_write_skew(system: Any, keys: str) -> bool:

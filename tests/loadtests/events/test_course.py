@@ -8,7 +8,7 @@ from dkv_harness.load.measurements.ledger import Ledger, Users, Wait
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import judge
 
-from tests.loadtests.verdict.test_judging import RESTART, plan_of
+from tests.loadtests.verdict.plans import RESTART, plan_of
 
 
 @pytest.mark.parametrize(

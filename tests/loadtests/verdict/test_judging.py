@@ -10,28 +10,22 @@ from itertools import product
 
 import pytest
 from dkv_harness.cluster.acts import Act
-from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.events.by_hand import Seen, disturbed
 from dkv_harness.load.measurements.ledger import NAMES_MAX, OTHERS, Ledger, Users, Wait
-from dkv_harness.load.measurements.requirement import parse_requirement
 from dkv_harness.load.measurements.timeline import LEADERLESS, Condition, Span
 from dkv_harness.load.measurements.window import STREAMS
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
-from dkv_harness.measures.event_costs import EventWindow
+
+from tests.loadtests.verdict.plans import RESTART, plan_of
 
 END_S, USUAL = 12, (0.01, "")
 ROUTES = (("GET", "look"), ("POST", "buy"), ("POST", "rate"))
-RESTART = Happened([EventWindow("quiet", 1, 1, 4.75), EventWindow("restart n1", 4.75, 5, 11)], Disturbances(4.75, [6]))
 EVENTS = {"none": Happened(), "listed": RESTART, "by hand": RESTART, "without rows": replace(RESTART, windows=())}
 Application = Callable[[str, float], tuple[float, str]]
 """A request's name and beginning → how long it takes, and the code of its failure."""
-
-
-def plan_of(required: str = "", events: str = "none") -> Plan:
-    return Plan(terms=parse_requirement(required) if required else (), events=(Event("add"),) * (events == "listed"))
 
 
 def loaded(application: Application, plan: Plan, *, by_workers: bool = False, wait_s: float = 0.1) -> Ledger:

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dkv.errors import DkvError, SlotMoved
-from dkv.kv import features, pages, transactions
+from dkv.kv import pages, transactions
 from dkv.kv.commands import Command, Op
 from dkv.kv.expiries import SLOT_MS
 from dkv.kv.rows import Rows
@@ -25,35 +25,12 @@ from dkv.sharding.snapshot_reads import Freshness, ReadKeys, Span, StateVersion
 from dkv.slots import slot_of
 from dkv.store import long_counts
 from dkv.store.contract import Scan
-from tests.sim.shards import peace
 from tests.sim.shards.process import Process
+from tests.sim.shards.stories import FIRST, SECOND, story
 from tests.sim.shards.world import World
 
 pytestmark = pytest.mark.plain
-FIRST, SECOND = "k/a0", "k/b0"
 HOLD = dict.fromkeys((2, 3), Part(held_prefix="k/"))
-
-
-def story(plot: Callable[[World, str], Awaitable[None]]) -> Callable[[], None]:
-    """Groups 2 and 3 have a node each, and the keys ``FIRST`` and ``SECOND``. The plot is given a third node."""
-
-    def test() -> None:
-        world = World(0, nodes=5, delay_s=0.01, orphaned_s=1.0, copy_rows=400, failed_after_s=30.0)
-        world.feature_level = features.COUNTS_AND_FOLDERS
-
-        async def staged() -> None:
-            await world.operator.configure(groups=3, replicas=1)
-            await world.until(lambda: not any(peace.wrongs(world)), 0.2)
-            await world.operator.configure(balance=False)
-            for group, key in ((2, FIRST), (3, SECOND)):
-                await world.operator.move(MoveOrder(group, [slot_of(key)]))
-                assert key in world.truth.groups[group].keys
-            await world.until(lambda: all(at.sharding.routing.table.move is None for at in world.processes.values()))
-            await plot(world, world.founders[-1])
-
-        world.run(staged)
-
-    return test
 
 
 @story

@@ -17,7 +17,7 @@ from dkv.watch.sharded_feed import feed_of
 from dkv.watch.watchers import BEAT_S
 from tests.sim.node import CLUSTER
 from tests.sim.shards.process import Process
-from tests.sim.shards.test_stories import FIRST, SECOND, story
+from tests.sim.shards.stories import FIRST, SECOND, story
 from tests.sim.shards.world import World
 
 pytestmark = pytest.mark.plain

@@ -1,0 +1,49 @@
+"""Starts real processes of adapted systems, and waits for them."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+import sys
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import psutil
+import pytest
+from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.errors import Refused
+from dkv_harness.experiment.target import build
+
+from tests.harness.command import PORT_OFFSET
+
+PATIENCE_S = 90.0
+STORE = shlex.join([sys.executable, str(Path(__file__).with_name("maelstrom_store.py"))])
+
+
+async def until(is_so: Callable[[], Any]) -> None:
+    async with asyncio.timeout(PATIENCE_S):
+        while not is_so():  # noqa: ASYNC110
+            await asyncio.sleep(0.05)
+
+
+def is_gone(process: psutil.Process) -> bool:
+    try:
+        return process.status() == psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return True
+
+
+@asynccontextmanager
+async def one_node(name: str, path: Path) -> AsyncIterator[Any]:
+    try:
+        system = build(ClusterSpec(system=name, nodes=1, port_offset=int(PORT_OFFSET)), path / "a cluster").system
+    except Refused as refusal:
+        pytest.skip(str(refusal))
+    await system.start()
+    try:
+        yield system
+    finally:
+        await system.stop()
+    assert system.crashes() == [], system.crashes()
