@@ -1,0 +1,238 @@
+"""The verbs that start, stop and delete a whole cluster: ``up``, ``down`` and ``clean``."""
+
+from __future__ import annotations
+
+import os
+import random
+import shlex
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from importlib.util import find_spec
+from pathlib import Path
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from dkv.notation import counted
+from dkv_harness import linux
+from dkv_harness.cli.options import node_options
+from dkv_harness.cli.verb import verb
+from dkv_harness.cluster import (
+    foreground,
+    layout,
+    moves,
+    ports,
+    rundir,
+    security,
+    startup,
+)
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.operator import GRACE_S
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.spec import DKV, OF_DKV, ClusterSpec
+from dkv_harness.cluster.startup import PreparedCluster, Serving
+from dkv_harness.cluster.view import View
+from dkv_harness.errors import HarnessError, Refused, UsageError
+from dkv_harness.survey.survey import Survey
+
+
+@verb("up", "5 --detach")
+@click.argument("count", type=click.IntRange(1), required=False)
+@click.option("-d", "--detach", is_flag=True, help="Run in the background: return once the cluster serves.")
+@click.option(
+    "--system",
+    metavar="NAME",
+    help="Another system than dkv, as for `chaos`: etcd, nats, …, or package.module:Class. It gets the verbs of "
+    "processes, `status`, `logs`, `top` and `ui`.",
+)
+@click.option(
+    "--groups",
+    metavar="N|per-node|auto",
+    help=f"Spread the keys over so many Raft groups, 1 to {layout.GROUPS_MAX}, or one for each node; a stopped "
+    "cluster may get more. [default: 1]",
+)
+@click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. [default: 5]")
+@click.option("--zones", metavar="NAME,...", help="The nodes take these zones in turn; replicas spread over them.")
+@click.option("--node-command", help="The command that starts a node (default: this Python's dkv serve).")
+@click.option(
+    "--port-offset",
+    type=click.IntRange(0, ports.OFFSET_MAX),
+    default=0,
+    help=f"Added to the ports of a new cluster: REST from {ports.LOW.rest} on, gossip from {ports.LOW.gossip}, Raft "
+    f"from {ports.LOW.raft} (moves on by itself if they are taken).",
+)
+@click.option(
+    "--fault-port/--no-fault-port",
+    "fault_ports",
+    default=None,
+    help=f"Give each new node a fault port (from {ports.LOW.fault} on, 127.0.0.1 only), by which `partition`, "
+    "`isolate`, `slow-link` and `heal` work: this is a testbed. [default: yes]",
+)
+@click.option(
+    "--gossip-key",
+    "encrypted",
+    is_flag=True,
+    help="Make a key in the run directory (gossip.key) by which all nodes encrypt their gossip.",
+)
+@node_options
+@click.option("--force", is_flag=True, help="Start more nodes than this machine can be expected to hold.")
+def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool, **options: Any) -> None:
+    """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory goes on from its data."""
+    began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
+    if count is not None and not force and run_dir.load() is None:
+        startup.check_room(count)
+    system = _system_for(run_dir, options["system"])
+    sharding = layout.parse(options["groups"], options["replicas"], options["zones"])
+    spec = ClusterSpec.of({**options, "system": system, "nodes": count, "layout": sharding})
+    if system != DKV:
+        _up_adapted(view, run_dir, spec, detach=detach)
+        return
+    plan = startup.prepare(run_dir, spec)
+    not_done = startup.passed_over(plan, spec.port_offset, options["fault_ports"])
+    names = security.own_names(socket.gethostname())
+    supervisor = startup.launch(run_dir, plan.held, attached=not detach, allowed_hosts=names)
+    cluster = Cluster(run_dir, random.Random(), lambda _: None)
+    try:
+        with view.progress() as cluster.say:
+            serving = startup.wait_serving(cluster, supervisor, began)
+        _present(view, run_dir, plan, serving, detach, not_done)
+    except (HarnessError, OSError, KeyboardInterrupt):
+        startup.give_up(supervisor, GRACE_S)
+        raise
+    if not detach:
+        _stay(view, cluster, supervisor, serving.survey)
+
+
+def _system_for(run_dir: RunDir, asked: str | None) -> str:
+    """Return the system that ``up`` starts. Raises Refused if the run directory holds another one."""
+    if (known := run_dir.load()) is None:
+        return asked or DKV
+    if asked not in (None, known.system):
+        raise Refused(
+            f"{run_dir.path} holds a cluster of {known.system}: `up` without --system starts it, `clean` deletes it, "
+            "and --dir names another run directory"
+        )
+    return known.system
+
+
+def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool) -> None:
+    from dkv_harness.supervised import adapted_cluster
+
+    context = click.get_current_context()
+    for option in context.command.params:
+        if (
+            option.name in (*OF_DKV, "fault_ports")
+            and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE
+        ):
+            raise UsageError(f"{'/'.join(option.opts + option.secondary_opts)} is for dkv, not for {spec.system}")
+    plan = adapted_cluster.prepare(run_dir, spec)
+    cluster = adapted_cluster.AdaptedCluster(run_dir, plan.roster, random.Random(), lambda _: None)
+    supervisor = startup.launch(run_dir, plan.held, attached=not detach)
+    try:
+        with view.progress() as cluster.say:
+            version = cluster.wait_serving(supervisor)
+        began = "went on from its data in" if plan.resumed else "new in"
+        sentences = [f"{counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
+        survey = cluster.survey(detailed=True)
+        view.done([*sentences, *startup.passed_over(plan, spec.port_offset, None)], survey, resumed=plan.resumed)
+    except BaseException:  # An adapter may raise anything, and a detached cluster would be left running.
+        startup.give_up(supervisor, GRACE_S)
+        raise
+    if not detach:
+        _stay(view, cluster, supervisor, survey)
+
+
+def _stay(view: View, cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey) -> None:
+    """Stay in the foreground until the user or another command stops the cluster."""
+    try:
+        foreground.watch(cluster, supervisor, survey, view)
+    except foreground.Ended:
+        why = "by another command" if cluster.run_dir.is_used else "because its run directory is gone"
+        view.say(f"the cluster was stopped {why}")
+        return
+    except KeyboardInterrupt:
+        pass
+    foreground.stop(cluster, supervisor, view)
+
+
+def _present(
+    view: View, run_dir: RunDir, plan: PreparedCluster, serving: Serving, detach: bool, not_done: Sequence[str]
+) -> None:
+    survey, names = serving.survey, plan.roster.names
+    began = "went on from its data in" if plan.resumed else "new in"
+    sentences = [f"{counted(len(names), 'node')}, {began} {run_dir.path}"]
+    sentences.append(f"first write after {serving.first_write_s:.2f} s")
+    if serving.all_voters_s is not None:
+        sentences[-1] += f", all voters after {serving.all_voters_s:.2f} s"
+        if serving.settled_s is None:
+            sentences.append(f"WARNING: the groups have not settled within {moves.SETTLE_S:g} s")
+        elif survey.groups:
+            sentences[-1] += f", {len(survey.groups)} groups settled after {serving.settled_s:.2f} s"
+    else:
+        sentences.append(f"WARNING: not all nodes vote; the voters are {', '.join(survey.voters)}")
+    if len(survey.voters) in (1, 2):
+        few = ("a single voter", "two voters")[len(survey.voters) - 1]
+        sentences.append(f"WARNING: {few} can lose none; three are the fewest that can lose one")
+    sentences += not_done
+    if plan.roster.offset:  # The default addresses would reach another cluster, or none.
+        sentences.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
+        sentences.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
+    if exports := security.exports(run_dir, plan.roster):
+        where = "" if plan.roster.offset else " in other folders"
+        sentences += [f"the nodes want credentials; for your programs, and for `dkv`{where}:", *exports]
+    times: dict[str, Any] = {
+        "first_write_s": serving.first_write_s,
+        "all_voters_s": serving.all_voters_s,
+        "settled_s": serving.settled_s,
+        "resumed": plan.resumed,
+    }
+    view.done(sentences, survey, **times)
+    if not view.as_json:
+        view.say("\n" + "\n".join(f"  {task:<7} {line}" for task, line in _next_steps(run_dir, plan, survey, detach)))
+
+
+def _next_steps(run_dir: RunDir, plan: PreparedCluster, survey: Survey, detach: bool) -> Iterator[tuple[str, str]]:
+    """Yield commands to try, each with a word for its task. All work as printed, without the exports."""
+    roster, leader = plan.roster, survey.leader or survey.members[0]
+    is_here = run_dir.path == rundir.find(None).path
+    here = "" if is_here else f" --dir {shlex.quote(str(run_dir.path))}"
+    is_found = is_here and ports.DEFAULT_ADDRESS in (node.rest for node in roster.nodes)
+    reach = [] if is_found and not os.environ.get("DKV_NODES") else security.flags(run_dir, roster)
+    yield "write", shlex.join(["dkv", "set", "greeting", "hello", *reach])
+    yield "watch", f"dkv-harness ui{here}"
+    if find_spec("locust"):
+        users = "loadtests/" if Path("loadtests", "kv_mixed.py").is_file() else '"$(dkv-harness loadtests)"'
+        yield "load", f"locust -f {users}{here.replace('--dir', '--dkv-run-dir', 1)}"
+    if shutil.which("serf"):
+        yield "gossip", f"serf members -rpc-addr={leader.gossip_rpc}"
+    yield "break", f"dkv-harness kill leader{here}"
+    yield "stop", f"dkv-harness down{here}" if detach else f"Ctrl-C, or dkv-harness down{here}"
+
+
+@verb("down")
+def down(view: View, run_dir: RunDir) -> None:
+    """Stop all nodes and keep their data."""
+    if run_dir.supervisor_pid() is None:
+        view.done([f"no cluster is running in {run_dir.path}"])
+        return
+    with view.progress() as say:
+        say("stopping all nodes")
+        killed = startup.end(run_dir, GRACE_S)
+    sentences = [f"stopped all nodes; the data stays in {run_dir.path}"]
+    view.done(sentences + [f"{name} did not stop within {GRACE_S:g} s and was killed" for name in killed])
+
+
+@verb("clean")
+def clean(view: View, run_dir: RunDir) -> None:
+    """Delete the data and the logs of a stopped cluster."""
+    if not run_dir.is_used:
+        view.done([f"there is nothing to delete in {run_dir.path}"])
+        return
+    run_dir.remove()
+    view.done([f"deleted the cluster in {run_dir.path}: data and logs"])
+
+
+VERBS = (up, down, clean)

@@ -1,0 +1,99 @@
+"""A *verb* is a subcommand that acts on the local cluster of a run directory.
+
+``verb`` gives each one the same options, help and exit codes.
+"""
+
+from __future__ import annotations
+
+import functools
+import inspect
+import random
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from dkv.errors import exit_codes
+from dkv.runtime.command_line import output_option
+from dkv_harness.cluster import (
+    commands,
+    rundir,
+)
+from dkv_harness.cluster.cluster import Cluster, Say
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.selectors import ROLES
+from dkv_harness.cluster.spec import DKV
+from dkv_harness.cluster.view import View
+from dkv_harness.errors import HarnessError, Refused, in_words
+
+if TYPE_CHECKING:
+    from dkv_harness.supervised.adapted_cluster import AdaptedCluster
+
+SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
+
+OF_ANY_SYSTEM = frozenset(
+    {"up", "down", "clean", "status", "top", "ui", "logs", "kill", "stop", "start", "restart", "pause", "resume"}
+)
+"""The verbs that work for any system. The others need dkv's fault ports, members or files."""
+
+Body = Callable[..., None]
+
+
+def _help(name: str, body: Body, example: str) -> str:
+    paragraphs = [inspect.getdoc(body) or ""]
+    if "selector" in inspect.signature(body).parameters or "SELECTOR" in paragraphs[0]:
+        paragraphs.append(SELECTOR)
+    paragraphs += [f"`{commands.FAULT_NAMES[name]}` is the same command."] if name in commands.FAULT_NAMES else []
+    return "\n\n".join([*paragraphs, f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
+
+
+def verb(name: str, example: str = "") -> Callable[[Body], click.Command]:
+    """Make a function into the verb ``name``. ``example`` has the arguments of the example in its help.
+
+    The function gets ``view`` and ``run_dir`` before its own arguments, and may raise HarnessError.
+    """
+
+    def decorate(body: Body) -> click.Command:
+        @click.option("--dir", "directory", help="Run directory (default: $DKV_RUN_DIR, else .dkv).")
+        @output_option
+        @functools.wraps(body)
+        def run(directory: str | None, output: str | None, **arguments: Any) -> None:
+            given = click.get_current_context().obj
+            view = View(as_json=(output or given["output"]) == "json")
+            try:
+                with in_words():
+                    run_dir = rundir.find(given["directory"] if directory is None else directory)
+                    if name not in OF_ANY_SYSTEM and (system := _system_in(run_dir)) != DKV:
+                        raise Refused(f"`{name}` is for dkv, and the cluster in {run_dir.path} is one of {system}")
+                    body(view, run_dir, **arguments)
+            except HarnessError as error:
+                view.failed(error)
+                sys.exit(error.exit_code)
+
+        return click.command(name, help=_help(name, body, example), epilog=exit_codes("dkv-harness"))(run)
+
+    return decorate
+
+
+def _system_in(run_dir: RunDir) -> str:
+    """Return the name of the directory's system. If that cannot be read, assume dkv and let the verb fail later."""
+    with suppress(Refused):
+        if (roster := run_dir.load()) is not None:
+            return roster.system
+    return DKV
+
+
+def adapted_cluster_in(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedCluster | None:
+    """Return the run directory's cluster if it is of a system other than dkv, and else None."""
+    if _system_in(run_dir) == DKV or (roster := run_dir.load()) is None:
+        return None
+    from dkv_harness.supervised.adapted_cluster import AdaptedCluster  # Late, so that verbs on dkv start faster.
+
+    return AdaptedCluster(run_dir, roster, random.Random(), say)
+
+
+def cluster_in(run_dir: RunDir, say: Say = lambda _: None) -> Cluster:
+    """Return the run directory's cluster, of whichever system."""
+    return adapted_cluster_in(run_dir, say) or Cluster(run_dir, random.Random(), say)

@@ -1,0 +1,107 @@
+"""The verbs that show a cluster and change nothing: ``status``, ``top``, ``ui`` and ``logs``."""
+
+from __future__ import annotations
+
+import random
+import sys
+from collections.abc import Callable
+
+import click
+
+from dkv.errors import VerbExit
+from dkv.notation import counted
+from dkv_harness import terminal
+from dkv_harness.cli.verb import adapted_cluster_in, cluster_in, verb
+from dkv_harness.cluster import (
+    partitions,
+    rundir,
+)
+from dkv_harness.cluster import view as view_module
+from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.selectors import ROLES, groups_named, select
+from dkv_harness.cluster.view import View
+from dkv_harness.errors import Refused
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import serves
+
+LOG_LINES = 100
+
+
+def _ask_status(run_dir: RunDir) -> Callable[[str], NodeStatus | None] | None:
+    return None if (cluster := adapted_cluster_in(run_dir)) is None else cluster.status
+
+
+@verb("status")
+def status(view: View, run_dir: RunDir) -> None:
+    """Show the cluster's health and its nodes. Exits with 1 if it cannot serve."""
+    if run_dir.supervisor_pid() is None:
+        roster = run_dir.load()
+        known = f"; `up` starts its {counted(len(roster.nodes), 'node')} again" if roster else "; `up` makes one"
+        raise Refused(f"no cluster is running in {run_dir.path}{known}")
+    survey, broken = partitions.survey_with_faults(cluster_in(run_dir), detailed=True)
+    view.survey(survey, broken)
+    if not serves(survey):
+        sys.exit(VerbExit.REFUSED)
+
+
+@verb("top")
+@click.option("--once", is_flag=True, help="Print one frame, after two seconds, and end.")
+def top(view: View, run_dir: RunDir, once: bool) -> None:
+    """Show the cluster live in the terminal, until q or Ctrl-C."""
+    from dkv_harness.live import screen
+
+    screen.top(run_dir, view, _ask_status, once=once)
+
+
+@verb("ui")
+@click.option("--port", type=click.IntRange(0, 65535), default=0, help="The port of the page. [default: a free one]")
+@click.option(
+    "--bind",
+    default="127.0.0.1",
+    show_default=True,
+    metavar="ADDRESS",
+    help="Where it listens: 0.0.0.0 in a container. Whoever can reach the port can control the cluster.",
+)
+def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
+    """Show the cluster live in a browser, with controls, until Ctrl-C."""
+    from dkv_harness.live import server
+
+    options = [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)]
+    server.ui(run_dir, view, port, options, bind, _ask_status)
+
+
+@verb("logs", "leader --follow")
+@click.argument("selector", default="all")
+@click.option("-f", "--follow", is_flag=True, help="Print new lines until Ctrl-C.")
+@click.option(
+    "-n",
+    "--lines",
+    default=LOG_LINES,
+    show_default=True,
+    type=click.IntRange(0),
+    help="How many of the last lines to show.",
+)
+def show_logs(view: View, run_dir: RunDir, selector: str, follow: bool, lines: int) -> None:
+    """Print the last lines of nodes' logs, also of dead nodes."""
+    roster = run_dir.load()
+    if roster is None:
+        raise Refused(f"there is no cluster in {run_dir.path}")
+    if {*selector.split(",")} & {*ROLES} - {"all"} or groups_named(selector):  # Roles need a running cluster.
+        cluster = cluster_in(run_dir)
+        names = [member.name for member in cluster.choose(selector, lambda _: True, cluster.survey_for(selector))]
+    else:
+        names = select(selector, roster.names, None, random.Random())
+
+    def emit(name: str, line: str) -> bool:
+        if view.as_json:
+            view.line({"node": name, "line": line})
+        else:
+            print(line if len(names) == 1 else f"{name} {line}", flush=True)
+        return not terminal.unheard()
+
+    view_module.show(run_dir, names, lines, emit)
+    if follow:
+        view_module.follow(run_dir, names, emit)
+
+
+VERBS = (status, top, ui, show_logs)
