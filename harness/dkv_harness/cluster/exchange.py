@@ -1,7 +1,10 @@
 """``exchange`` is a blocking HTTP client: it sends a request to a node and returns the whole reply.
 
-The subcommands, the observer, the live views and the backups of a chaos run use it, for one node or for many at once.
-It needs only the standard library, so that commands start fast.
+All that asks a node without putting it under load uses it: the subcommands, the surveys, and a load test's queries. It
+needs only the standard library, so that commands start fast.
+
+Load goes through connections that fit their callers' way of waiting: ``generators.link`` (callbacks),
+``bench.wires.http1`` (no I/O), ``systems.connections`` (coroutines) and ``load.clients.connection`` (greenlets).
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import lru_cache
 from pathlib import Path
-from typing import Any
+from typing import Any, Protocol
 
 from dkv_harness.cluster.awake_clock import is_heard
 
@@ -51,6 +54,15 @@ class Reply:
         return f"status {self.status}"
 
 
+class Caller(Protocol):
+    """What an exchange needs of credentials: the headers to send, and the TLS context if the cluster uses TLS."""
+
+    @property
+    def headers(self) -> dict[str, str]: ...
+
+    def context(self) -> ssl.SSLContext | None: ...
+
+
 @dataclass(frozen=True, slots=True)
 class Credentials:
     """What a caller needs for a cluster: the ``ca`` to trust if it uses TLS, and a ``token`` if it uses tokens."""
@@ -71,12 +83,16 @@ class Credentials:
 
     def connection(self, address: str, timeout_s: float) -> http.client.HTTPConnection:
         """Return a connection to ``address`` (``host:port``) that is not open yet."""
-        if self.ca is None:
-            return http.client.HTTPConnection(address, timeout=timeout_s)
-        return http.client.HTTPSConnection(address, timeout=timeout_s, context=self.context())
+        return _connection(address, timeout_s, self.context())
 
 
 ANONYMOUS = Credentials()
+
+
+def _connection(address: str, timeout_s: float, tls: ssl.SSLContext | None) -> http.client.HTTPConnection:
+    if tls is None:
+        return http.client.HTTPConnection(address, timeout=timeout_s)
+    return http.client.HTTPSConnection(address, timeout=timeout_s, context=tls)
 
 
 @lru_cache(maxsize=8)
@@ -133,12 +149,19 @@ def exchange(
     body: Any = None,
     timeout_s: float = 1.0,
     headers: Mapping[str, str] | None = None,
-    credentials: Credentials = ANONYMOUS,
+    credentials: Caller = ANONYMOUS,
     kept: KeptConnections | None = None,
     bytes_max: int = BODY_BYTES_MAX,
 ) -> Reply:
-    """Send a request to ``host:port``. ``timeout_s`` applies to each wait on the socket. Raises Unanswered."""
-    connection = (kept.take(address) if kept else None) or credentials.connection(address, timeout_s)
+    """Send a request to ``host:port``, or to ``host:port/prefix`` if a proxy serves the node under a path.
+
+    ``timeout_s`` applies to each wait on the socket. Raises Unanswered, whose cause is the error of the connection.
+    """
+    authority, slash, prefix = address.partition("/")
+    try:
+        connection = (kept.take(address) if kept else None) or _connection(authority, timeout_s, credentials.context())
+    except http.client.InvalidURL as error:
+        raise Unanswered(f"{address}: {error}", sent=False) from error
     sent = is_kept = False
     try:
         if connection.sock is None:
@@ -147,7 +170,7 @@ def exchange(
         sent = True
         payload = None if body is None else json.dumps(body)
         kind = {"Content-Type": "application/json"} if payload else {}
-        connection.request(method, path, payload, {**credentials.headers, **(headers or {}), **kind})
+        connection.request(method, slash + prefix + path, payload, {**credentials.headers, **(headers or {}), **kind})
         if not is_heard(connection.sock, timeout_s):
             raise TimeoutError(f"no answer within {timeout_s:g} s")
         response = connection.getresponse()
@@ -169,7 +192,7 @@ def exchange(
 def get_all(
     requests: Iterable[tuple[str, str]],
     timeout_s: float,
-    credentials: Credentials = ANONYMOUS,
+    credentials: Caller = ANONYMOUS,
     kept: KeptConnections | None = None,
 ) -> list[Reply | None]:
     """GET each (address, path) in parallel, so that a paused node holds up no other. None stands for no reply."""
@@ -179,7 +202,7 @@ def get_all(
 def exchange_all(
     requests: Iterable[tuple[str, str, str, Any]],
     timeout_s: float,
-    credentials: Credentials = ANONYMOUS,
+    credentials: Caller = ANONYMOUS,
     kept: KeptConnections | None = None,
 ) -> list[Reply | None]:
     """Send each (address, method, path, body) in parallel. None stands for no reply."""

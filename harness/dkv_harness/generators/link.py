@@ -1,4 +1,8 @@
-"""``Link`` is the HTTP connection of a load generator, with as little work for each request as possible."""
+"""``Link`` is the HTTP connection of a load generator, with as little work for each request as possible.
+
+It calls back for each reply, so that a generator can follow a status or a body at once. ``systems.connections`` would
+need a task for each connection, and ``bench.wires.http1`` tells only which requests succeeded.
+"""
 
 from __future__ import annotations
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.cluster import roster
+from dkv_harness.cluster.exchange import Unanswered
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.load.clients.targets import (
     Access,
@@ -120,7 +121,7 @@ def test_a_node_has_one_name_and_its_own_if_that_reaches_it(
 ) -> None:
     def get(_: Access, address: str, *__: object) -> dict[str, object]:
         if (node := "n1" if address == "localhost:1" else own) is None:
-            raise ConnectionRefusedError
+            raise Unanswered("refused", sent=False)
         return {"node": node, "members": [{"id": f"n{number}", "rest": f"10.0.0.{number}:1"} for number in (2, 1)]}
 
     monkeypatch.setattr(Access, "get", get)

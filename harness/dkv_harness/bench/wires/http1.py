@@ -1,4 +1,8 @@
-"""HTTP/1.1 with pipelining (RFC 9112 §9.3.2), for dkv and for etcd's JSON gateway. Pure."""
+"""HTTP/1.1 with pipelining (RFC 9112 §9.3.2), for dkv and for etcd's JSON gateway. Pure.
+
+It does not build on ``generators.link``, for two reasons. A wire has no socket, so that one loop drives all systems'
+protocols alike. And a ``Link`` runs four Python calls for each reply, where this runs one.
+"""
 
 from __future__ import annotations
 

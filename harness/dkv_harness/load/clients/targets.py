@@ -5,7 +5,6 @@ The nodes are those of ``--host``, else those that the testbed runs in its run d
 
 from __future__ import annotations
 
-import http.client
 import ssl
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -17,6 +16,7 @@ from dkv.client.kernel.nodes import parse_address, parse_addresses
 from dkv.client.requests.arguments import credentials
 from dkv.client.transport.trust import tls_for
 from dkv.protocol.auth import first_token_in
+from dkv_harness.cluster.exchange import Unanswered, exchange
 from dkv_harness.cluster.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.replies import document
@@ -46,22 +46,20 @@ class Access:
         """The scheme of the nodes' URLs."""
         return "http" if self.tls is None else "https"
 
+    @property
+    def headers(self) -> dict[str, str]:
+        return credentials(self.token)
+
+    def context(self) -> ssl.SSLContext | None:
+        return self.tls
+
     def get(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:
-        """GET ``path`` and return the reply's JSON object, or {} if it has none. Raises OSError or HTTPException."""
+        """GET ``path`` and return the reply's JSON object, or {} if it has none. Raises Unanswered."""
         return document(self.read(address, path, timeout_s))
 
     def read(self, address: str, path: str, timeout_s: float) -> bytes:
-        """GET ``path`` and return the reply's body. Raises OSError or HTTPException."""
-        authority, slash, prefix = address.partition("/")  # A proxy may serve the nodes under a path.
-        if self.tls is None:
-            connection = http.client.HTTPConnection(authority, timeout=timeout_s)
-        else:
-            connection = http.client.HTTPSConnection(authority, timeout=timeout_s, context=self.tls)
-        try:
-            connection.request("GET", slash + prefix + path, headers=credentials(self.token))
-            return connection.getresponse().read()
-        finally:
-            connection.close()
+        """GET ``path`` and return the reply's body. Raises Unanswered."""
+        return exchange(address, "GET", path, timeout_s=timeout_s, credentials=self).raw
 
 
 OPEN = Access()
@@ -212,9 +210,12 @@ def _members(address: str, access: Access) -> tuple[list[str], bool]:
                 "--host or DKV_NODES. A host that is typed into the page gets no token"
             )
         members = advertised(reply)
-    except ssl.SSLError as error:
-        raise NoCluster(f"no TLS with the node at {address}: {error}; DKV_TLS_CA names its authority") from error
-    except (OSError, UnicodeError, http.client.HTTPException) as error:
+    except Unanswered as error:
+        cause = error.__cause__
+        if isinstance(cause, ssl.SSLError):
+            raise NoCluster(f"no TLS with the node at {address}: {cause}; DKV_TLS_CA names its authority") from error
+        raise NoCluster(f"the node at {address} does not answer: {cause}") from error
+    except UnicodeError as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error
     own = members.pop(str(reply.get("node")), address)
     # Redirects and the table of slots use the advertised address, so prefer it if it works from here.
@@ -242,6 +243,6 @@ def _serves(member: Mapping[str, Any], known: Collection[str] | None) -> bool:
 def _is_same(reply: Mapping[str, Any], address: str, access: Access) -> bool:
     try:
         other = access.get(address, "/nodes", ASK_S)
-    except (OSError, UnicodeError, http.client.HTTPException):
+    except (Unanswered, UnicodeError):
         return False
     return all(other.get(field) == reply.get(field) for field in ("node", "cluster"))

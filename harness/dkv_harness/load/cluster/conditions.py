@@ -5,7 +5,6 @@ The results are drawn in the test's chart. "The testbed" is ``dkv-harness``, if 
 
 from __future__ import annotations
 
-import http.client
 import math
 import re
 import time
@@ -148,7 +147,7 @@ def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
     def status(address: str) -> dict[str, Any]:
         try:
             return access.get(address, "/status", STATUS_S)
-        except (OSError, http.client.HTTPException):
+        except Unanswered:
             return {}
 
     with ThreadPoolExecutor(len(addresses)) as pool:
@@ -189,7 +188,7 @@ def used_by_metrics(addresses: Sequence[str], access: Access) -> dict[str, Usage
         try:
             found = dict(_USED.findall(access.read(address, "/metrics", STATUS_S)))
             return Usage(float(found[b"cpu_seconds_total"]), int(float(found[b"resident_memory_bytes"])))
-        except (OSError, http.client.HTTPException, KeyError, ValueError):
+        except (Unanswered, KeyError, ValueError):
             return None
 
     with ThreadPoolExecutor(len(addresses)) as pool:

@@ -9,7 +9,6 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, suppress
-from http.client import HTTPException
 from itertools import chain, count
 from typing import Any
 
@@ -19,6 +18,7 @@ from dkv.client import Client, DkvError
 from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests import routes
 from dkv_harness.cluster.crashes import Exits
+from dkv_harness.cluster.exchange import Unanswered
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
@@ -137,7 +137,7 @@ class DkvCluster(UnderLoad):
         old = self.nodes
         try:
             members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S), old.known).values())
-        except (OSError, HTTPException):
+        except Unanswered:
             return
         if asked in members and set(members) != set(old.known):
             self.nodes = Nodes(members, random.Random())
@@ -147,7 +147,7 @@ class DkvCluster(UnderLoad):
     def renew_routes(self) -> None:
         """Fetch the table of slots again if replies have shown that it is stale. This does not count in the results."""
         if source := self.nodes.routes.take_source(time.monotonic()):
-            with suppress(OSError, HTTPException):  # Until the next attempt, redirects lead to the right nodes.
+            with suppress(Unanswered):  # Until the next attempt, redirects lead to the right nodes.
                 self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
 
     def _write(self, batches: Batches) -> str | None:
@@ -189,13 +189,13 @@ class DkvCluster(UnderLoad):
     def served(self) -> dict[str, int]:
         counts = {}
         for address in self.addresses:
-            with suppress(OSError, HTTPException):
+            with suppress(Unanswered):
                 counts[address] = traffic.served_in(self.access.read(address, "/metrics", conditions.STATUS_S))
         return {address: count for address, count in counts.items() if count is not None}
 
     def version(self) -> str:
         for address in self.addresses:
-            with suppress(OSError, HTTPException, KeyError):
+            with suppress(Unanswered, KeyError):
                 status = self.access.get(address, "/status", conditions.STATUS_S)
                 return f"dkv {status['version']} ({status.get('form', 'plain')})"
         return ""
