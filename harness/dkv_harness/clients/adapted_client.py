@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import errno
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, TypeVar
 
 from dkv_harness.errors import AdapterBug
 from dkv_harness.survey.status import NodeStatus
-from dkv_harness.survey.survey import Answers
+from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
 from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Status, Transaction
 
@@ -214,12 +214,14 @@ async def why_silent(adapter: Adapter, node: Node, nodes: Sequence[Node]) -> str
         return f"the adapter's status or connect raised {error!r}"
 
 
-async def ask_adapter(adapter: Adapter, nodes: Sequence[Node], names: Collection[str]) -> dict[str, Answers]:
-    """Ask the nodes of these names for their status, all at once, for a survey. Silent ones are left out."""
-    asked = [node for node in nodes if node.name in names]
+async def survey_adapted(adapter: Adapter, nodes: Sequence[Node], members: Sequence[Member]) -> Survey:
+    """Ask the running ``members`` for their status, all at once. ``nodes`` is the whole cluster."""
+    running = {member.name for member in members if member.state is State.RUNNING}
+    asked = [node for node in nodes if node.name in running]
     statuses = await asyncio.gather(*(status_of(adapter, node, nodes) for node in asked))
-    return {
+    answers = {
         node.name: Answers(NodeStatus(str(status.role), status.term, status.commit, status.applied))
         for node, status in zip(asked, statuses, strict=True)
         if status is not None
     }
+    return survey_of(members, answers, is_adapted=True, declares_majority=adapter.elects_by_majority)

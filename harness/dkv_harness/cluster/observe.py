@@ -1,6 +1,7 @@
 """Collects what a survey is made of: the supervisor's record of each process, and the answers of dkv's nodes.
 
-The supervisor is the nodes' parent process. ``ask_nodes`` is dkv's counterpart of an adapter's ``status``.
+The supervisor is the nodes' parent process. ``survey_nodes`` asks dkv's nodes, for commands, experiments and load tests
+alike. Its counterpart for other systems is ``clients.adapted_client.survey_adapted``.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ import msgspec
 
 from dkv_harness.cluster import security
 from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Credentials, KeptConnections, Reply, body_of, get_all
+from dkv_harness.cluster.exchange import Caller, Credentials, KeptConnections, Reply, body_of, get_all
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.survey import shards
 from dkv_harness.survey.status import Digest, NodeStatus
@@ -41,8 +42,9 @@ def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | N
     credentials = security.credentials(run_dir)
     kept = kept if credentials.ca else None
     members = processes(run_dir, credentials.scheme).members
-    answers = ask_nodes(members, [GOSSIP] if detailed else [], credentials, kept)
-    found = survey_of(members, with_usage(members, answers) if detailed else answers)
+    found = survey_nodes(members, credentials, [GOSSIP] if detailed else [], kept)
+    if detailed:
+        found = with_usage(found)
     return replace(found, table=_table(found, credentials, kept))
 
 
@@ -51,21 +53,29 @@ def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
     return Survey(tuple(process_of(node, scheme) for node in ask(run_dir, "state")["nodes"]))
 
 
-def ask_nodes(
-    members: Sequence[Member], also: Collection[str], credentials: Credentials, kept: KeptConnections | None
-) -> dict[str, Answers]:
-    """Ask the running nodes, all at once, for their status and for the routes in ``also``: DIGESTS, GOSSIP."""
+def survey_nodes(
+    members: Sequence[Member], credentials: Caller, also: Collection[str] = (), kept: KeptConnections | None = None
+) -> Survey:
+    """Ask the running nodes, all at once, for their status and for the routes in ``also``: DIGESTS, GOSSIP.
+
+    If a member's pid is known, only a status with that pid counts.
+    """
     running = [member for member in members if member.state is State.RUNNING]
     requests = [(member.rest, path) for path in ("/status", *also) for member in running]
     replies = dict(zip(requests, get_all(requests, STATUS_S, credentials, kept), strict=True))
-    return {
-        member.name: Answers(
-            status_of(replies[member.rest, "/status"], pid=member.pid),
-            digest_of(replies.get((member.rest, DIGESTS))),
-            body_of(replies.get((member.rest, GOSSIP))),
-        )
-        for member in running
-    }
+    return survey_of(members, {member.name: _answers_of(member, replies) for member in running})
+
+
+def _answers_of(member: Member, replies: Mapping[tuple[str, str], Reply | None]) -> Answers:
+    reply = replies[member.rest, "/status"]
+    status = status_of(reply) if member.pid is None else status_of(reply, pid=member.pid)
+    body = reply.body if reply and isinstance(reply.body, dict) else {}
+    return Answers(
+        status=status,
+        digest=digest_of(replies.get((member.rest, DIGESTS))),
+        gossip=body_of(replies.get((member.rest, GOSSIP))),
+        error_code=str(body.get("code", "")) if body and status is None else None,
+    )
 
 
 def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
@@ -73,11 +83,7 @@ def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
 
     Call it as soon as the reply arrives, because the node's clock is compared with the present time.
     """
-    return status_in(body_of(reply, **expected))
-
-
-def status_in(body: Mapping[str, Any]) -> NodeStatus | None:
-    """Like ``status_of``, for the JSON object of a reply that came by another client."""
+    body = body_of(reply, **expected)
     if not body:
         return None
     try:
@@ -156,12 +162,13 @@ def _process(pid: int) -> Any:
     return psutil.Process(pid)
 
 
-def with_usage(members: Sequence[Member], answers: dict[str, Answers]) -> dict[str, Answers]:
-    """Return ``answers`` with the memory and processor use of each process, which takes CPU_SAMPLE_S to measure."""
+def with_usage(found: Survey) -> Survey:
+    """Return the survey with the memory and processor use of each process, which takes CPU_SAMPLE_S to measure."""
     import psutil
 
-    found, watched = dict(answers), {}
-    for member in members:
+    members = {member.name: member for member in found.members}
+    watched = {}
+    for member in found.members:
         if member.pid is not None:
             with suppress(psutil.Error):
                 watched[member.name] = psutil.Process(member.pid)
@@ -169,6 +176,6 @@ def with_usage(members: Sequence[Member], answers: dict[str, Answers]) -> dict[s
     time.sleep(CPU_SAMPLE_S)
     for name, process in watched.items():
         with suppress(psutil.Error):
-            usage = process.memory_info().rss, process.cpu_percent()
-            found[name] = replace(found.get(name, Answers()), usage=usage)
-    return found
+            memory_bytes = process.memory_info().rss
+            members[name] = replace(members[name], memory_bytes=memory_bytes, cpu_percent=process.cpu_percent())
+    return replace(found, members=tuple(members.values()))

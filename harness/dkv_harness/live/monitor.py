@@ -2,6 +2,7 @@
 
 It asks for ``/status`` at every poll and for the other routes every second or two, on connections that it keeps open.
 It never waits long for a node: the node's last answer stays valid for a moment, and a paused node is not asked at all.
+That is why it does not use ``observe.survey_nodes``, which waits for the slowest node and remembers nothing.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from dkv_harness.clients.adapted_client import FAILURES, AdaptedClient, answer_of, ask_adapter, plain, why_silent
+from dkv_harness.clients.adapted_client import FAILURES, AdaptedClient, answer_of, plain, survey_adapted, why_silent
 from dkv_harness.cluster import crashes, data_files, ports, roster, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.damage import Aim
@@ -22,7 +22,7 @@ from dkv_harness.errors import NodeDied, Refused, Undecided, in_words
 from dkv_harness.injectors.faketime import MONOTONIC, WALL, FakeClocks
 from dkv_harness.injectors.network_kernel import KernelNetwork
 from dkv_harness.supervised.base import Supervised
-from dkv_harness.survey.survey import Survey, survey_of
+from dkv_harness.survey.survey import Survey
 from dkv_harness.system import Ability, NotApplied, Unknown
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role, Unsupported
@@ -195,10 +195,7 @@ class AdaptedSystem(Supervised):
         stopped (see the method ``digests``).
         """
         copies, processes = dict(self._copies), await self._processes()
-        answers = await ask_adapter(self.adapter, self.layout, processes.running)
-        survey = survey_of(
-            processes.members, answers, is_adapted=True, declares_majority=self.adapter.elects_by_majority
-        )
+        survey = await survey_adapted(self.adapter, self.layout, processes.members)
         for name in survey.statuses.keys() & copies.keys():
             self._copies.pop(name, None)  # The node serves again, and may have acknowledged writes that the copy lacks.
         return survey

@@ -12,7 +12,7 @@ import subprocess
 from collections.abc import Sequence
 from dataclasses import replace
 
-from dkv_harness.clients.adapted_client import ask_adapter
+from dkv_harness.clients.adapted_client import survey_adapted
 from dkv_harness.cluster import flood, observe, ports, startup
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import READY_S, Cluster, Say
@@ -25,7 +25,7 @@ from dkv_harness.cluster.spec import NODES_DEFAULT, ClusterSpec
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.supervised.adapted import SERVE_S, AdaptedSystem, lay_out
 from dkv_harness.survey.status import NodeStatus
-from dkv_harness.survey.survey import Answers, Survey, quorum_runs, survey_of
+from dkv_harness.survey.survey import Member, State, Survey, quorum_runs
 from dkv_harness.system import Ability
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role
@@ -81,15 +81,14 @@ class AdaptedCluster(Cluster):
 
     def status(self, name: str) -> NodeStatus | None:
         """Return one node's own status, or None if it does not answer. Blocks for a second at most."""
-        return asyncio.run(ask_adapter(self._adapter, tuple(self._nodes.values()), [name])).get(name, Answers()).status
+        return self._survey_of([Member(name, "", State.RUNNING)]).statuses.get(name)
 
     def survey(self, *, detailed: bool = False, kept: KeptConnections | None = None) -> Survey:
-        processes = observe.processes(self.run_dir, "tcp")
-        answers = asyncio.run(ask_adapter(self._adapter, tuple(self._nodes.values()), processes.running))
-        answers = observe.with_usage(processes.members, answers) if detailed else answers
-        return survey_of(
-            processes.members, answers, is_adapted=True, declares_majority=self._adapter.elects_by_majority
-        )
+        found = self._survey_of(observe.processes(self.run_dir, "tcp").members)
+        return observe.with_usage(found) if detailed else found
+
+    def _survey_of(self, members: Sequence[Member]) -> Survey:
+        return asyncio.run(survey_adapted(self._adapter, tuple(self._nodes.values()), members))
 
     def start_named(self, names: Sequence[str]) -> list[str]:
         """Start these nodes, and wait until each answers and is not a candidate. Raises Undecided without a quorum."""

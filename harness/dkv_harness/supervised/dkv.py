@@ -45,7 +45,7 @@ from dkv_harness.supervised.base import OperatedNetwork, Supervised
 from dkv_harness.survey import shards
 from dkv_harness.survey.gossip import statuses
 from dkv_harness.survey.status import NodeStatus
-from dkv_harness.survey.survey import Survey, survey_of
+from dkv_harness.survey.survey import Survey
 from dkv_harness.system import Ability, Change, NotApplied, Unknown
 
 CHANGE_S = 15.0
@@ -225,11 +225,11 @@ class DkvSystem(Supervised):
 
     async def survey(self, *, digests: bool = False) -> Survey:
         members, also = (await self._processes()).members, [observe.DIGESTS] if digests else []
-        answers = await asyncio.to_thread(observe.ask_nodes, members, also, self.cluster.credentials, self._kept)
-        for name, its in answers.items():
+        survey = await asyncio.to_thread(observe.survey_nodes, members, self.cluster.credentials, also, self._kept)
+        for name, its in survey.answers.items():
             if its.status is not None and its.status.config:
                 (self._refusing.discard if its.status.config.get("on_damage") == "mend" else self._refusing.add)(name)
-        return survey_of(members, answers)
+        return survey
 
     def crashes(self) -> Sequence[str]:
         """Return a sentence for each crash, and for each node that reported damage which the testbed did not cause.

@@ -88,7 +88,8 @@ class Member:
 class Answers:
     """What a poll has learnt of one running node. What was not asked, or not answered, is None.
 
-    ``gossip`` is the body of its ``/nodes``, and ``usage`` is (resident bytes, per cent of one core).
+    ``gossip`` is the body of its ``/nodes``, and ``usage`` is (resident bytes, per cent of one core). ``error_code`` is
+    set if the node answered with a JSON object that is not a status: to its ``code``, or to "" if it has none.
     """
 
     status: NodeStatus | None = None
@@ -96,6 +97,7 @@ class Answers:
     gossip: Any = None
     table: Table | None = None
     usage: tuple[int, float] | None = None
+    error_code: str | None = None
 
 
 class Report(Protocol):
@@ -133,6 +135,8 @@ class Survey:
     table: Table | None = None
     is_adapted: bool = False
     declares_majority: bool = False
+    answers: Mapping[str, Answers] = field(default_factory=dict, compare=False, repr=False)
+    """What the survey was made of, by the node's name. Unlike ``statuses``, it includes the nodes that have no role."""
 
     @property
     def needs_majority(self) -> bool:
@@ -358,7 +362,7 @@ def survey_of(
     survey = Survey(tuple(members), cuts, seen.strangers, is_adapted=is_adapted, declares_majority=declares_majority)
     leader = survey.leader.name if survey.leader else None
     table = newest((its.table for its in heard.values()), leader)
-    return replace(survey, autopilot=decisions(heard[leader].gossip) if leader else (), table=table)
+    return replace(survey, autopilot=decisions(heard[leader].gossip) if leader else (), table=table, answers=answers)
 
 
 def _with_answers(process: Member, answers: Answers, gossip: Seen) -> Member:

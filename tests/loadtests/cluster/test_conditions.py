@@ -3,6 +3,8 @@
 from types import SimpleNamespace
 
 import pytest
+from dkv_harness.cluster import observe
+from dkv_harness.cluster.exchange import ANONYMOUS, Reply
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.survey.status import NodeStatus, Peer, Trouble
 from msgspec.structs import replace
@@ -61,13 +63,22 @@ def test_all_nodes_are_asked_at_every_poll_until_the_cluster_is_calm(conditions,
     assert full_polls_in(2) == (1 if disturbance == "nothing" else 8)
 
 
-def test_nodes_that_the_testbed_does_not_run_are_judged_by_the_same_survey(conditions):
+def test_nodes_that_the_testbed_does_not_run_are_judged_by_the_same_survey(conditions, monkeypatch):
     bodies = {
         "a:1": {"role": "leader", "term": 3, "voters": ["n1", "n2"]},
         "b:1": {"role": "leader", "term": 4, "voters": ["n2", "n3"], "troubles": [{"code": "lag", "message": ""}]},
         "c:1": {},
     }
-    poll = conditions.of_nodes([*bodies], SimpleNamespace(get=lambda address, *_: bodies[address]))
+    monkeypatch.setattr(observe, "get_all", lambda asked, *_: [Reply(200, bodies[address]) for address, _ in asked])
+    poll = conditions.of_nodes([*bodies], ANONYMOUS)
     of = conditions.Condition.of
     expected = [of("b:1", conditions.LEADS), of("c:1", conditions.SILENT), conditions.Condition("b:1: lag")]
     assert poll == conditions.Poll(expected, ("n2", "n3"))
+
+
+def test_a_node_that_refuses_its_status_is_not_silent(conditions, monkeypatch):
+    replies = [Reply(403, {"code": "FORBIDDEN"}), Reply(503, {"error": "busy"}), Reply(502, None), None]
+    monkeypatch.setattr(observe, "get_all", lambda *_: replies)
+    refused, *silent = conditions.of_nodes(["a:1", "b:1", "c:1", "d:1"], ANONYMOUS).conditions
+    assert refused == conditions.Condition("the token may not read /status", is_fault=False)
+    assert silent == [conditions.Condition.of(address, conditions.SILENT) for address in ("c:1", "d:1")]

@@ -12,7 +12,6 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 import psutil
 
@@ -25,10 +24,10 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
 from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage
 from dkv_harness.survey.status import NO_LEADER, NodeStatus
-from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
+from dkv_harness.survey.survey import Member, State, Survey
 
 STATUS_S = 1.0
-"""The timeout of a poll. A slower node is shown as silent; the others would soon hold an election without it."""
+"""The timeout for a node's metrics or version. A slower node is left out."""
 CALM_S, CALM_POLL_S = 2.0, 2.0
 """A cluster is calm ``CALM_S`` after its last command, change or fault. All its nodes are then asked only once in
 ``CALM_POLL_S``, for the troubles that their leader cannot see.
@@ -143,22 +142,14 @@ def _of_survey(survey: Survey, broken: Broken, serving: set[int], known_pids: se
 
 def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
     """Poll ``/status`` on a cluster that the testbed does not run. This shows faults' effects, but not their causes."""
-
-    def status(address: str) -> dict[str, Any]:
-        try:
-            return access.get(address, "/status", STATUS_S)
-        except Unanswered:
-            return {}
-
-    with ThreadPoolExecutor(len(addresses)) as pool:
-        bodies = dict(zip(addresses, pool.map(status, addresses), strict=True))
-    faults = [Condition.of(address, SILENT) for address, body in bodies.items() if not body]
-    if any(body.get("code") in ("UNAUTHORIZED", "FORBIDDEN") for body in bodies.values()):
+    survey = observe.survey_nodes([Member(address, address, State.RUNNING) for address in addresses], access)
+    answers = survey.answers
+    silent = [address for address, its in answers.items() if its.status is None and its.error_code is None]
+    faults = [Condition.of(address, SILENT) for address in silent]
+    if any(its.error_code in ("UNAUTHORIZED", "FORBIDDEN") for its in answers.values()):
         return Poll([Condition("the token may not read /status", is_fault=False), *faults])
-    statuses = {address: its for address, body in bodies.items() if (its := observe.status_in(body))}
+    statuses = {address: its.status for address, its in answers.items() if its.status}
     faults += [Condition(f"{address}: {each.code}") for address in statuses for each in statuses[address].troubles]
-    members = [Member(address, address, State.RUNNING) for address in bodies]
-    survey = survey_of(members, {address: Answers(told) for address, told in statuses.items()})
     leader = survey.leader.name if survey.leader else None
     return Poll([_leading(leader), *faults], survey.voters if leader else None)
 

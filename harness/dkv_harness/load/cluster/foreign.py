@@ -17,7 +17,7 @@ from weakref import WeakKeyDictionary
 import gevent
 from locust.runners import LocalRunner, WorkerRunner
 
-from dkv_harness.clients.adapted_client import AdaptedClient, ask_adapter
+from dkv_harness.clients.adapted_client import AdaptedClient, survey_adapted
 from dkv_harness.cluster.crashes import Exits
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
@@ -32,7 +32,7 @@ from dkv_harness.load.measurements.timeline import LEADS, SILENT, Condition, Pol
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
 from dkv_harness.supervised.adapted import exits_of
-from dkv_harness.survey.survey import Member, State, Survey, survey_of
+from dkv_harness.survey.survey import Member, State, Survey
 from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role
@@ -208,8 +208,7 @@ class Foreign(UnderLoad):
 
     def _survey(self) -> Survey:
         members = [Member(node.name, node.address, State.RUNNING) for node in self.nodes]
-        answers = wait(ask_adapter(self.adapter, self.nodes, [member.name for member in members]))
-        return survey_of(members, answers, is_adapted=True)
+        return wait(survey_adapted(self.adapter, self.nodes, members))
 
     def _exits(self) -> Exits:
         return exits_of(self.adapter)
