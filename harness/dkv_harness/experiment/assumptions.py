@@ -16,10 +16,10 @@ from dkv_harness.history.records import (
     DISK_MODEL,
     Assumption,
     FaultRecord,
-    NodeSample,
     Phase,
 )
 from dkv_harness.report.statistics import Band, bands
+from dkv_harness.survey.survey import Survey
 from dkv_harness.systems.adapter import Role
 
 AWAKE, FAILOVER = "testbed awake", "failover seen"
@@ -166,19 +166,21 @@ def sequential(events: Iterable[Event]) -> Assumption:
     return Assumption(name="clients sequential", held=True, sentence="each client did one thing at a time")
 
 
-def healthy(name: str, samples: Sequence[NodeSample]) -> Assumption:
-    """Return the assumption that all nodes answer and are voters, and that exactly one leads.
+def healthy(name: str, survey: Survey) -> Assumption:
+    """Return the assumption that all nodes answer and are voters, and that the survey's leader has no rival.
 
-    For a system that reports no roles, it is enough that all nodes answer.
+    For a system that reports no roles, it is enough that all nodes answer. Unlike ``survey.health``, this asks every
+    node for the voters, and ignores troubles such as a skewed clock, which do not make a verdict mean less.
     """
-    leaders = [sample.node for sample in samples if sample.role == "leader"]
-    silent = [sample.node for sample in samples if not sample.role]
-    everybody = {sample.node for sample in samples}
-    doubters = [sample.node for sample in samples if sample.voters and not everybody <= set(sample.voters)]
-    if samples and all(sample.role == Role.MEMBER for sample in samples):
-        return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, and all answer")
+    statuses = survey.statuses
+    nodes = counted(len(survey.members), "node")
+    leaders = [node for node, its in statuses.items() if its.role == Role.LEADER] if survey.leader else []
+    silent = [node for node in survey.names if node not in statuses]
+    doubters = [node for node, its in statuses.items() if its.voters and not {*survey.names} <= {*its.voters}]
+    if survey.is_leaderless and not silent:
+        return Assumption(name=name, held=True, sentence=f"{nodes}, and all answer")
     if len(leaders) == 1 and not silent and not doubters:
-        return Assumption(name=name, held=True, sentence=f"{counted(len(samples), 'node')}, {leaders[0]} leads")
+        return Assumption(name=name, held=True, sentence=f"{nodes}, {leaders[0]} leads")
     wrong = [f"leaders: {', '.join(leaders) or 'none'}"] if len(leaders) != 1 else []
     wrong += [f"no answer from {', '.join(silent)}"] if silent else []
     wrong += [f"not all nodes are voters according to {', '.join(doubters)}"] if doubters else []

@@ -146,8 +146,8 @@ class Experiment:
         await self.target.system.start()
         give_up = self._now() + READY_S
         while True:
-            samples = [*(await self.target.system.survey()).samples.values()]
-            health = self._health["before"] = assumptions.healthy("healthy before", samples)
+            survey = await self.target.system.survey()
+            health = self._health["before"] = assumptions.healthy("healthy before", survey)
             if health.held or self._now() > give_up:
                 break
             await asyncio.sleep(READY_POLL_S)

@@ -31,6 +31,7 @@ from dkv_harness.faults.membership import agreed_voters
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.plan.plan import Plan, PlannedOperation
+from dkv_harness.survey.survey import Survey
 from dkv_harness.systems import registry
 from dkv_harness.workloads import list_append
 from dkv_harness.workloads.node_reads import NodeReads
@@ -87,7 +88,7 @@ class FinalPhase:
         self._world, self._clock = observer.world, observer.clock
         self._bound_s = target.recovery_s or BOUND_S
         self._healing_s = 0.0
-        self.health = assumptions.healthy("healthy after", ())
+        self.health = assumptions.healthy("healthy after", Survey(()))
         self.has_read_all = False
 
     async def recover(self, keys: Collection[str], events: Sequence[Event]) -> list[Check]:
@@ -196,7 +197,8 @@ class FinalPhase:
     async def _wait_healthy(self) -> None:
         give_up = self._give_up()
         while True:
-            self.health = assumptions.healthy(self.health.name, await self._observer.poll(digests=False))
+            samples = await self._observer.poll(digests=False)
+            self.health = assumptions.healthy(self.health.name, self._world.survey if samples else Survey(()))
             if self.health.held or self._clock() > give_up:
                 return
             await self._forget_gone()

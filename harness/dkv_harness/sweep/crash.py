@@ -106,7 +106,8 @@ class CrashInjector:
         """Wait until all nodes vote and follow one leader, as every crash requires. Return False after HEALTHY_S."""
 
         async def healthy() -> bool:
-            return assumptions.healthy("", await self.poll()).held
+            samples = await self.poll()
+            return bool(samples) and assumptions.healthy("", self.world.survey).held
 
         return await self._until(healthy, HEALTHY_S)
 

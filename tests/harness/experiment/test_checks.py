@@ -11,6 +11,8 @@ from dkv_harness.faults.fault import Fault
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, NodeSample, Phase, Validity
 
+from tests.harness.surveys import survey_from
+
 OK, FAIL, INFO, INVOKE = EventType.OK, EventType.FAIL, EventType.INFO, EventType.INVOKE
 
 
@@ -122,13 +124,14 @@ def node(name: str, role: str, voters: tuple[str, ...] = ("n1", "n2"), **more: A
     [
         ([node("n1", "leader"), node("n2", "follower")], ""),
         ([node("n1", "follower"), node("n2", "follower")], "leaders: none"),
+        ([node("n1", "leader", term=1), node("n2", "follower", term=2)], "leaders: none"),
         ([node("n1", "leader"), node("n2", "leader")], "leaders: n1, n2"),
         ([node("n1", "leader"), node("n2", "")], "no answer from n2"),
         ([node("n1", "leader"), node("n2", "follower", ("n2",))], "not all nodes are voters according to n2"),
     ],
 )
 def test_health(samples: list[NodeSample], word: str) -> None:
-    assumption = assumptions.healthy("healthy", samples)
+    assumption = assumptions.healthy("healthy", survey_from(samples))
     assert assumption.held is (not word)
     assert word in assumption.sentence
 
