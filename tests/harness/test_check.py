@@ -63,7 +63,7 @@ def test_a_violation_is_explained(stale: Path) -> None:
         "  key  verdict           operations  unknown  overlap  width  steps",
         "  k3   NOT linearizable           3        0        1      1      0",
         "",
-        "  n4 returned v17 for key k3 although v21 had been acknowledged 40 ms before the read began",
+        "  n4 returned v17 for key k3 although the newer value v21 had been acknowledged 40 ms before the read began",
         "",
         "    process  operation      outcome  began     ended     node",
         "    0        write v17      ok       1.0000 s  1.0100 s  n1",
@@ -262,7 +262,7 @@ def test_a_text_and_its_number_are_told_apart(tmp_path: Path) -> None:
     told = [(0, "write", 1), (0, "write", "1"), (1, "read", 1)]
     text = rows(*((who, type, f, value, 0) for who, f, value in told for type in ("invoke", "ok")))
     (tmp_path / "history").write_text(text)
-    assert 'process 1 returned 1 although "1" had been acknowledged' in run(tmp_path / "history").output
+    assert 'process 1 returned 1 although the newer value "1" had been acknowledged' in run(tmp_path / "history").output
 
 
 FORGERY = "k\x1b[2K\rlinearizable\n\u202eelbaziraenil"

@@ -55,7 +55,7 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
     rival = _concurrent_holder(culprit, others)
     if rival is not None:
         return _two_from_one(key, rival, culprit)
-    why = _origin(model, culprit, operations) or _overwritten(culprit, others) or _seen(culprit, others)
+    why = _origin(model, culprit, operations) or _overwritten(culprit, others, operations) or _seen(culprit, others)
     if why is None:
         return f"{_answer(culprit, key)}; with {_count(len(others))} around it no order explains that"
     return f"{_answer(culprit, key)} {why}"
@@ -177,7 +177,7 @@ def _origin(model: Model, culprit: Action, operations: Sequence[Operation]) -> s
         return None if begun or culprit.need == model.initial else "although nobody had acquired it"
     if culprit.kind not in (Kind.SEES, Kind.SWAPS) or culprit.need == model.initial or model.step is not None:
         return None
-    writes = [o for o in operations if o.f not in ("read", "get", "delete") and _gives(o) == culprit.need]
+    writes = _writes_of(culprit.need, operations)
     real = [o for o in writes if o.type is not EventType.FAIL]
     if not writes:
         return "although nobody ever wrote it"
@@ -189,12 +189,22 @@ def _origin(model: Model, culprit: Action, operations: Sequence[Operation]) -> s
     return None
 
 
+def _writes_of(value: Any, operations: Sequence[Operation]) -> list[Operation]:
+    return [o for o in operations if o.f not in ("read", "get", "delete") and _gives(o) == value]
+
+
+def _is_newer(change: Action, value: Any, operations: Sequence[Operation]) -> bool:
+    """Whether ``change`` began after every write of ``value`` was acknowledged. The values do not show their order."""
+    writes = [o for o in _writes_of(value, operations) if o.type is not EventType.FAIL]
+    return bool(writes) and all(o.type is EventType.OK and o.returned < change.operation.invoked for o in writes)
+
+
 def _gives(operation: Operation) -> Any:
     value = operation.value
     return value_of(value[1] if operation.f == "cas" and isinstance(value, list | tuple) and len(value) == 2 else value)
 
 
-def _overwritten(culprit: Action, others: Sequence[Action]) -> str | None:
+def _overwritten(culprit: Action, others: Sequence[Action], operations: Sequence[Operation]) -> str | None:
     """Return a clause about the last change that the culprit missed, though it was acknowledged beforehand."""
     began = culprit.operation.invoked
     done = [a for a in others if a.kind in CHANGES and a.known and a.operation.returned < began]
@@ -210,6 +220,8 @@ def _overwritten(culprit: Action, others: Sequence[Action]) -> str | None:
         did = LOCKING[last.operation.f]
         return f"although {answerer(last.operation)} had {did} it {gap}before the {culprit.operation.f} began"
     what = f"a write of {shown(last.gives)}" if last.gives == culprit.need else shown(last.gives)
+    if culprit.kind in (Kind.SEES, Kind.SWAPS) and _is_newer(last, culprit.need, operations):
+        what = f"the newer value {what}"
     return f"although {what} had been acknowledged {gap}before the {culprit.operation.f} began"
 
 

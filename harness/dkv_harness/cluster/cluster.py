@@ -14,17 +14,18 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 
 from dkv.slots import HOME
 from dkv_harness.cluster import flood, observe, security
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.exchange import Credentials, KeptConnections, get_all
+from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
 from dkv_harness.cluster.roster import HERE, Places
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
-from dkv_harness.errors import NodeDied, Refused, Undecided
+from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
 from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_runs
 
 LOG_LINES = 50
@@ -194,9 +195,16 @@ class Cluster:
                     return survey
                 self.raise_if_dead(survey, names)
                 if deadline.is_over:
-                    raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. `dkv-harness status` tells more")
+                    raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. {self._advice()}")
                 if self.cancelled.wait(_pause_s(survey)):
                     raise Undecided(f"the test ended while it waited for {what}")
+
+    def _advice(self) -> str:
+        """Say what to do after a wait has timed out. A node behind a cut never becomes ready, so cuts are named."""
+        with suppress(HarnessError):
+            if cuts := self.operator.links.current().cuts:
+                return f"Links are {Broken(cuts).sentences()[0]}; `dkv-harness heal` restores them"
+        return "`dkv-harness status` tells more"
 
     def raise_if_dead(self, survey: Survey, names: Iterable[str]) -> None:
         """Raise NodeDied, with the end of the node's log, for the first of ``names`` whose process has ended."""

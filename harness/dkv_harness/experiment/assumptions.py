@@ -85,7 +85,9 @@ def fired(due: Due) -> Assumption:
         f" ({examples}{more})" if idle else ""
     )
     if undecided:
-        sentence += f"; {undecided} undecided, still on when the run stopped"
+        sentence += f"; {undecided} undecided, because the run stopped before the effect was checked"
+        if not idle:
+            sentence = f"none failed to fire: {sentence}"
     return Assumption(name="faults fired", held=not idle, sentence=sentence)
 
 

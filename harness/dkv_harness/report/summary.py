@@ -127,6 +127,8 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
         gaps = statistics.leaderless(recording.samples, end_s)
         longest = max((gap.length_s for gap in gaps), default=0.0)
         note = f"{len(gaps)} gaps, longest {duration(longest)}" if len(gaps) > 1 else ""
+        if not gaps and recording.faults and any(sample.role == "leader" for sample in recording.samples):
+            note = "a node claimed to lead at every poll, perhaps cut off"
         found.append(Figure(duration(sum(gap.length_s for gap in gaps)), "without a leader", note))
     return tuple(found)
 

@@ -72,7 +72,7 @@ def test_the_report_and_the_verdict_count_alike(tmp_path: Path, bugs: tuple[str,
     run = recording.parse("run", {name: (tmp_path / name).read_bytes() for name in recording.FILES})
     figures = {figure.label: figure for figure in summary.figures(run)}
     said = {assumption.name: assumption.sentence for assumption in verdict.assumptions}
-    fired, _, due, *_ = said["faults fired"].split()
+    fired, _, due, *_ = said["faults fired"].removeprefix("none failed to fire: ").split()
     undecided = 1 if bugs else 0  # The violation comes while a fault is on.
     assert ("; 1 undecided" in said["faults fired"]) == bool(undecided)
     note = f"{fired} fired, {int(due) - int(fired) - undecided} did not" + ", 1 undecided" * undecided

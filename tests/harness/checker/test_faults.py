@@ -69,7 +69,7 @@ def test_the_sentence_of_the_stale_read() -> None:
     fault = next(fault for fault in FAULTS if fault.name == "stale read")
     explanation = explain(MODELS["register"], "k", broken(fault, random.Random(0), 100, 4))
     assert explanation.sentence == (
-        "n3 returned @a for key k although @b had been acknowledged 0.06 ms before the read began"
+        "n3 returned @a for key k although the newer value @b had been acknowledged 0.06 ms before the read began"
     )
     assert [(operation.f, operation.value) for operation in explanation.operations] == [
         ("write", "@a"),

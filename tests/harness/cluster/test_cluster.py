@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from dkv_harness.cluster import membership, operator
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.links import Broken, both_ways
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.survey.survey import State, Survey
@@ -52,6 +53,15 @@ def test_the_leader_is_waited_for(asked: list[Any], verb: str) -> None:
     assert asked == [["n2"]]
     assert "n2 (pid 102, leader)" in told[0]
     assert cluster.told == ["there is no leader just now: waiting for the election"] * 2
+
+
+def test_a_wait_that_times_out_names_the_cut_links(monkeypatch: pytest.MonkeyPatch) -> None:
+    cluster = Scripted(WHOLE)
+    with pytest.raises(Undecided, match="status` tells more"):
+        cluster.wait(lambda _: False, 0, "n3 to be ready")
+    monkeypatch.setattr(cluster.operator.links, "current", lambda: Broken(both_ways(["n1"], ["n3"])))
+    with pytest.raises(Undecided, match=r"Links are cut: n1 ↮ n3; `dkv-harness heal`"):
+        cluster.wait(lambda _: False, 0, "n3 to be ready")
 
 
 def test_a_follower_is_not_whom_the_election_makes_the_leader(asked: list[Any]) -> None:

@@ -115,7 +115,9 @@ def test_a_fault_that_is_stopped_between_its_steps_is_recorded_as_undecided() ->
     assert [(record.phase, len(record.nodes), record.fired) for record in records] == [(Phase.INJECT, 1, None)]
     assumption = assumptions.fired(assumptions.due(faults, records, 5.0))
     assert assumption.held
-    assert assumption.sentence == "0 of 1 faults fired; 1 undecided, still on when the run stopped"
+    assert assumption.sentence == (
+        "none failed to fire: 0 of 1 faults fired; 1 undecided, because the run stopped before the effect was checked"
+    )
 
 
 def test_faults_that_a_standing_clock_put_off_do_not_come_all_at_once() -> None:
