@@ -358,10 +358,12 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
         else:
             excused += row.held
     if overloaded:
-        others = "; only the other rows leave its delay out" if excused else ", and that delay is not left out"
-        yield f"WARNING: the load generator delayed most requests in {', '.join(overloaded)}{others}"
+        others = "; the other rows do not" if excused else ""
+        where = ", ".join(overloaded)
+        yield f"WARNING: the load generator delayed most requests in {where}, whose figures include that delay{others}"
     elif excused:
-        yield f"the load generator itself delayed {counted(excused, 'request')}; the rows leave that delay out"
+        requests = counted(excused, "request")
+        yield f"the load generator itself delayed {requests}; only the table of events omits that delay"
 
 
 def _called(number: int, row: Cost) -> str:

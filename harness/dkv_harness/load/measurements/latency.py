@@ -198,7 +198,7 @@ class Latencies:
         if ages := self._sum(None, Part.OPEN):
             oldest = wording.duration(max(ages) / 1e3)
             lines.append(
-                f"still open: {counted(ages.total(), 'request')}, for up to {oldest}; the latencies contain that"
+                f"still open: {counted(ages.total(), 'request')}, for up to {oldest}; the latencies include these waits"
             )
         return lines
 
