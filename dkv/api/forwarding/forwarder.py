@@ -121,7 +121,12 @@ class Forwarder:
         )
         request = self._request(exchange, node, body, remaining_s)
         send = Send(
-            leader.rest, request, remaining_s, group if is_shared else 0, "log" if is_shared else "", is_long=waits
+            node=leader.rest,
+            request=request,
+            timeout_s=remaining_s,
+            group=group if is_shared else 0,
+            queue="log" if is_shared else "",
+            is_long=waits,
         )
         try:
             async with asyncio.timeout(remaining_s):

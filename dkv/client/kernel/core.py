@@ -307,16 +307,16 @@ class Operation(Generic[T]):
                 late_s = choice.copy_interval_s
                 timeout_s = min(timeout_s, hedging.COPY_TIMEOUT_INTERVALS * late_s) if attempts.open else timeout_s
         send = Send(
-            node,
-            self._request(timeout_s),
-            timeout_s,
-            group if call.queue else 0,
-            call.queue,
-            late_s if may_overlap else _NEVER,
-            choice.connection_age_s_max(now),
-            call.wait_s > 0,
-            nodes.cluster if call.mutation else "",
-            call.wait_s,
+            node=node,
+            request=self._request(timeout_s),
+            timeout_s=timeout_s,
+            group=group if call.queue else 0,
+            queue=call.queue,
+            wake_s=late_s if may_overlap else _NEVER,
+            connection_age_s_max=choice.connection_age_s_max(now),
+            is_long=call.wait_s > 0,
+            cluster=nodes.cluster if call.mutation else "",
+            wait_s=call.wait_s,
         )
         attempt, self._node = Attempt(call, send, now, late_s, nodes.elections), node
         attempts.begin(attempt)
