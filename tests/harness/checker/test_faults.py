@@ -11,7 +11,7 @@ from dkv_harness.checker.minimal import Reduction
 from dkv_harness.checker.models import MODELS
 from dkv_harness.history.records import Validity
 
-from tests.harness.checker.faults import FAULTS, Fault, broken
+from tests.harness.checker.faults import FAULTS, Fault, broken, read, wrote
 from tests.harness.checker.histories import simulated
 
 OPERATIONS_MAX = 8
@@ -63,6 +63,12 @@ def test_leaving_out_invents_no_violation(model: str) -> None:
 def test_there_are_enough() -> None:
     assert len(FAULTS) >= 13
     assert len({fault.name for fault in FAULTS}) == len(FAULTS)
+
+
+def test_of_two_overlapping_writes_neither_is_called_newer() -> None:
+    steps = (wrote("@a", 1, 3), wrote("@b", 2, 4), read("@b", 5, 6), read("@a", 7, 8))
+    history = broken(Fault("overlap", "register", steps, ""), random.Random(0), 100, 4)
+    assert "although @b had been acknowledged" in explain(MODELS["register"], "k", history).sentence
 
 
 def test_the_sentence_of_the_stale_read() -> None:
