@@ -41,6 +41,9 @@ def test_etcd_by_hand(harness: Harness) -> None:
     assert shown["adapted"]
     assert sorted(card["state"] for card in shown["cards"]) == ["paused", "running", "running"]
     assert any(card["applied"] for card in shown["cards"])
+    harness.run("kill", next(card["name"] for card in shown["cards"] if card["state"] == "running"))
+    assert "NO QUORUM" in harness.run("status").out
+    assert "NO QUORUM" in harness.run("top", "--once").out
     assert harness.run("kill", "all").code == 0  # To stop without a majority takes etcd many seconds.
     assert "`isolate` is for dkv, and the cluster in" in harness.run("isolate", "n1").err
     assert "holds a cluster of etcd" in harness.run("up", "--system", "nats").err

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import sys
-from collections.abc import Callable
 
 import click
 
@@ -12,23 +11,15 @@ from dkv.errors import VerbExit
 from dkv.notation import counted
 from dkv_harness import terminal
 from dkv_harness.cli.verb import adapted_cluster_in, cluster_in, verb
-from dkv_harness.cluster import (
-    partitions,
-    rundir,
-)
+from dkv_harness.cluster import partitions, rundir
 from dkv_harness.cluster import view as view_module
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
 from dkv_harness.cluster.view import View
 from dkv_harness.errors import Refused
-from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import serves
 
 LOG_LINES = 100
-
-
-def _ask_status(run_dir: RunDir) -> Callable[[str], NodeStatus | None] | None:
-    return None if (cluster := adapted_cluster_in(run_dir)) is None else cluster.status
 
 
 @verb("status")
@@ -50,7 +41,7 @@ def top(view: View, run_dir: RunDir, once: bool) -> None:
     """Show the cluster live in the terminal, until q or Ctrl-C."""
     from dkv_harness.live import screen
 
-    screen.top(run_dir, view, _ask_status, once=once)
+    screen.top(run_dir, view, adapted_cluster_in, once=once)
 
 
 @verb("ui")
@@ -67,7 +58,7 @@ def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     from dkv_harness.live import server
 
     options = [] if run_dir.path == rundir.find(None).path else ["--dir", str(run_dir.path)]
-    server.ui(run_dir, view, port, options, bind, _ask_status)
+    server.ui(run_dir, view, port, options, bind, adapted_cluster_in)
 
 
 @verb("logs", "leader --follow")

@@ -13,7 +13,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from dkv_harness.cluster import links, security
 from dkv_harness.cluster.control import ask
@@ -22,9 +22,10 @@ from dkv_harness.cluster.roster import NODES_MAX
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
-from dkv_harness.live.poller import AskStatus, Poller
+from dkv_harness.live.poller import Poller
 from dkv_harness.live.polls import Poll
 from dkv_harness.live.timeline import Timeline
+from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import Survey, survey_of
 
 POLL_S = 0.5
@@ -40,8 +41,18 @@ REAP_S = 0.01
 SHOW_S = 1.0
 """The interval between two dashboards if nothing happens."""
 
-Adapted = Callable[[RunDir], AskStatus | None]
-"""A function that takes a run directory and returns an ``AskStatus`` for its cluster, or None if that is dkv."""
+
+class OtherSystem(Protocol):
+    """What the monitor needs of a cluster that runs through an adapter."""
+
+    @property
+    def elects_by_majority(self) -> bool: ...
+
+    def status(self, name: str) -> NodeStatus | None: ...
+
+
+Adapted = Callable[[RunDir], OtherSystem | None]
+"""A function that takes a run directory and returns its cluster, or None if that is dkv."""
 
 
 class Monitor:
@@ -49,6 +60,7 @@ class Monitor:
 
     def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None) -> None:
         self._run_dir, self._adapter = run_dir, adapter
+        self._other: OtherSystem | None = None
         self._pollers: dict[str, Poller] = {}
         self._process_ended = asyncio.Event()
         self._ends: dict[str, float] = {}
@@ -104,7 +116,9 @@ class Monitor:
             if poller is None or poller.pid != node["pid"]:
                 if poller is not None:
                     poller.close()
-                credentials, ask_status = security.credentials(self._run_dir), self._adapter(self._run_dir)
+                credentials = security.credentials(self._run_dir)
+                self._other = self._adapter(self._run_dir)
+                ask_status = self._other.status if self._other else None
                 poller = Poller(node, partial(self._on_process_end, node["name"]), credentials, ask_status)
             kept[node["name"]] = poller
         for poller in self._pollers.values():
@@ -115,10 +129,11 @@ class Monitor:
         now_s, pollers = self._now_s(), {name: self._pollers[name] for name in processes.running}
         answers = {name: poller.answers(now_s) for name, poller in pollers.items()}
         broken = links.understood({name: poller.links for name, poller in pollers.items()})
-        is_adapted = any(poller.ask_status for poller in self._pollers.values())
+        is_adapted = self._other is not None
+        by_majority = self._other is not None and self._other.elects_by_majority
         return Poll(
             now_s,
-            survey_of(processes.members, answers, broken.cuts, is_adapted=is_adapted),
+            survey_of(processes.members, answers, broken.cuts, is_adapted=is_adapted, declares_majority=by_majority),
             facts["pid"],
             meters={name: poller.meters for name, poller in pollers.items() if poller.meters is not None},
             broken=broken,

@@ -67,6 +67,10 @@ class AdaptedCluster(Cluster):
             host = roster.node(name).rest.rpartition(":")[0]
             self._nodes[name] = Node(number, host, its.rest, its.raft, its.fault, home)
 
+    @property
+    def elects_by_majority(self) -> bool:
+        return self._adapter.elects_by_majority
+
     def lacks(self, verb: str) -> str:
         name, abilities, can = self._roster.system, self._adapter.abilities, self.operator.can(verb)
         if verb in ("add", "leave", "remove", "transfer"):
