@@ -504,7 +504,8 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
     def attempt(deal: Deal, path: Path, within_s: float) -> Attempt:
         cluster = replace(setting.cluster, layout=deal.size.layout, tls=deal.tls, tokens=deal.tokens)
         varied = replace(setting, cluster=cluster, backups=deal.backups, within_s=within_s)
-        return _attempt(_dealt(options, deal), path, varied)
+        # Only the first plan follows from the options alone. The others depend on which faults have fired.
+        return _attempt(_dealt(options, deal), path, varied, may_differ=deal.seed != first_seed)
 
     system = options["system"]
     means = _means(system, setting)
@@ -516,20 +517,22 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
         adapter = adapter_for(system, options["workload"] or "register", setting.cluster.node_command, settings)
     offer, scope = offers.for_budget(options, means, adapter)
     seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(BUDGET_SEEDS)
+    dealer = Dealer(offer, seed)
+    first_seed = dealer.next_seed
     spending = budget.Budget(
-        options["budget_s"], Dealer(offer, seed), Coverage(scope), out, attempt, lambda: time.monotonic() - began_s
+        options["budget_s"], dealer, Coverage(scope), out, attempt, lambda: time.monotonic() - began_s
     )
     return seeds.run_all(spending.series(), options["known"], out, as_json=setting.as_json)
 
 
-def _attempt(pair: Pair, path: Path, setting: Setting) -> Attempt:
+def _attempt(pair: Pair, path: Path, setting: Setting, *, may_differ: bool = False) -> Attempt:
     """Do one run of a series, unless ``path`` has its verdict already. So an interrupted command can resume."""
     plan = pair[0]
     command = setting.cluster.node_command
     try:
         adapter = None if plan.system == "dkv" else adapter_for(plan.system, plan.workload, command, plan.settings)
         setting = replace(setting, fingerprint=fingerprint(adapter, command))
-        if (verdict := _kept_verdict(plan, path, setting)) is not None:
+        if (verdict := _kept_verdict(plan, path, setting, may_differ=may_differ)) is not None:
             print(f"{path} was run before: its verdict is kept", file=sys.stderr)
             return Attempt(plan.seed, path, verdict, kept=True)
         shows_progress = not setting.as_json and sys.stderr.isatty()
@@ -545,17 +548,21 @@ def _attempt(pair: Pair, path: Path, setting: Setting) -> Attempt:
     return Attempt(plan.seed, path, verdict)
 
 
-def _kept_verdict(plan: Plan, path: Path, setting: Setting) -> Verdict | None:
-    """Return the verdict in ``path`` if it is of the same programs. Otherwise make room for a new run.
+def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool) -> Verdict | None:
+    """Return the verdict in ``path`` if it is of the same plan and programs. Otherwise make room for a new run.
 
-    A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for another plan.
+    A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for another plan,
+    unless it ``may_differ``.
     """
     if (former := load_manifest(path)) is None:
         return None
-    if _recorded(former) != _recorded(setting) or to_json(load_plan(path)[0]) != to_json(plan):
+    is_same_plan = _recorded(former) == _recorded(setting) and to_json(load_plan(path)[0]) == to_json(plan)
+    if not (is_same_plan or may_differ):
         raise UsageError(f"{path} holds a run with other options: give --out another directory")
     verdict = load_verdict(path)
-    if verdict is not None and former.fingerprint == setting.fingerprint:
+    is_same_system = former.fingerprint == setting.fingerprint
+    # A violation stands until the system changes, whichever plan found it.
+    if verdict is not None and is_same_system and (is_same_plan or verdict.validity is Validity.INVALID):
         return verdict
     if verdict is not None and verdict.validity is Validity.INVALID:
         aside = path.rename(tempfile.mkdtemp(prefix=f"{path.name}-before-", dir=path.parent))

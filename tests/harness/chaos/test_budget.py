@@ -222,3 +222,17 @@ def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine) -> None:
     assert machine.chaos(options).exit_code == 0
     assert "Not run now" not in machine.summary
     assert len([*machine.out.glob("seed-1-before-*/verdict.json")]) == 1
+
+
+def test_a_budget_runs_again_after_a_fix_although_other_faults_fire(machine: Machine) -> None:
+    program = Path("store")
+    program.touch(0o755)
+    options = f"--budget 70s --seed 1 --system {__name__}:Store --node-command ./store"
+    machine.found = lambda run: CRASH if run == 2 else []
+    assert machine.chaos(options).exit_code == 1
+    program.write_text("mended")
+    machine.idle_kind = "kill"
+    assert machine.chaos(options).exit_code == 0
+    assert machine.plans[1].faults != machine.plans[3].faults
+    assert len([*machine.out.glob("seed-1002-before-*/verdict.json")]) == 1
+    assert "holds a run with other options" in machine.chaos(f"{options} --rate 9").output
