@@ -28,7 +28,7 @@ from dkv.notation import counted
 from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.coverage import Coverage, Scope
-from dkv_harness.chaos.fingerprint import fingerprint
+from dkv_harness.chaos.fingerprint import fingerprint, has_same_programs, note_programs
 from dkv_harness.chaos.run import Controller, Progress, Run
 from dkv_harness.chaos.seeds import Attempt
 from dkv_harness.chaos.shrink import Candidate, Outcome, Shrinker
@@ -537,6 +537,8 @@ def _attempt(pair: Pair, path: Path, setting: Setting, *, may_differ: bool = Fal
             return Attempt(plan.seed, path, verdict, kept=True)
         shows_progress = not setting.as_json and sys.stderr.isatty()
         verdict = execute(pair, path, replace(setting, as_json=True, shows_progress=shows_progress))
+        if adapter is not None:
+            note_programs(path)
         reports.write(path)
         if verdict.validity is Validity.VALID:
             # Delete the nodes' data, which would take hundreds of megabytes for each seed.
@@ -560,7 +562,7 @@ def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool)
     if not (is_same_plan or may_differ):
         raise UsageError(f"{path} holds a run with other options: give --out another directory")
     verdict = load_verdict(path)
-    is_same_system = former.fingerprint == setting.fingerprint
+    is_same_system = former.fingerprint == setting.fingerprint and (plan.system == "dkv" or has_same_programs(path))
     # A violation stands until the system changes, whichever plan found it.
     if verdict is not None and is_same_system and (is_same_plan or verdict.validity is Validity.INVALID):
         return verdict

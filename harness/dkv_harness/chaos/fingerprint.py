@@ -6,16 +6,22 @@ A version number cannot tell that, since it stays the same while a bug is being 
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import shutil
 import sys
-from contextlib import suppress
+from collections.abc import Sequence
 from pathlib import Path
 
 import dkv
 from dkv_harness.chaos.origin import relative_names
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.startup import words_of
+from dkv_harness.experiment.files import CLUSTER, MANIFEST
 from dkv_harness.systems.adapter import Adapter
+
+PROGRAMS = "programs.json"
+"""The file of a run that has the digest of each file that the adapter's command lines named."""
 
 
 def fingerprint(adapter: Adapter | None, node_command: str | None) -> str:
@@ -24,13 +30,51 @@ def fingerprint(adapter: Adapter | None, node_command: str | None) -> str:
     Files that a program loads by itself are not seen; an adapter's ``version`` can stand for those.
     """
     words = [*map(str, adapter.program)] if adapter else [*words_of(node_command)] if node_command else []
-    names = [*filter(None, map(shutil.which, words[:1])), *words, *sorted(relative_names("", " ".join(words)))]
+    names = _named_by(words)
     if adapter is None:
         names += sorted(map(str, Path(dkv.__file__).parent.rglob("*.py")))
     else:
         names += [getattr(sys.modules.get(base.__module__), "__file__", None) or "" for base in type(adapter).__mro__]
     digest = hashlib.sha256(f"{dkv.BUILD} {adapter.version() if adapter else ''}".encode())
     for name in filter(os.path.isfile, dict.fromkeys(names)):
-        with suppress(PermissionError), Path(name).open("rb") as file:  # A program may be executable but unreadable.
-            digest.update(hashlib.file_digest(file, "sha256").digest())
+        digest.update(_digest(name))
     return digest.hexdigest()
+
+
+def note_programs(run: Path) -> None:
+    """Write ``PROGRAMS`` for a run that has ended.
+
+    An adapter may name its program only in ``command``, which needs a cluster, so ``fingerprint`` cannot see it.
+    """
+    roster = RunDir(run / CLUSTER).load()
+    lines = [line for node in (roster.nodes if roster else ()) for line in node.commands]
+    digests = {}
+    began_ns = (run / MANIFEST).stat().st_mtime_ns
+    for name in sorted({name for line in lines for name in _named_by(line)}):
+        if not Path(name).resolve().is_relative_to(run.resolve()):
+            has_changed = Path(name).stat().st_mtime_ns > began_ns
+            digests[name] = "changed during the run" if has_changed else _digest(name).hex()
+    (run / PROGRAMS).write_text(json.dumps(digests, indent=1) + "\n")
+
+
+def has_same_programs(run: Path) -> bool:
+    """Whether the files that ``note_programs`` saw are known to be unchanged."""
+    try:
+        noted = json.loads((run / PROGRAMS).read_bytes())
+        return all(_digest(name).hex() == digest for name, digest in noted.items())
+    except (OSError, ValueError):
+        return False
+
+
+def _named_by(words: Sequence[str]) -> list[str]:
+    """Return the files that a command line names."""
+    names = [*filter(None, map(shutil.which, words[:1])), *words, *sorted(relative_names("", " ".join(words)))]
+    return [*filter(os.path.isfile, names)]
+
+
+def _digest(name: str) -> bytes:
+    try:
+        with Path(name).open("rb") as file:
+            return hashlib.file_digest(file, "sha256").digest()
+    except PermissionError:  # A program may be executable but unreadable.
+        return str(Path(name).stat().st_mtime_ns).encode()

@@ -16,6 +16,8 @@ import pytest
 from click.testing import CliRunner, Result
 from dkv_harness.chaos import commands
 from dkv_harness.cli.chaos import chaos
+from dkv_harness.cluster.roster import Node, Roster
+from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.faults.catalog import KINDS
@@ -74,7 +76,8 @@ class Machine:
         verdict = checks.verdict(self.found(len(self.plans)), [slow], {"ok": 9, "elapsed_s": 1, "covered": covered})
         recorded = {name: getattr(setting, name) for name in ("cluster", "network", "backups", "fingerprint")}
         files = RunFiles(path, replace(MANIFEST, **recorded), *pair)
-        files.cluster.mkdir()
+        node = Node("n1", "", "", commands=(("./store", str(files.cluster / "cluster.json")),))
+        RunDir(files.cluster).save(Roster(("store",), (node,), next_number=2, offset=0))
         files.verdict(verdict)
         files.close()
         return verdict
@@ -211,10 +214,11 @@ def test_a_green_series_names_what_the_machine_lacks_and_what_did_not_hold(machi
     assert "| 1 | minimum rate: only 3 a second |" in machine.summary
 
 
-def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine) -> None:
+@pytest.mark.parametrize("named", ["--node-command ./store", ""], ids=["by the user", "only in the command line"])
+def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine, named: str) -> None:
     program = Path("store")
     program.touch(0o755)
-    options = f"--seeds 1 --time 6 --system {__name__}:Store --node-command ./store"
+    options = f"--seeds 1 --time 6 --system {__name__}:Store {named}"
     machine.found = lambda run: CRASH if run == 1 else []
     assert [machine.chaos(options).exit_code for _ in range(2)] == [1, 1]
     assert "Not run now: 1 seed" in machine.summary
@@ -222,6 +226,8 @@ def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine) -> None:
     assert machine.chaos(options).exit_code == 0
     assert "Not run now" not in machine.summary
     assert len([*machine.out.glob("seed-1-before-*/verdict.json")]) == 1
+    assert machine.chaos(options).exit_code == 0
+    assert "Not run now: 1 seed" in machine.summary
 
 
 def test_a_budget_runs_again_after_a_fix_although_other_faults_fire(machine: Machine) -> None:
