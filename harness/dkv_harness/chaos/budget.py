@@ -56,7 +56,12 @@ class Budget:
 
     def series(self) -> Series:
         title = f"a budget of {_minutes(self.budget_s)} with --seed {self.dealer.seed}, a line after each run"
-        return Series(title, self._attempts(), self.coverage, self._place, seed=self.dealer.seed)
+        return Series(
+            title, self._attempts(), self.coverage, self._place, seed=self.dealer.seed, spending=self._spending
+        )
+
+    def _spending(self) -> str:
+        return f"Spent {_minutes(self.spent_s())} of a budget of {_minutes(self.budget_s)}, with --seed {self.dealer.seed}."
 
     def _place(self, rows: Sequence[Row]) -> str:
         whole = _minutes(self.budget_s)
@@ -76,6 +81,8 @@ class Budget:
                 if is_first or has_ample_time:
                     check = Check(name="budget", validity=Validity.UNKNOWN, sentence=why_unjudged)
                     yield replace(attempt, outcome=checks.verdict([check], [], {"ok": 0}))
+                else:
+                    self.coverage.dropped[deal.seed] = why_unjudged
                 return
             self.dealer.report(deal, _fired(attempt))
             yield attempt

@@ -52,11 +52,14 @@ class Scope:
 
 @dataclass
 class Coverage:
-    """What a series has tested so far. ``unjudged`` has a sentence for each run that was begun but does not count."""
+    """What a series has tested so far."""
 
     scope: Scope
     total: Covered = field(default_factory=Covered)
     unjudged: list[str] = field(default_factory=list)
+    """A sentence for each run that was begun but does not count."""
+    dropped: dict[int, str] = field(default_factory=dict)
+    """The seeds that were begun but have no result at all, each with the reason."""
 
     def add(self, verdict: Verdict) -> None:
         """Count a run, unless it is undecided: such a run vouches for nothing."""

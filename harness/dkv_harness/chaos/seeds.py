@@ -56,6 +56,8 @@ class Series:
     """The number of seeds. A budget has none, and ends at its first new violation."""
     seed: int | None = None
     """The seed of a budget."""
+    spending: Callable[[], str] | None = None
+    """Returns a sentence on how much of a budget is spent."""
 
 
 def of_seeds(seeds: Sequence[int], attempt: Callable[[int], Attempt], coverage: Coverage) -> Series:
@@ -86,6 +88,9 @@ def run_all(series: Series, known_file: Path | None, out: Path, *, as_json: bool
             if series.planned is None and rows[-1].result is Result.NEW:
                 break
     except KeyboardInterrupt:
+        summary.is_interrupted = True
+        with results.writing("the summary"):
+            summary.write()  # Also without a row, or the files of an earlier command would pass for this one's.
         if rows and not as_json:
             with results.writing("the totals"):
                 print(summary.text())
@@ -108,6 +113,7 @@ class _Summary:
 
     def __init__(self, series: Series, known: Sequence[Known], out: Path) -> None:
         self.rows: list[Row] = []
+        self.is_interrupted = False
         self._series = series
         self._coverage = series.coverage
         self._known = known
@@ -129,7 +135,7 @@ class _Summary:
         self._out.mkdir(parents=True, exist_ok=True)
         (self._out / ROWS).write_bytes(msgspec.json.Encoder().encode_lines(self.rows))
         (self._out / SUMMARY).write_text(triage.markdown(self.rows, self._totals(), self._coverage), "utf-8")
-        (self._out / JUNIT).write_text(triage.junit(self.rows, self._reports), "utf-8")
+        (self._out / JUNIT).write_text(triage.junit(self.rows, self._reports, self._coverage.dropped), "utf-8")
 
     def last_line(self) -> str:
         row = self.rows[-1]
@@ -164,7 +170,12 @@ class _Summary:
 
     def _totals(self) -> list[str]:
         totals = triage.totals(self.rows, self._series.planned or len(self.rows), self._known)
-        return totals if self._series.seed is None else [*totals, f"The budget had --seed {self._series.seed}."]
+        totals += [f"Seed {seed} was begun too, but has no decision." for seed in self._coverage.dropped]
+        if self._series.spending is not None:
+            totals.append(self._series.spending())
+        if self.is_interrupted:
+            totals.append("The command was interrupted.")
+        return totals
 
 
 def _wrapped(start: str, words: str) -> str:

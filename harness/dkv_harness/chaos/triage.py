@@ -120,6 +120,8 @@ def exit_code(rows: Sequence[Row]) -> int:
 
 def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[str]:
     """Return the sentences that summarise all rows."""
+    if not rows:
+        return ["No run has a result."]
     counts = Counter(row.result for row in rows)
     seeds = counted(planned, "seed") if len(rows) == planned else f"{len(rows)} of {planned} seeds"
     faults = counted(sum(row.faults for row in rows), "fault")
@@ -145,7 +147,7 @@ def markdown(rows: Sequence[Row], sentences: Sequence[str], coverage: Coverage) 
     lines = ["## Chaos", "", *(f"- {sentence}" for sentence in sentences)]
     if shown := [row for result in Result for row in rows if row.result is result is not Result.VALID]:
         lines += ["", "| seed | result | why |", "|---|---|---|"]
-        lines += [f"| {row.seed} | {row.result} | {_escaped(row.sentence)} |" for row in shown]
+        lines += [f"| {row.seed} | {row.result} | {_escaped(_why(row))} |" for row in shown]
     lines += ["", "| covered | how often |", "|---|---|"]
     lines += [f"| {title} | {_escaped(counts)} |" for title, counts in coverage.table()]
     if left_out := coverage.left_out():
@@ -156,23 +158,32 @@ def markdown(rows: Sequence[Row], sentences: Sequence[str], coverage: Coverage) 
     return "\n".join(lines) + "\n"
 
 
+def _why(row: Row) -> str:
+    """Return a row's sentence. In a budget it names the folder too, since the seed's own may hold only a first try."""
+    return f"{row.sentence} (in {row.folder}: {row.varied})" if row.folder else row.sentence
+
+
 def _escaped(text: str) -> str:
     return re.sub(r"([\\|<`*\[])", r"\\\1", clean(" ".join(text.split())))
 
 
-def junit(rows: Sequence[Row], reports: Mapping[int, str]) -> str:
+def junit(rows: Sequence[Row], reports: Mapping[int, str], dropped: Mapping[int, str]) -> str:
     """Render JUnit XML with a test case for each seed.
 
     A known violation is marked as skipped, as pytest reports an expected failure. ``reports`` holds the report.txt of
-    the seeds that were not valid, which a CI system shows with the failure.
+    the seeds that were not valid, which a CI system shows with the failure. The ``dropped`` seeds of ``Coverage`` are
+    skipped too.
     """
     tags = {Result.NEW: "failure", Result.TROUBLE: "error", Result.UNKNOWN: "error", Result.KNOWN: "skipped"}
-    suite = ElementTree.Element("testsuite", name="chaos", tests=str(len(rows)))
+    suite = ElementTree.Element("testsuite", name="chaos", tests=str(len(rows) + len(dropped)))
     for row in rows:
         case = ElementTree.SubElement(suite, "testcase", classname="chaos", name=f"seed {row.seed}")
         if row.result in tags:
             report = "\n".join(map(clean, reports.get(row.seed, "").splitlines()))
-            ElementTree.SubElement(case, tags[row.result], message=clean(row.sentence)).text = report
+            ElementTree.SubElement(case, tags[row.result], message=clean(_why(row))).text = report
+    for seed, why in dropped.items():
+        case = ElementTree.SubElement(suite, "testcase", classname="chaos", name=f"seed {seed}")
+        ElementTree.SubElement(case, "skipped", message=clean(why))
     for name, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
         suite.set(name, str(len(suite.findall(f"testcase/{tag}"))))
     ElementTree.indent(suite)

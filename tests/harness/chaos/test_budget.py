@@ -11,6 +11,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
+from unittest.mock import Mock
+from xml.etree import ElementTree
 
 import pytest
 from click.testing import CliRunner, Result
@@ -197,6 +199,26 @@ def test_a_run_that_is_cut_off_is_named(machine: Machine, budget_s: int, endless
     assert machine.chaos(f"--budget {budget_s} --seed 1").exit_code == code
     assert machine.now_s <= budget_s
     assert "the budget ended before its verdict" in machine.summary
+    assert ("Seed 1002 was begun too, but has no decision." in machine.summary) == (code == 0)
+    cases = ElementTree.parse(machine.out / "junit.xml").findall("testcase")
+    assert len(cases) == endless
+    assert [each.tag for each in cases[-1]] == ["error" if code else "skipped"]
+
+
+def test_a_violation_of_a_second_try_is_reported_with_its_folder(machine: Machine) -> None:
+    machine.found = lambda run: UNDECIDED if run == 1 else CRASH
+    assert machine.chaos("--budget 2m --seed 1").exit_code == 1
+    assert "seed-1001-again" in machine.summary
+    assert "seed-1001-again" in (machine.out / "junit.xml").read_text()
+
+
+def test_an_interrupted_budget_does_not_look_complete(machine: Machine) -> None:
+    machine.found = Mock(side_effect=[[], KeyboardInterrupt, KeyboardInterrupt])
+    assert machine.chaos("--budget 10m --seed 1").exit_code == 130
+    assert "Spent 0:52 of a budget of 10:00, with --seed 1.\n- The command was interrupted." in machine.summary
+    assert machine.chaos("--budget 10m --seed 2").exit_code == 130
+    assert "1 valid" not in machine.summary
+    assert not ElementTree.parse(machine.out / "junit.xml").findall("testcase")
 
 
 def test_a_budget_resumes_under_its_printed_seed(machine: Machine) -> None:
