@@ -7,9 +7,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from dkv_harness.checker import counts, leases, pipelines, watches
+from dkv_harness.experiment.checks import WORK
 from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.fault import Family
-from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.history.records import Check, Validity, Verdict
 
 KEY = "covered"
 """The key of a run's ``Covered`` in its verdict's statistics."""
@@ -17,19 +19,30 @@ NEW_LEADER = "new leader"
 SNAPSHOT = "installed snapshot"
 REPEAT = "repeated write"
 MOVE = "moved slot"
+OWN_CHECKS = {"watch": watches.NAME, "pipeline": pipelines.NAME, "count": counts.NAME, "lock": leases.NAME}
+"""The workloads whose results are not in the history, each with the check that judges them."""
 
 
 class Covered(msgspec.Struct, frozen=True, kw_only=True):
     """Counts by name, of one run or many. A count of 0 means that the thing was tried or looked for in vain."""
 
     workloads: dict[str, int] = {}
-    """The runs in which enough operations succeeded."""
+    """The runs in which enough operations succeeded, and the workload was judged."""
     operations: dict[str, int] = {}
     """The successes in the history."""
     faults: dict[str, int] = {}
     """The faults that fired."""
     states: dict[str, int] = {}
     """How often a rare state was seen. It may have been reached more often."""
+
+
+def tested_workloads(workloads: Collection[str], checks: Collection[Check]) -> dict[str, int]:
+    """Return 1 for each workload that a run with these checks has tested, and 0 for the others.
+
+    A violation decides a run even if other checks are open or were never made, and a known one leaves the series green.
+    """
+    decided = {check.name for check in checks if check.validity is not Validity.UNKNOWN}
+    return {name: int({WORK, OWN_CHECKS.get(name, WORK)} <= decided) for name in workloads}
 
 
 def covered_by(verdict: Verdict) -> Covered:
@@ -65,9 +78,9 @@ class Coverage:
         """Count a run, unless it is undecided: such a run vouches for nothing."""
         if verdict.validity is Validity.UNKNOWN:
             return
-        for part, counts in msgspec.structs.asdict(covered_by(verdict)).items():
+        for part, by_name in msgspec.structs.asdict(covered_by(verdict)).items():
             sums = getattr(self.total, part)
-            for name, count in counts.items():
+            for name, count in by_name.items():
                 sums[name] = sums.get(name, 0) + count
 
     def table(self) -> list[tuple[str, str]]:
@@ -91,8 +104,14 @@ class Coverage:
             for kind in self.scope.kinds
             if not self.total.faults.get(kind)
         }
+        runs = self.total.workloads
         others = (
-            ("workloads", [w for w in self.scope.workloads if not self.total.workloads.get(w)], "in no decided run"),
+            ("workloads", [name for name in self.scope.workloads if name not in runs], "in no decided run"),
+            (
+                "workloads",
+                [name for name, count in runs.items() if not count],
+                "planned, but did too little to be judged",
+            ),
             ("workloads", self.scope.other_workloads, "not selected by the options"),
             ("operations", [f for f, count in self.total.operations.items() if not count], "never succeeded"),
             ("states", [state for state, count in self.total.states.items() if not count], "never seen"),
@@ -115,5 +134,5 @@ def faults_by_reason(reasons: Mapping[str, str]) -> list[str]:
     return sentences
 
 
-def _listed(counts: Mapping[str, int]) -> str:
-    return ", ".join(f"{name} {count:,}" for name, count in sorted(counts.items()) if count) or "none"
+def _listed(by_name: Mapping[str, int]) -> str:
+    return ", ".join(f"{name} {count:,}" for name, count in sorted(by_name.items()) if count) or "none"

@@ -337,11 +337,11 @@ class Run:
             "late": asdict(punctuality) | {"latest_s": round(punctuality.latest_s, 3)},
             "succeeded_per_s": assumptions.per_s(punctuality.succeeded, experiment.elapsed_s),
             "network": self._target.network.name if self._target.network else "",
-            coverage.KEY: msgspec.to_builtins(self._covered(due)),
+            coverage.KEY: msgspec.to_builtins(self._covered(due, own)),
         }
         return experiment.verdict(own, [*self._assumptions, assumptions.fired(due), rate], statistics)
 
-    def _covered(self, due: assumptions.Due) -> coverage.Covered:
+    def _covered(self, due: assumptions.Due, own: Sequence[Check]) -> coverage.Covered:
         experiment = self._experiment
         invariants = experiment.observer.invariants
         states = {}
@@ -359,7 +359,9 @@ class Run:
         fired = Counter[str]()
         for fault, why_not in due:
             fired[fault.kind] += why_not == ""
-        workloads = dict.fromkeys(self._plan.workloads, int(experiment.work.validity is Validity.VALID))
+        workloads = coverage.tested_workloads(self._plan.workloads, [*experiment.checks, experiment.work, *own])
+        if "client" in workloads and self._default_clients is None:
+            workloads["client"] = 0  # Among very few clients, the rough callers have taken its places.
         return coverage.Covered(workloads=workloads, operations=dict(succeeded), faults=dict(fired), states=states)
 
     async def _read_at(self, nodes: Sequence[str]) -> None:

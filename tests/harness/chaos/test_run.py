@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import AsyncMock, patch
 
@@ -16,6 +17,7 @@ from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history import files as histories
 from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.plan.plan import BESIDE
 from dkv_harness.report import recording, summary
 from dkv_harness.system import NotApplied
 
@@ -225,3 +227,17 @@ def test_a_verdict_counts_what_the_run_covered(faults: str, tmp_path: Path) -> N
     assert sum(covered["operations"].values()) == statistics["ok"]
     assert sum(covered["faults"].values()) == len(pair[0].faults)
     assert bool(covered["states"]["new leader"]) == bool(faults)
+
+
+def test_watchers_that_a_violation_left_unjudged_are_not_covered(tmp_path: Path) -> None:
+    plan, operations = planned(2, "kill")
+    plan = msgspec.structs.replace(plan, mix={**plan.mix, BESIDE: ["watch"]})
+    with patch("dkv_harness.chaos.run.Watchers", autospec=True):
+        verdict = executed(
+            tmp_path,
+            (plan, operations),
+            ["lost write"],
+            target=lambda system: replace(system.target(), watch=AsyncMock()),
+        )
+    assert verdict.validity is Validity.INVALID
+    assert verdict.statistics["covered"]["workloads"] == {"register": 1, "watch": 0}
