@@ -24,7 +24,7 @@ from dkv_harness.plan.dealing import Deal, Dealer
 from dkv_harness.terminal import clean
 
 RESERVE_S = 7.0
-"""The part of a budget that no run may use: for the command's own start, ending the last nodes, and the summary."""
+"""The part of a budget that no run may use: for Python's start, ending the last nodes, and the summary."""
 FIRST_OVERHEAD_S = 15.0
 """The time allowed for a run's start and final checks, until a run has shown how long they take here."""
 OVERHEAD_MARGIN = 1.5

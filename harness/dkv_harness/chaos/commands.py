@@ -210,12 +210,12 @@ def _recorded(source: Setting | Manifest) -> dict[str, Any]:
     return {name: getattr(source, name) for name in _RECORDED} | source.cluster.recorded
 
 
-def chaos(*, as_json: bool, **options: Any) -> int:
+def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
     """Run the command and return its exit code. Raises HarnessError if the run itself cannot be done.
 
-    A violation in the system under test is not an error: it is reported by the exit code.
+    A violation in the system under test is not an error: it is reported by the exit code. A budget counts from
+    ``began_s``, a ``time.monotonic()``.
     """
-    began_s = time.monotonic()
     given = options["replay"] or options["shrink"]
     former = load_manifest(given) if given else None
     setting = _setting(options, former, as_json)

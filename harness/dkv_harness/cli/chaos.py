@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+import os
 import re
+import time
 from pathlib import Path
 from typing import Any
 
@@ -49,6 +51,8 @@ LASTING_S_MIN = 0.2
 """The shortest ``--lasting``. No plan has shorter faults."""
 SEEDS_MAX = 100_000
 """The most seeds in one command. More would take weeks."""
+BEGAN = "DKV_HARNESS_BEGAN_S"
+"""The variable that hands the command's start on to the process that replaces it in a new network namespace."""
 
 
 class Number(click.FloatRange):
@@ -256,11 +260,16 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
         options |= {name: None for name in VARIED if context.get_parameter_source(name) is ParameterSource.DEFAULT}
 
     def work(as_json: bool) -> int:
-        from dkv_harness.chaos import (
-            commands,  # Imported late, so that the other subcommands start quickly.
-        )
+        # A budget includes the import below, which takes seconds on a busy machine.
+        began_s = float(os.environ.setdefault(BEGAN, str(time.monotonic())))
+        try:
+            from dkv_harness.chaos import (
+                commands,  # Imported late, so that the other subcommands start quickly.
+            )
 
-        return commands.chaos(as_json=as_json, **options)
+            return commands.chaos(as_json=as_json, began_s=began_s, **options)
+        finally:
+            del os.environ[BEGAN]
 
     ended(work, wants_json(context, output))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shlex
 import sys
 from collections import Counter
@@ -99,7 +100,8 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.setattr(sys, "path", [*sys.path])
     machine = Machine(Path("runs"))
     monkeypatch.setattr(commands, "execute", machine.execute)
-    monkeypatch.setattr(commands, "time", SimpleNamespace(monotonic=lambda: machine.now_s))
+    for module in ("chaos.commands", "cli.chaos"):
+        monkeypatch.setattr(f"dkv_harness.{module}.time", SimpleNamespace(monotonic=lambda: machine.now_s))
     monkeypatch.setattr(commands, "obstacle", lambda: "nft is not installed")
     monkeypatch.setattr(commands.mounts, "obstacle", lambda: "there is no /dev/fuse")
     monkeypatch.setattr(commands.reports, "write", lambda _: None)
@@ -264,3 +266,19 @@ def test_a_budget_runs_again_after_a_fix_although_other_faults_fire(machine: Mac
     assert machine.plans[1].faults != machine.plans[3].faults
     assert len([*machine.out.glob("seed-1002-before-*/verdict.json")]) == 1
     assert "holds a run with other options" in machine.chaos(f"{options} --rate 9").output
+
+
+def test_a_budget_includes_the_time_before_its_namespace(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
+    inherited = {}
+
+    def enter_namespace(_: list[str]) -> None:
+        inherited.update(os.environ)
+        machine.now_s += 10
+        raise SystemExit
+
+    monkeypatch.setattr(commands, "is_inside", lambda: False)
+    monkeypatch.setattr(commands, "enter_namespace", enter_namespace)
+    machine.chaos("--budget 1m --network kernel")
+    machine.overhead_s = lambda _: 1e6
+    CliRunner().invoke(chaos, ["--budget", "1m"], env=inherited)
+    assert 50 < machine.now_s <= 60
