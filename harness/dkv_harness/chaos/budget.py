@@ -61,7 +61,8 @@ class Budget:
         )
 
     def _spending(self) -> str:
-        return f"Spent {_minutes(self.spent_s())} of a budget of {_minutes(self.budget_s)}, with --seed {self.dealer.seed}."
+        spent = _minutes(self.spent_s())
+        return f"Spent {spent} of a budget of {_minutes(self.budget_s)}, with --seed {self.dealer.seed}."
 
     def _place(self, rows: Sequence[Row]) -> str:
         whole = _minutes(self.budget_s)

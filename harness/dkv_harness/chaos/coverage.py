@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from dkv_harness.checker import counts, leases, pipelines, watches
+from dkv_harness.checker import counts, pipelines, watches
 from dkv_harness.experiment.checks import WORK
 from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.fault import Family
@@ -19,7 +19,7 @@ NEW_LEADER = "new leader"
 SNAPSHOT = "installed snapshot"
 REPEAT = "repeated write"
 MOVE = "moved slot"
-OWN_CHECKS = {"watch": watches.NAME, "pipeline": pipelines.NAME, "count": counts.NAME, "lock": leases.NAME}
+OWN_CHECKS = {"watch": watches.NAME, "pipeline": pipelines.NAME, "count": counts.NAME}
 """The workloads whose results are not in the history, each with the check that judges them."""
 
 
@@ -110,7 +110,7 @@ class Coverage:
             (
                 "workloads",
                 [name for name, count in runs.items() if not count],
-                "planned, but did too little to be judged",
+                "stopped early, or too little succeeded",
             ),
             ("workloads", self.scope.other_workloads, "not selected by the options"),
             ("operations", [f for f, count in self.total.operations.items() if not count], "never succeeded"),

@@ -52,7 +52,7 @@ def note_programs(run: Path) -> None:
     began_ns = (run / MANIFEST).stat().st_mtime_ns
     for name in sorted({name for line in lines for name in _named_by(line)}):
         if not Path(name).resolve().is_relative_to(run.resolve()):
-            has_changed = Path(name).stat().st_mtime_ns > began_ns
+            has_changed = Path(name).stat().st_ctime_ns > began_ns
             digests[name] = "changed during the run" if has_changed else _digest(name).hex()
     (run / PROGRAMS).write_text(json.dumps(digests, indent=1) + "\n")
 
