@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 import msgspec
-from dkv_harness.chaos.commands import Setting, execute
+from dkv_harness.chaos.execution import Setting, execute
 from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.experiment.target import Target

@@ -1,24 +1,19 @@
 """Implements ``dkv-harness chaos``: one run, many seeds, a budget, a replay, or the shrinking of a failed run.
 
-Progress is shown as a few lines that update in place on a terminal, and as an occasional line elsewhere.
+It turns the options into plans and a ``Setting``, and ``execution`` runs those.
 """
 
 from __future__ import annotations
 
 import json
-import logging
 import math
 import random
-import re
 import shlex
-import shutil
 import sys
-import tempfile
 import time
-from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import ExitStack, chdir, contextmanager
-from dataclasses import dataclass, fields, replace
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, chdir
+from dataclasses import fields, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -28,186 +23,45 @@ from dkv.notation import counted
 from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.coverage import Coverage, Scope
-from dkv_harness.chaos.fingerprint import fingerprint, has_same_programs, note_programs
-from dkv_harness.chaos.run import Controller, Progress, Run
+from dkv_harness.chaos.execution import REFUSED_SETTING, Setting, Trials, execute, recorded, run_or_keep
 from dkv_harness.chaos.seeds import Attempt
-from dkv_harness.chaos.shrink import Candidate, Outcome, Shrinker
-from dkv_harness.checker.promises.ladder import Promise
+from dkv_harness.chaos.shrink import Candidate, Shrinker
 from dkv_harness.cluster import flood
 from dkv_harness.cluster.process import module_command
-from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.spec import OF_DKV, ClusterSpec
 from dkv_harness.disk import mounts
-from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided, UsageError
+from dkv_harness.errors import NodeDied, Refused, UsageError
 from dkv_harness.exits import VERDICTS
-from dkv_harness.experiment.command import STYLE, present, run_to_end
+from dkv_harness.experiment.command import present
 from dkv_harness.experiment.files import (
-    CLUSTER,
     Manifest,
-    RunFiles,
     load_manifest,
     load_plan,
     load_verdict,
 )
 from dkv_harness.experiment.means import Means, means_of
-from dkv_harness.experiment.online_checker import SubprocessChecker
 from dkv_harness.experiment.target import (
-    Target,
     adapter_for,
     is_plain,
     lacking,
-    promise_for,
-    set_up,
 )
-from dkv_harness.faults.catalog import EVERYTHING, KINDS, needs_disks
-from dkv_harness.history.records import Validity, Verdict
+from dkv_harness.faults.catalog import EVERYTHING
+from dkv_harness.history.records import Validity
 from dkv_harness.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
 from dkv_harness.masking import MASK
 from dkv_harness.plan.dealing import Deal, Dealer, Size
 from dkv_harness.plan.drawing import draw
 from dkv_harness.plan.operations import clients_for
-from dkv_harness.plan.plan import Pair, Plan, to_json
-from dkv_harness.report import files as reports
+from dkv_harness.plan.plan import Pair, Plan
 from dkv_harness.system import Ability
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.terminal import clean
 
-LINE_EVERY_S = 5.0
-"""The interval between progress lines when stderr is not a terminal; frequent enough for a CI log."""
-
-Watch = Callable[[Progress], None]
-
-
-def opening(plan: Plan, path: Path) -> str:
-    """Return the line that announces a run: what it will do, and its directory.
-
-    It is printed before the nodes start, so that the directory is known however the run ends.
-    """
-    families = Counter(KINDS[fault.kind].family for fault in plan.faults)
-    faults = ", ".join(f"{count} {family}" for family, count in sorted(families.items())) or "none"
-    return (
-        f"seed {plan.seed}: {counted(plan.nodes, 'node')}, {counted(plan.clients, 'client')}, "
-        f"{plan.operations.count} operations in {plan.duration_s:g} s; faults: {faults}; everything goes to {path}"
-    )
-
-
-def line(progress: Progress) -> str:
-    """Format the progress as one line."""
-    counts = progress.counts
-    done = counts["ok"] + counts["fail"]
-    rate = done / progress.elapsed_s if progress.elapsed_s > 0 else 0.0
-    faults = ", ".join(progress.faults) or "none"
-    return (
-        f"{progress.elapsed_s:5.1f}/{progress.duration_s:g} s  {clean(progress.phase)}  {rate:.0f} op/s"
-        f"  ok {counts['ok']} fail {counts['fail']} info {counts['info']}  faults: {faults}"
-        f"  leader {progress.leader or '–'} term {progress.term}  {_judged(progress)}"
-    )
-
-
-def _judged(progress: Progress) -> str:
-    behind = progress.recorded - progress.judged
-    return f"so far {progress.validity} ({behind} events to judge)" + (
-        f": {clean(progress.violation)}" if progress.violation else ""
-    )
-
-
-@contextmanager
-def watching(*, as_json: bool) -> Iterator[Watch]:
-    """Yield a function that shows the progress on stderr. With ``as_json`` it shows nothing.
-
-    Meanwhile dkv's clients do not warn of outages, which the run itself causes and records.
-    """
-    logger = logging.getLogger("dkv.client")
-    was_disabled, logger.disabled = logger.disabled, True
-    try:
-        if as_json:
-            yield lambda _: None
-        elif sys.stderr.isatty():
-            from rich.console import Console
-            from rich.live import Live
-
-            with Live(console=Console(stderr=True), transient=True, auto_refresh=False) as live:
-                yield lambda progress: live.update(_lines(progress), refresh=True)
-        else:
-            yield _Sparse()
-    finally:
-        logger.disabled = was_disabled
-
-
-class _Sparse:
-    """Prints a progress line whenever the phase changes, and every ``LINE_EVERY_S``."""
-
-    def __init__(self) -> None:
-        self._phase, self._due_s = "", 0.0
-
-    def __call__(self, progress: Progress) -> None:
-        now = time.monotonic()
-        if progress.phase != self._phase or now >= self._due_s:
-            self._phase, self._due_s = progress.phase, now + LINE_EVERY_S
-            print(line(progress), file=sys.stderr, flush=True)
-
-
-def _lines(progress: Progress) -> Any:
-    from rich.table import Table
-    from rich.text import Text
-
-    counts = progress.counts
-    done = counts["ok"] + counts["fail"]
-    rate = done / progress.elapsed_s if progress.elapsed_s > 0 else 0.0
-    table = Table.grid(padding=(0, 2))
-    table.add_column(style="dim", no_wrap=True)
-    table.add_column()
-    phase, _, awaited = progress.phase.partition(": ")
-    table.add_row(phase, Text(clean(awaited) or f"{progress.elapsed_s:.1f} of {progress.duration_s:g} s"))
-    table.add_row("clients", f"{rate:.0f} op/s · ok {counts['ok']} · fail {counts['fail']} · info {counts['info']}")
-    table.add_row("cluster", f"leader {progress.leader or '–'} · term {progress.term}")
-    table.add_row("faults", " · ".join(progress.faults) or "none just now")
-    table.add_row("verdict", Text(_judged(progress), style=STYLE[progress.validity]))
-    return table
-
-
 NODES = 5
-REFUSED_SETTING = "--setting names something that the nodes refuse"
-REFUSAL = re.compile(r"not defined|unknown|unrecognized|invalid|^>>> ", re.IGNORECASE)
-"""Matches the log line in which etcd, NATS, PostgreSQL or Redis refuses a setting."""
-REFUSAL_LINES = 500
-"""How many of a log's last lines are searched for a refusal. A program may print its whole help after that line."""
 SEEDS = 2**31
 BUDGET_SEEDS = 10**6
 """A budget draws a shorter seed, because the seeds of its runs have three more digits."""
-
-
-@dataclass(frozen=True)
-class Setting:
-    """The options that all runs of one command share, under the names of the command's parameters."""
-
-    kernel: KernelNetwork | None
-    network: str
-    as_json: bool
-    cluster: ClusterSpec
-    """The cluster, except for its system and size, which each plan gives."""
-    keep_going: bool = False
-    hold: bool = False
-    promise: str | None = None
-    backups: int = 0
-    flood: str | None = None
-    within_s: float = math.inf
-    """The time after which a run is given up with TimeoutError."""
-    fingerprint: str = ""
-    shows_progress: bool = False
-    """Whether a run shows its progress in spite of ``as_json``, by which a series silences its runs."""
-
-
-_RECORDED = {each.name for each in fields(Setting)} & {each.name for each in fields(Manifest)} - {
-    "cluster",
-    "fingerprint",
-}
-
-
-def _recorded(source: Setting | Manifest) -> dict[str, Any]:
-    """Return the options that both ``Setting`` and ``Manifest`` have. With the plan, they say how to repeat a run."""
-    return {name: getattr(source, name) for name in _RECORDED} | source.cluster.recorded
 
 
 def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
@@ -277,24 +131,6 @@ def _warn_of_unchecked(system: str, settings: Sequence[str]) -> None:
         print(f"WARNING: {system} has no setting_names(), so a misspelt --setting may go unnoticed", file=sys.stderr)
 
 
-@contextmanager
-def _blaming_settings(cluster: Path, settings: Collection[str]) -> Iterator[None]:
-    """Turn NodeDied into UsageError if the node's log shows that it refused one of ``settings``."""
-    try:
-        yield
-    except NodeDied as death:
-        if line := _refusal(RunDir(cluster).log_tail(death.name, REFUSAL_LINES), settings):
-            raise UsageError(f"{REFUSED_SETTING}: {line}") from death
-        raise
-
-
-def _refusal(log: Sequence[str], settings: Collection[str]) -> str:
-    """Return the log line that refuses one of the settings, or ""."""
-    spellings = {spelling for name in settings for spelling in (name, name.replace("_", "-"))}
-    refusals = (line for line in log if REFUSAL.search(line))
-    return next((line for line in refusals if spellings.intersection(re.findall(r"\w[\w-]*", line))), "")
-
-
 def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) -> Setting:
     """Build the ``Setting`` from the options. When a run is repeated, its manifest ``former`` supplies the defaults.
 
@@ -309,7 +145,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         flood.parse(options["flood"])
     if former and MASK in (former.cluster.node_command or "") and not options["node_command"]:
         raise UsageError("the run has not kept the secret of its command: give --node-command once more")
-    chosen = _recorded(former) if former else {}
+    chosen = recorded(former) if former else {}
     chosen |= {name: value for name, value in options.items() if value and name not in ("system", "nodes")}
     chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse"))) or math.inf
     usual_backups = former.backups if former else backups_for(options["duration_s"] or 0) if system == "dkv" else 0
@@ -434,65 +270,11 @@ def _settings(typed: Sequence[str], system: str) -> dict[str, int | str]:
     return settings
 
 
-def execute(
-    pair: Pair, out: Path, setting: Setting, make_controller: Callable[[Target], Controller] | None = None
-) -> Verdict:
-    """Run one plan, record it in ``out`` and return its verdict. ``pair`` is the plan and its operations.
-
-    ``make_controller``, if given, makes the ``Controller`` that paces the run.
-    """
-    plan = pair[0]
-    spec, is_dkv = replace(setting.cluster, system=plan.system, nodes=plan.nodes), plan.system == "dkv"
-    adapter = None if is_dkv else adapter_for(plan.system, plan.workload, spec.node_command, plan.settings)
-    promise = promise_for(plan.workload, adapter, setting.promise)
-    if spec.fuse or (not is_dkv and needs_disks({fault.kind for fault in plan.faults})):
-        mounts.require()  # Fail before the run's directory is created.
-    target, files = set_up(
-        spec,
-        pair,
-        out,
-        kernel=setting.kernel,
-        fingerprint=setting.fingerprint,
-        versions={"system": adapter.version()} if adapter else {},
-        started_in=str(Path.cwd()) if origin.relative_names(plan.system, spec.node_command) else None,
-        **{name: getattr(setting, name) for name in _RECORDED},
-    )
-    target, setting = replace(target, promise=promise), replace(setting, promise=promise)
-    if not setting.as_json:
-        print(opening(plan, out), file=sys.stderr, flush=True)
-    is_silent = setting.as_json and not setting.shows_progress
-    with watching(as_json=is_silent) as watch, _blaming_settings(files.cluster, () if is_dkv else plan.settings):
-        return _run(target, pair, files, watch, setting, make_controller(target) if make_controller else None)
-
-
-def _run(
-    target: Target, pair: Pair, files: RunFiles, watch: Watch, setting: Setting, controller: Controller | None = None
-) -> Verdict:
-    async def body() -> Verdict:
-        if setting.kernel is not None:
-            await setting.kernel.heal()  # A run that stopped at a violation leaves its links cut.
-        run = Run(
-            target,
-            *pair,
-            files,
-            SubprocessChecker(setting.promise or Promise.LINEARIZABLE),
-            watch,
-            keep_going=setting.keep_going,
-            hold=setting.hold,
-            backups=setting.backups,
-            flood=setting.flood,
-            controller=controller,
-        )
-        return await run.run(setting.within_s)
-
-    return run_to_end(body())
-
-
 def _many(options: dict[str, Any], out: Path, setting: Setting) -> int:
     """Do one run per seed."""
 
     def attempt(seed: int) -> Attempt:
-        return _attempt(_drawn({**options, "seed": seed}, setting), out / f"seed-{seed}", setting)
+        return run_or_keep(_drawn({**options, "seed": seed}, setting), out / f"seed-{seed}", setting)
 
     series = seeds.of_seeds(options["seeds"], attempt, Coverage(_scope(options, setting)))
     return seeds.run_all(series, options["known"], out, as_json=setting.as_json)
@@ -505,7 +287,7 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
         cluster = replace(setting.cluster, layout=deal.size.layout, tls=deal.tls, tokens=deal.tokens)
         varied = replace(setting, cluster=cluster, backups=deal.backups, within_s=within_s)
         # Only the first plan follows from the options alone. The others depend on which faults have fired.
-        return _attempt(_dealt(options, deal), path, varied, may_differ=deal.seed != first_seed)
+        return run_or_keep(_dealt(options, deal), path, varied, may_differ=deal.seed != first_seed)
 
     system = options["system"]
     means = _means(system, setting)
@@ -525,55 +307,6 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
     return seeds.run_all(spending.series(), options["known"], out, as_json=setting.as_json)
 
 
-def _attempt(pair: Pair, path: Path, setting: Setting, *, may_differ: bool = False) -> Attempt:
-    """Do one run of a series, unless ``path`` has its verdict already. So an interrupted command can resume."""
-    plan = pair[0]
-    command = setting.cluster.node_command
-    try:
-        adapter = None if plan.system == "dkv" else adapter_for(plan.system, plan.workload, command, plan.settings)
-        setting = replace(setting, fingerprint=fingerprint(adapter, command))
-        if (verdict := _kept_verdict(plan, path, setting, may_differ=may_differ)) is not None:
-            print(f"{path} was run before: its verdict is kept", file=sys.stderr)
-            return Attempt(plan.seed, path, verdict, kept=True)
-        shows_progress = not setting.as_json and sys.stderr.isatty()
-        verdict = execute(pair, path, replace(setting, as_json=True, shows_progress=shows_progress))
-        if adapter is not None:
-            note_programs(path)
-        reports.write(path)
-        if verdict.validity is Validity.VALID:
-            # Delete the nodes' data, which would take hundreds of megabytes for each seed.
-            shutil.rmtree(path / CLUSTER)
-    except UsageError:
-        raise
-    except (HarnessError, OSError) as error:
-        return Attempt(plan.seed, path, error)
-    return Attempt(plan.seed, path, verdict)
-
-
-def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool) -> Verdict | None:
-    """Return the verdict in ``path`` if it is of the same plan and programs. Otherwise make room for a new run.
-
-    A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for another plan,
-    unless it ``may_differ``.
-    """
-    if (former := load_manifest(path)) is None:
-        return None
-    is_same_plan = _recorded(former) == _recorded(setting) and to_json(load_plan(path)[0]) == to_json(plan)
-    if not (is_same_plan or may_differ):
-        raise UsageError(f"{path} holds a run with other options: give --out another directory")
-    verdict = load_verdict(path)
-    is_same_system = former.fingerprint == setting.fingerprint and (plan.system == "dkv" or has_same_programs(path))
-    # A violation stands until the system changes, whichever plan found it.
-    if verdict is not None and is_same_system and (is_same_plan or verdict.validity is Validity.INVALID):
-        return verdict
-    if verdict is not None and verdict.validity is Validity.INVALID:
-        aside = path.rename(tempfile.mkdtemp(prefix=f"{path.name}-before-", dir=path.parent))
-        print(f"{path} failed with another version of the system, and is kept as {aside}", file=sys.stderr)
-    else:
-        shutil.rmtree(path)
-    return None
-
-
 def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
     """Shrink a failed run's plan, with the trials under ``out``, and return the exit code.
 
@@ -587,7 +320,7 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
     if (smallest := out / "smallest").exists():
         raise UsageError(f"{out} holds a shrunk plan already: give --out another directory")
     say = _sayer(setting.as_json)
-    trials = _Trials(out, replace(setting, as_json=True, keep_going=False, hold=False), names, say)
+    trials = Trials(out, replace(setting, as_json=True, keep_going=False, hold=False), names, say)
     shrinker = Shrinker(trials.run, options["reruns"], say, options["shrink_s"])
     pair = _load_earlier_plan(original, setting)
     say(
@@ -619,50 +352,6 @@ def _shrunk(before: Plan, shrinker: Shrinker, best: Candidate) -> str:
         f"faults {len(before.faults)} → {len(after.faults)}, seconds {before.duration_s:g} → {after.duration_s:g}, "
         f"clients {before.clients} → {after.clients}; {best.tally}; {whole}{runs}"
     )
-
-
-class _Trials:
-    """Runs the shrinker's candidate plans. It keeps the records and logs of failed runs, and deletes all other runs.
-
-    A run has failed if it violates one of the checks in ``names``, or any check if ``names`` is empty.
-    """
-
-    def __init__(self, out: Path, setting: Setting, names: set[str], say: Callable[[str], None]) -> None:
-        self._out, self._setting, self._names, self._say = out, setting, names, say
-        self._count = 0
-        self._failed: list[Path] = []
-
-    def run(self, pair: Pair, within_s: float) -> Outcome | None:
-        self._count += 1
-        path = self._out / f"trial-{self._count}"
-        try:
-            verdict = execute(pair, path, replace(self._setting, within_s=within_s))
-        except TimeoutError:
-            shutil.rmtree(path, ignore_errors=True)
-            return None
-        except (Refused, Undecided) as error:
-            # A cluster that did not start says nothing about the plan, so the search goes on.
-            self._say(f"a run could not be done, and counts as one that did not fail: {error}")
-            shutil.rmtree(path, ignore_errors=True)
-            return Outcome(False)
-        failed = {check.name for check in verdict.checks if check.validity is Validity.INVALID}
-        if not (failed & self._names if self._names else failed):
-            shutil.rmtree(path)
-            return Outcome(False)
-        self._failed.append(path)
-        for data in (path / CLUSTER).glob("nodes/*/data"):
-            shutil.rmtree(data, ignore_errors=True)
-        return Outcome(True, float(verdict.statistics.get("violation_seen_s", pair[0].duration_s)), path)
-
-    def keep_only(self, outcome: Outcome, path: Path) -> None:
-        """Move the run of ``outcome`` to ``path``, write its reports, and delete the other runs."""
-        assert outcome.run in self._failed, "the run to keep did not fail, so its directory is gone"
-        for run in self._failed:
-            if run == outcome.run:
-                run.rename(path)
-            else:
-                shutil.rmtree(run)
-        reports.write(path)
 
 
 def _sayer(as_json: bool) -> Callable[[str], None]:

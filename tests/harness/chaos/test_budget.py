@@ -17,7 +17,7 @@ from xml.etree import ElementTree
 
 import pytest
 from click.testing import CliRunner, Result
-from dkv_harness.chaos import commands
+from dkv_harness.chaos import commands, execution
 from dkv_harness.cli.chaos import chaos
 from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -60,12 +60,12 @@ class Machine:
     idle_kind: str = ""
     now_s: float = 0.0
     plans: list[Plan] = field(default_factory=list)
-    settings: list[commands.Setting] = field(default_factory=list)
+    settings: list[execution.Setting] = field(default_factory=list)
 
     def chaos(self, options: str) -> Result:
         return CliRunner().invoke(chaos, [*shlex.split(options), "--out", str(self.out)])
 
-    def execute(self, pair: Pair, path: Path, setting: commands.Setting) -> Verdict:
+    def execute(self, pair: Pair, path: Path, setting: execution.Setting) -> Verdict:
         plan = pair[0]
         self.plans.append(plan)
         self.settings.append(setting)
@@ -99,15 +99,15 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", [*sys.path])
     machine = Machine(Path("runs"))
-    monkeypatch.setattr(commands, "execute", machine.execute)
+    monkeypatch.setattr(execution, "execute", machine.execute)
     for module in ("chaos.commands", "cli.chaos"):
         monkeypatch.setattr(f"dkv_harness.{module}.time", SimpleNamespace(monotonic=lambda: machine.now_s))
     monkeypatch.setattr(commands, "obstacle", lambda: "nft is not installed")
     monkeypatch.setattr(commands.mounts, "obstacle", lambda: "there is no /dev/fuse")
-    monkeypatch.setattr(commands.reports, "write", lambda _: None)
+    monkeypatch.setattr(execution.reports, "write", lambda _: None)
     # The remaining two only save time.
     monkeypatch.setattr(operations, "operations", lambda *_: [])
-    monkeypatch.setattr(commands, "fingerprint", partial(_of_adapters_only, commands.fingerprint))
+    monkeypatch.setattr(execution, "fingerprint", partial(_of_adapters_only, execution.fingerprint))
     return machine
 
 

@@ -8,7 +8,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from dkv_harness.chaos import commands
+from dkv_harness.chaos import commands, execution, progress
 from dkv_harness.chaos.run import Progress
 from dkv_harness.cli.chaos import chaos
 from dkv_harness.cluster.spec import ClusterSpec
@@ -35,26 +35,26 @@ PROGRESS = Progress(
 
 
 def test_the_first_line_tells_the_seed_and_the_place() -> None:
-    told = commands.opening(planned(2, "pause-blink")[0], Path("runs/x"))
+    told = progress.opening(planned(2, "pause-blink")[0], Path("runs/x"))
     assert "seed 2: 5 nodes, 6 clients, 960 operations in 12 s; faults: " in told
     assert told.endswith(" pause; everything goes to runs/x")
 
 
 def test_a_line_tells_everything() -> None:
-    told = commands.line(PROGRESS)
+    told = progress.line(PROGRESS)
     for word in ("10.0/60 s", "100 op/s", "ok 900", "kill n2, delay n1,n3", "leader n4 term 7", "valid (20 events"):
         assert word in told
 
 
 def test_where_no_terminal_is_lines_come_when_the_phase_changes(capsys: pytest.CaptureFixture[str]) -> None:
-    with commands.watching(as_json=False) as watch:
+    with progress.watching(as_json=False) as watch:
         for _ in range(10):
             watch(PROGRESS)
     assert len(capsys.readouterr().err.splitlines()) == 1
 
 
 def test_nothing_disturbs_a_program(capsys: pytest.CaptureFixture[str]) -> None:
-    with commands.watching(as_json=True) as watch:
+    with progress.watching(as_json=True) as watch:
         watch(PROGRESS)
     captured = capsys.readouterr()
     assert (captured.out, captured.err) == ("", "")
@@ -62,7 +62,7 @@ def test_nothing_disturbs_a_program(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.parametrize("as_json", [False, True])
 def test_clients_do_not_warn_of_the_outages_that_a_run_causes(as_json, caplog):
-    with commands.watching(as_json=as_json):
+    with progress.watching(as_json=as_json):
         log_warning("during")
     log_warning("after")
     assert caplog.messages == ["after"]
@@ -104,9 +104,9 @@ def test_a_run_begins_without_the_cuts_of_the_one_before(monkeypatch: pytest.Mon
             told.append("ran")
             return "a verdict"
 
-    monkeypatch.setattr(commands, "Run", Run)
-    setting = commands.Setting(kernel=Kernel(), network="kernel", as_json=True, cluster=ClusterSpec())
-    assert commands._run(None, (None, None), None, None, setting) == "a verdict"
+    monkeypatch.setattr(execution, "Run", Run)
+    setting = execution.Setting(kernel=Kernel(), network="kernel", as_json=True, cluster=ClusterSpec())
+    assert execution._run(None, (None, None), None, None, setting) == "a verdict"
     assert told == ["healed", "ran"]
 
 
@@ -120,7 +120,7 @@ def test_a_repeated_run_keeps_its_options_unless_they_are_typed(
     (tmp_path / "manifest.json").write_text(json.dumps(flat))
     former = load_manifest(tmp_path)
     same = commands._setting(chaos.make_context("chaos", []).params, former, False)
-    assert commands._recorded(same) == kept
+    assert execution.recorded(same) == kept
     typed = chaos.make_context("chaos", ["--flood=scans", "--backups=0", "--writeback=never", "--hold"]).params
     assert commands._setting(typed, former, False) == replace(
         same, flood="scans", backups=0, cluster=replace(same.cluster, writeback_s=math.inf), hold=True

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 import pytest
 from dkv_harness import exits
-from dkv_harness.chaos import commands
+from dkv_harness.chaos import commands, execution
 from dkv_harness.clients.adapted_client import AdaptedClient, status_of, why_silent
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment import checks
@@ -196,8 +196,8 @@ def test_a_misspelt_setting_is_refused(system: str, right: str, wrong: str, monk
 
 def test_a_node_that_refuses_a_setting_is_quoted() -> None:
     log = ["name is n1", "flag provided but not defined: -snapshot-cont", "Usage:"]
-    assert commands._refusal(log, ["name", "snapshot_cont"]) == log[1]
-    assert commands._refusal(log, ["name", "snapshot"]) == ""
+    assert execution._refusal(log, ["name", "snapshot_cont"]) == log[1]
+    assert execution._refusal(log, ["name", "snapshot"]) == ""
 
 
 def test_settings_that_nobody_checks_bring_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
