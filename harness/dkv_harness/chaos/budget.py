@@ -13,7 +13,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from statistics import median
 
-from dkv_harness.chaos.coverage import Coverage, covered_by
+from dkv_harness.chaos.coverage import OWN_CHECKS, Coverage, covered_by
 from dkv_harness.chaos.seeds import Attempt, Series
 from dkv_harness.chaos.triage import Row
 from dkv_harness.errors import Undecided, UsageError
@@ -98,7 +98,8 @@ class Budget:
             return first, ""
         if self._left_s() > deal.duration_s:
             print(f"seed {deal.seed} is undecided, and is tried once more: {clean(doubt)}", file=sys.stderr)
-            second = self._timed(self.dealer.slower(deal), path.with_name(f"{path.name}-again"))
+            slower = self.dealer.slower(deal, _workloads_in_doubt(first))
+            second = self._timed(slower, path.with_name(f"{path.name}-again"))
             if not self._was_cut_off(second):
                 self.coverage.unjudged.append(f"the first try of seed {deal.seed}, which was undecided: {doubt}")
                 return second, ""
@@ -129,6 +130,15 @@ def _doubt(attempt: Attempt) -> str:
         check = next(check for check in attempt.outcome.checks if check.validity is Validity.UNKNOWN)
         return f"{check.name}: {check.sentence}"
     return str(attempt.outcome) if isinstance(attempt.outcome, Undecided) else ""
+
+
+def _workloads_in_doubt(attempt: Attempt) -> list[str]:
+    """Return the workloads whose own checks are undecided, unless too little succeeded in the whole run."""
+    made = attempt.outcome.checks if isinstance(attempt.outcome, Verdict) else ()
+    undecided = {check.name for check in made if check.validity is Validity.UNKNOWN}
+    if checks.WORK in undecided:
+        return []
+    return [workload for workload, check in OWN_CHECKS.items() if check in undecided]
 
 
 def _fired(attempt: Attempt) -> list[str]:

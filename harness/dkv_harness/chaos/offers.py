@@ -96,7 +96,8 @@ def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None
 
 
 def _sizes(options: Mapping[str, Any], adapter: type[Adapter] | None) -> list[Size]:
-    counts = [options["nodes"]] if options["nodes"] else NODES
+    fitting = [count for count in NODES if count >= (options["replicas"] or 0)] or [max(NODES)]
+    counts = [options["nodes"]] if options["nodes"] else fitting
     if adapter is not None:
         registry.check_count(options["system"], adapter, options["nodes"] or 1)
         return [

@@ -194,13 +194,17 @@ class Dealer:
             tokens=fixed.tokens or (is_dkv and self._once_in(4, "tokens")),
         )
 
-    def slower(self, deal: Deal) -> Deal:
-        """Return the same run with less load. Workloads beside it that keep a pace of their own are dropped."""
+    def slower(self, deal: Deal, in_doubt: Collection[str]) -> Deal:
+        """Return the same run with less load. Workloads beside it that keep a pace of their own are dropped.
+
+        The workloads ``in_doubt`` stay, or a node that never answers them would pass the second try.
+        """
+        dropped = {"pipeline", "count"}.difference(in_doubt)
         return replace(
             deal,
             rate=self._fixed.rate or deal.rate / SLOWER,
             clients=self._fixed.clients or FEW_CLIENTS,
-            beside=tuple(name for name in deal.beside if name not in ("pipeline", "count")),
+            beside=tuple(name for name in deal.beside if name not in dropped),
         )
 
     def report(self, deal: Deal, fired: Collection[str]) -> None:

@@ -18,6 +18,7 @@ from xml.etree import ElementTree
 import pytest
 from click.testing import CliRunner, Result
 from dkv_harness.chaos import commands, execution
+from dkv_harness.checker import pipelines
 from dkv_harness.cli.chaos import chaos
 from dkv_harness.cluster.roster import Node, Roster
 from dkv_harness.cluster.rundir import RunDir
@@ -25,7 +26,7 @@ from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape
-from dkv_harness.history.records import Assumption, Check, Verdict
+from dkv_harness.history.records import Assumption, Check, Validity, Verdict
 from dkv_harness.plan import operations
 from dkv_harness.plan.drawing import fits
 from dkv_harness.plan.plan import ROUGH_EVERY, Pair, Plan
@@ -155,6 +156,17 @@ def test_given_options_are_fixed_even_at_their_defaults(machine: Machine) -> Non
     assert {(each.cluster.layout.groups, each.cluster.tls, each.backups) for each in machine.settings} == {(1, True, 0)}
     assert {KINDS[kind].family for kind in machine.kinds} == {"pause"}
     assert not any(ROUGH_EVERY in plan.mix for plan in machine.plans)
+
+
+def test_given_replicas_get_as_many_nodes(machine: Machine) -> None:
+    machine.chaos("--budget 1m --seed 1 --replicas 5")
+    assert {plan.nodes for plan in machine.plans} == {5}
+
+
+def test_a_second_try_keeps_the_workload_that_got_no_answer(machine: Machine) -> None:
+    unanswered = Check(name=pipelines.NAME, validity=Validity.UNKNOWN, sentence="no pipeline was answered")
+    machine.found = lambda _: [unanswered] if "pipeline" in machine.plans[-1].workloads else []
+    assert machine.chaos("--budget 4m --seed 1 --groups 1").exit_code == 2
 
 
 def test_a_given_fault_gets_clusters_that_can_have_it(machine: Machine) -> None:
