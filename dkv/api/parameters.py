@@ -63,10 +63,14 @@ def parse_query(raw: str, allowed: frozenset[str]) -> Parameters:
 
 
 def _pairs(raw: str) -> list[tuple[str, str]]:
-    if raw and not ("&" in raw or "%" in raw or "+" in raw):  # Most queries are like ``forward=1``.
-        name, _, value = raw.partition("=")
-        return [(name, value)]
-    return parse_qsl(raw, keep_blank_values=True, errors="strict", max_num_fields=PARAMETERS_MAX)
+    if "%" in raw or "+" in raw or raw.count("&") >= PARAMETERS_MAX:
+        return parse_qsl(raw, keep_blank_values=True, errors="strict", max_num_fields=PARAMETERS_MAX)
+    pairs = []  # Most queries have nothing to decode.
+    for pair in raw.split("&"):
+        if pair:
+            name, _, value = pair.partition("=")
+            pairs.append((name, value))
+    return pairs
 
 
 def parse_key(raw: str) -> str:

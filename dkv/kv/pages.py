@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from heapq import merge
-from itertools import chain
+from itertools import chain, islice
 from typing import Final
 
 import msgspec
@@ -20,6 +20,7 @@ from dkv.kv.digest import DIGEST_BYTES
 from dkv.kv.key_order import end_of
 from dkv.kv.read_views import ReadView
 from dkv.kv.rows import Rows
+from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page, Query
 from dkv.slots import slot_of
 
@@ -86,6 +87,24 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
             found.append((name, row))
         last = name
     return Page(found, None, clock_ms)
+
+
+def read_stored_page(query: Query, rows: Rows, clock_ms: int) -> StoredPage | None:
+    """Read the usual page without decoding it: one of values, which all fit, and in which each name yields a row.
+
+    Returns None for any other page, and else what ``read_page`` would find.
+    """
+    if query.delimiter or query.keys_only or query.limit >= PAGE_NAMES_MAX:
+        return None
+    names = list(islice(_names(query, query.after, rows, None), query.limit + 1))
+    records = rows.live_records(names, clock_ms)
+    if records is None or sum(map(len, records)) > PAGE_BYTES_MAX or len(set(names)) < len(names):
+        return None
+    if len(names) <= query.limit:
+        return StoredPage(names, records, None, clock_ms)
+    names.pop()  # It only shows that there is a next page.
+    records.pop()
+    return StoredPage(names, records, names[-1], clock_ms)
 
 
 def count_keys(

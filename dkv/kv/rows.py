@@ -206,6 +206,21 @@ class Rows:
         """The key's stored record, expired or not."""
         return self._find(key)
 
+    def live_records(self, keys: list[str], clock_ms: int) -> list[Record] | None:
+        """The records of these users' keys, or None if one of them is missing or has expired."""
+        tables = self._tables
+        has_overlay = bool(self._overlay)
+        records: list[Record] = []
+        for key in keys:
+            record = self._find(key) if has_overlay else tables[hash(key) % TABLES].get(key)
+            if record is None:
+                return None
+            header = record[DIGEST_BYTES]
+            if header != _PLAIN and header != _AGED and 0 < _expires_ms(record) <= clock_ms:
+                return None
+            records.append(record)
+        return records
+
     def _find(self, key: str) -> Record | None:
         if key in self._overlay:
             return self._overlay[key]

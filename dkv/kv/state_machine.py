@@ -46,13 +46,14 @@ from dkv.kv.history import History
 from dkv.kv.idempotency import IdempotencyTable, fingerprint, fingerprint_of, hash_horizon
 from dkv.kv.key_order import KeyOrder
 from dkv.kv.locks import Locks
-from dkv.kv.pages import count_keys, read_page
+from dkv.kv.pages import count_keys, read_page, read_stored_page
 from dkv.kv.properties import ON_LOCKS
 from dkv.kv.read_views import ReadView
 from dkv.kv.rows import MERGE_STEP, Rows, hash_row, rehashed
 from dkv.kv.sharded.entries import ShardBlock
 from dkv.kv.sharded.key_sets import anchor_slot
 from dkv.kv.sharded.state import REFUSED, Shard
+from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Answer, Page, Query
 from dkv.slots import SLOTS, slot_of
 
@@ -399,6 +400,10 @@ class KeyValue:
     def page(self, query: Query, view: ReadView | None = None) -> Page:
         """Read a page of the current state or, if ``view`` is given, of that view. The view must not be lost."""
         return read_page(query, self._rows, self.clock_ms, view, self._visible)
+
+    def stored_page(self, query: Query) -> StoredPage | None:
+        """See ``pages.read_stored_page``."""
+        return None if self._visible else read_stored_page(query, self._rows, self.clock_ms)
 
     def count_from(self, prefix: str, after: str, view: ReadView | None = None) -> tuple[int, str | None]:
         """See ``pages.count_keys``."""

@@ -14,6 +14,7 @@ import msgspec
 from dkv.errors import Compacted, LeaderHint, SlotMoved
 from dkv.kv.commands import Command, Result, Row
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId, Ticket
@@ -96,7 +97,7 @@ class ScanReply(msgspec.Struct, frozen=True):
     - ``prefix`` and ``delimiter``: the scan's own, which may have come from a token.
     """
 
-    page: Page
+    page: Page | StoredPage
     next: str | None
     token: str
     time_ms: int

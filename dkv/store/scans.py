@@ -19,6 +19,7 @@ from dkv.errors import BadRequest, Busy, Compacted, LeaderHint
 from dkv.kv.pages import PAGE_BYTES_MAX
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
+from dkv.kv.stored_page import StoredPage
 from dkv.kv.structs import Page, Query
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
@@ -176,10 +177,10 @@ class Scans:
         floor = max([scan.min_index, *(position.index for position in token.positions)] if token else [scan.min_index])
         begun: list[int] = []
 
-        def inspector(machine: KeyValue) -> Page:
+        def inspector(machine: KeyValue) -> Page | StoredPage:
             if machine.shard is not None:
                 raise elsewhere()
-            page = machine.page(query)
+            page = machine.stored_page(query) or machine.page(query)
             if scan.held and page.last is not None and not scan.closes:
                 begun.append(self._held.begin(machine, self._clock.now()))
             return page
@@ -196,9 +197,7 @@ class Scans:
         if scan.keys_only:
             return 0
         query = query_of(scan, None if scan.token is None else decode_cursor(scan.token, self._cluster))
-        sample = replace(query, keys_only=True)
-        sizes = [machine.stored_bytes(key) for machine in machines for key, _ in machine.page(sample).rows]
-        return min(sum(sizes), PAGE_BYTES_MAX)
+        return min(sum([_page_bytes(machine, query) for machine in machines]), PAGE_BYTES_MAX)
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         """See ``Keys.count``."""
@@ -232,7 +231,13 @@ class Scans:
         return self._reply(page, query, token.positions, held, token.positions[0].index, scan.level)
 
     def _reply(
-        self, page: Page, query: Query, positions: tuple[Position, ...], held: Held | None, index: int, level: Level
+        self,
+        page: Page | StoredPage,
+        query: Query,
+        positions: tuple[Position, ...],
+        held: Held | None,
+        index: int,
+        level: Level,
     ) -> ScanReply:
         start = Cursor(fingerprint(self._cluster), positions)
         # A held scan counts times to live from the clock of its state, not from now.
@@ -247,6 +252,12 @@ class Scans:
             query.prefix,
             query.delimiter,
         )
+
+
+def _page_bytes(machine: KeyValue, query: Query) -> int:
+    if page := machine.stored_page(query):
+        return sum(map(len, page.records))
+    return sum(machine.stored_bytes(key) for key, _ in machine.page(replace(query, keys_only=True)).rows)
 
 
 def query_of(scan: Scan, token: Cursor | None) -> Query:
@@ -266,7 +277,9 @@ def query_of(scan: Scan, token: Cursor | None) -> Query:
     return Query(prefix, token.after, scan.limit, scan.keys_only, delimiter)
 
 
-def next_token(start: Cursor, query: Query, page: Page, held: Held | dict[GroupId, Held] | None) -> str | None:
+def next_token(
+    start: Cursor, query: Query, page: Page | StoredPage, held: Held | dict[GroupId, Held] | None
+) -> str | None:
     """The token of the page after ``page``, or None if there is none. ``start`` is where the scan began."""
     if page.last is None:
         return None

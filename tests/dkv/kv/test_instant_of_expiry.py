@@ -40,6 +40,7 @@ WAYS = {
     "compared value": compared(CompareTarget.VALUE, "1"),
     "compared revision": compared(CompareTarget.REVISION, 1),
     "page": lambda machine: machine.page(ALL).rows,
+    "stored page": lambda machine: (machine.stored_page(ALL) or machine.page(ALL)).rows,
     "page of keys": lambda machine: machine.page(Query("", "", 10, True)).rows,
     "page of folders": lambda machine: machine.page(Query("", "", 10, True, "/")).rows,
     "page of a snapshot": lambda machine: machine.page(ALL, view_that_is_read_later(machine)).rows,

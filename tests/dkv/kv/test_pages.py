@@ -34,6 +34,8 @@ def live(machine: KeyValue) -> dict[str, Row]:
 def read_pages(machine: KeyValue, query: Query, hold: ReadView | None = None) -> Iterator[Page]:
     while True:
         page = machine.page(query, hold)
+        if hold is None and (stored := machine.stored_page(query)):
+            assert Page(stored.rows, stored.last, stored.clock_ms) == page
         yield page
         if page.last is None:
             return
@@ -222,3 +224,16 @@ def test_keys_alone_are_read_without_their_values() -> None:
     machine = KeyValue()
     apply(machine, put("a", "x" * 10_000), put("b", ttl_ms=5))
     assert machine.page(Query("", "", 9, True)).rows == [("a", Row("", 1)), ("b", Row("", 1, 5))]
+
+
+def test_a_stored_page_shows_the_state_in_which_it_was_read() -> None:
+    machine = KeyValue()
+    query = Query("", "", 5, False)
+    apply(machine, Command(Op.SET, "a", "é"), Command(Op.SET, "b", b"\xff", ttl_ms=50))
+    stored = machine.stored_page(query)
+    before = machine.page(query).rows
+    apply(machine, Command(Op.DELETE, "a"))
+    assert [*read_all(machine, query)] == ["b"]
+    apply(machine, Command(Op.SET, "a", "again"))
+    assert [*read_all(machine, query)] == ["a", "b"]
+    assert stored.rows == before
