@@ -142,6 +142,22 @@ def processors() -> int:
     return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
+def processor_wait_s() -> float:
+    """Return how long this process's main thread has been ready to run without a processor; 0 if that is unknown."""
+    fields = read_text(Path("/proc/self/schedstat")).split()
+    return int(fields[1]) / 1e9 if fields else 0.0
+
+
+def processors_idle_s() -> float:
+    """Return the mean idle time of the processors that this process may use."""
+    import psutil
+
+    idle_s = [each.idle + getattr(each, "iowait", 0) for each in psutil.cpu_times(percpu=True)]
+    allowed = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else ()
+    own_s = [seconds for number, seconds in enumerate(idle_s) if number in allowed] or idle_s
+    return float(sum(own_s) / len(own_s))
+
+
 def free_memory_bytes(root: Path = Path("/")) -> int:
     """Return the memory available without swapping: the machine's, or less if a container's limit leaves less.
 

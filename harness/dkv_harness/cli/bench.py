@@ -169,6 +169,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-value-size N    the bytes of a value (100; with YCSB 1000)
       --dkv-level L         of reads: linearizable, weak, none or strong
       --dkv-client C        Client or AsyncClient, which retry, or raw
+      --dkv-reads HOW       where gets go: auto, or spread over all nodes
       --dkv-timeout T       how long a user waits for an answer (5s)
 
     \b
