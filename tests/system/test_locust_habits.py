@@ -176,6 +176,45 @@ def test_a_rate_is_kept_without_answers_and_latency_counts_from_the_intended_sta
     assert (code, out.splitlines()[1:]) == (0, ["in flight 20", "slow True queued True"]), out
 
 
+INVITING = """
+from argparse import Namespace
+import gevent, gevent.pywsgi
+from locust.env import Environment
+from dkv_harness.load.dkv_users import KvUser
+
+asked = []
+
+def node(environ, respond):
+    invites = environ["SERVER_PORT"] == str(servers[0].server_port)
+    if environ["REQUEST_METHOD"] == "POST":
+        asked.append(invites)
+    respond("200 OK", [("X-DKV-Read-Here", "1")] * invites)
+    return [b"{}"]
+
+class Own(KvUser):
+    tasks = [KvUser.get]
+
+servers = [gevent.pywsgi.WSGIServer(("127.0.0.1", 0), node, log=None) for _ in range(3)]
+for server in servers:
+    server.start()
+host = ",".join(f"127.0.0.1:{server.server_port}" for server in servers)
+for reads in ("auto", "spread"):
+    asked.clear()
+    options = Namespace(dkv_reads=reads, dkv_think_time=0, dkv_timeout=60, headless=True)
+    runner = Environment(user_classes=[Own], host=host, parsed_options=options).create_local_runner()
+    runner.start(1, spawn_rate=1)
+    while len(asked) < 30:
+        gevent.sleep(0.01)
+    runner.quit()
+    print("mostly at the inviter:", sum(asked) > 0.7 * len(asked))
+"""
+
+
+def test_raw_users_follow_an_invitation_unless_told_to_spread(tmp_path: Path) -> None:
+    _, out = run(tmp_path, sys.executable, "-c", INVITING)
+    assert re.findall(r"inviter: (\w+)", out) == ["True", "False"], out
+
+
 def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(tmp_path: Path) -> None:
     files = until(tmp_path, "len(env.dkv.timeline.users) > 3 and env.dkv.latencies.successes('kv:scan')")
     flags = "--headless --only-summary --processes 2 --dkv-nodes 1 --dkv-rate 100 --dkv-workload e --dkv-keys 50"
@@ -199,6 +238,7 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
     (kept,) = (tmp_path / "runs").iterdir()
     assert "Latency by the rate" in (kept / "plots" / "latency-over-rate.svg").read_text()
     assert json.loads((kept / "manifest.json").read_text())["held"] is False
+    assert "reads: auto" in (kept / "summary.md").read_text()
     with Client([node], PATIENCE_S) as client:
         assert client.get("load:00000599") == "vvvvvvv"
 

@@ -78,3 +78,10 @@ def test_the_usual_reply_is_what_the_parser_reads(status: int, body: bytes, head
 )
 def test_reads_that_found_nothing(status: int, body: bytes, is_empty: bool) -> None:
     assert found_nothing(Response(status, body, {})) is is_empty
+
+
+@pytest.mark.parametrize("header", [b"", b"X-DKV-Read-Here: 1\r\n"])
+def test_only_a_header_invites(header: bytes) -> None:
+    body = b"\r\nX-DKV-Read-Here: 1"
+    head = b"HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: %d\r\n" % len(body)
+    assert usual_reply(head + header + b"\r\n" + body).invites is bool(header)

@@ -7,14 +7,18 @@ from dkv_harness.load.measurements.window import Window
 FIND = "--dkv-find-limit finds the highest rate"
 
 
-def line(users, in_flight, generator_share, has_our_users=True, succeeded=1, failed=0):
+def line(users, in_flight, generator_share, has_our_users=True, succeeded=1, failed=0, waiting=0, machine=0, **more):
     window = Window(100.0)
+    window.core_wait_s[""] = 10 * waiting
+    window.machine_busy_s[""] = 10 * machine
     for _ in range(succeeded):
         window.latencies.succeeded("kv:get", 0.001)
     for _ in range(failed):
         window.latencies.failed("kv:get", "NO_LEADER")
     window.ended_s, window.user_s, window.cpu_s[""] = 110.0, 10 * users, 10 * generator_share
-    return bottleneck.line(window, users, 10 * in_flight, has_our_users=has_our_users).removeprefix("limited by ")
+    return bottleneck.line(window, users, 10 * in_flight, has_our_users=has_our_users, **more).removeprefix(
+        "limited by "
+    )
 
 
 @pytest.mark.parametrize(
@@ -46,3 +50,17 @@ def test_a_cluster_that_does_not_serve_is_the_limit_even_for_one_user(succeeded,
 def test_an_application_is_not_told_of_a_flag_that_it_cannot_use():
     assert line(50, 45, 0.1, False).startswith("the application: 50 users")
     assert not any("--dkv-find-limit" in line(50, in_flight, share, False) for in_flight in (1, 45) for share in (0, 1))
+
+
+@pytest.mark.parametrize(
+    ("in_flight", "conditions", "told"),
+    [
+        (100, {"waiting": 0.45, "machine": 0.99}, "the machine, "),
+        (240, {"waiting": 0.2, "machine": 0.99}, "the machine, "),
+        (100, {"waiting": 0.45, "machine": 0.6}, "the load generator, "),
+        (100, {"may_pause": False}, "the load generator, "),
+        (20, {"waiting": 0.2, "machine": 0.99}, "the users' number and pauses"),
+    ],
+)
+def test_a_generator_with_half_a_core_may_be_starved(in_flight, conditions, told):
+    assert line(256, in_flight, 0.5, **conditions).startswith(told)

@@ -40,7 +40,7 @@ def test_the_limit_is_found_from_below_within_the_gap(capacity: int) -> None:
 def test_it_doubles_and_then_halves_the_gap() -> None:
     steps = searched(2_600)
     assert [step.rate_per_s for step in steps] == [500, 1_000, 2_000, 4_000, 3_000, 2_500, 2_750]
-    assert list(limit.conclusion(steps)) == ["limit: 2,500 requests a second held, 2,750 did not"]
+    assert next(limit.conclusion(steps)) == "limit: 2,500 requests a second held, 2,750 did not"
     assert "ended before the search did" in list(limit.conclusion(steps[:3]))[1]
 
 
@@ -64,17 +64,39 @@ def test_quick_answers_to_a_part_of_the_requests_do_not_hold() -> None:
     assert limit.judged(500, second(300, 1_000), TERMS).missed == ("only 300 a second were answered",)
 
 
-@pytest.mark.parametrize(("answered", "pause_s"), [(500, 0.002), (300, 5)])
-def test_the_next_step_waits_for_what_may_be_on_its_way(answered: int, pause_s: float) -> None:
-    assert limit.pause_s(limit.judged(500, second(answered, 2_000), TERMS), 5) == pause_s
+@pytest.mark.parametrize(("code", "pause_s"), [("UNANSWERED", 0), ("TIMEOUT", 5)])
+def test_the_next_step_waits_for_requests_that_were_given_up(code: str, pause_s: float) -> None:
+    afterwards = Window(1)
+    afterwards.latencies.failed("kv:set", code)
+    assert limit.pause_s([second(500, 2_000), afterwards], 5) == pause_s
 
 
-@pytest.mark.parametrize(("cpu_s", "late_s", "is_ours"), [(0.3, 0.001, False), (0.9, 0.001, True), (0.3, 0.04, True)])
-def test_it_says_if_the_generator_was_the_limit(cpu_s: float, late_s: float, is_ours: bool) -> None:
+@pytest.mark.parametrize(("peak_per_s", "rates"), [(500, [500, 250]), (460, [500, 250]), (440, [250, 250])])
+def test_only_a_step_that_nearly_kept_up_is_repeated_and_only_once(peak_per_s: int, rates: list[int]) -> None:
+    step = limit.judged(500, second(400, 50_000), TERMS, peak_per_s)
+    assert [limit.next_rate([step]), limit.next_rate([step, step])] == rates
+
+
+@pytest.mark.parametrize(
+    ("running", "waiting", "machine", "late_s", "cause"),
+    [
+        (0.3, 0.0, 0.5, 0.001, "the cluster"),
+        (0.3, 0.0, 1.0, 0.001, "the cluster"),
+        (0.85, 0.15, 1.0, 0.001, "the load generator, which took 85%"),
+        (0.5, 0.4, 0.5, 0.001, "the load generator, which took 50% of a core and waited for one 40%"),
+        (0.3, 0.0, 0.5, 0.04, "the load generator, whose lateness"),
+        (0.5, 0.4, 0.98, 0.04, "the machine, whose cores were 98% busy"),
+    ],
+)
+def test_it_names_what_limited_it(running: float, waiting: float, machine: float, late_s: float, cause: str) -> None:
+    worker = Window(0)
+    worker.cpu_s |= {"idle": 0.1, "busy": running}
+    worker.core_wait_s["busy"] = waiting
+    worker.machine_busy_s["busy"] = machine
+    worker.sent(late_s)
     steps = searched(2_600)
-    steps[-1].window.cpu_s["worker"] = cpu_s
-    steps[-1].window.sent(late_s)
-    assert any("load generator" in line for line in limit.conclusion(steps)) is is_ours
+    steps[-1].window.add(worker.encode())
+    assert [*limit.conclusion(steps)][1].startswith(f"limited by {cause}")
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,7 @@ def test_a_single_user_that_keeps_the_rate_is_joined_by_the_other_classes(
         user_classes=classes.values(), user_classes_by_name=classes, runner=runner, shape_class=None
     )
     pacing, found = pacer.Pacer(environment, lambda: Window(0)), set[str]()
-    pacing.set_rate(0, rates.Rates(environment, None, None)._mix(0))
+    pacing.set_rate(0, rates.Rates(environment, None, None).mix(0))
     pacing._add, pacing._rate_per_s, pacing._schedule = found.add, 1, schedule.Schedule(1, 0)
     for now_s in range(10):
         monkeypatch.setattr(pacer, "perf_counter", lambda now_s=now_s: now_s + 0.5)

@@ -24,6 +24,7 @@ class PythonClient:
         on_answer: Callable[[str], None],
         *,
         is_async: bool,
+        spreads_reads: bool = False,
     ) -> None:
         def on_event(event: Event) -> None:
             if event.node and event.type is EventType.OK:
@@ -34,7 +35,9 @@ class PythonClient:
             from dkv.client import AsyncClient  # Imported late, as it needs asyncio.
 
             kind = AsyncClient
-        self._client = kind(addresses, timeout_s, history=on_event, token=access.token, ca=access.tls)
+        self._client = kind(
+            addresses, timeout_s, history=on_event, token=access.token, ca=access.tls, spread_reads=spreads_reads
+        )
         self._is_async = is_async
 
     def do(self, command: Mapping[str, Any], on_empty: Callable[[], None]) -> str | None:

@@ -14,6 +14,7 @@ from typing import Any
 from dkv import slots
 from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
+from dkv.protocol import invitations
 from dkv_harness.masking import masked
 
 UNREACHABLE = "UNREACHABLE"
@@ -27,6 +28,7 @@ REFUSED = ("ConnectionRefusedError", "refused", "unreachable")
 LATE = ("timed out", "timeout")
 
 _USUAL = re.compile(rb"HTTP/1\.1 ([2-5]\d\d) [^\r]*\r\nContent-Type: [^\r]*\r\nContent-Length: (\d{1,9})\r\n")
+_INVITATION = f"\r\n{invitations.HEADER}: ".encode()
 _SHARDS = f"\r\n{slots.HEADER}: ".encode()
 
 
@@ -58,6 +60,13 @@ class Response:
             return _Headers(self._headers)
         reply = ReplyReader().feed(self._headers)
         return _Headers(reply.headers if reply else {})
+
+    @property
+    def invites(self) -> bool:
+        """Whether the node asks for the next linearizable gets too (``dkv.protocol.invitations``)."""
+        if isinstance(self._headers, bytes):
+            return self._headers.find(_INVITATION, 0, len(self._headers) - len(self.content)) >= 0
+        return invitations.HEADER.lower() in self._headers
 
     @property
     def ok(self) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, Protocol
 
@@ -16,7 +15,6 @@ from dkv_harness.experiment.event_driver import WARM_S, planned_windows
 from dkv_harness.load.cluster.event_process import Order
 from dkv_harness.load.events import quiet
 from dkv_harness.load.events.event_run import EventRun
-from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
@@ -24,6 +22,7 @@ from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rates import READY_S, SHARE_S, Rates
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MIN
+from dkv_harness.load.pacing.search import Search, Searched
 from dkv_harness.load.verdict import failures
 from dkv_harness.measures.request_log import Request
 
@@ -38,20 +37,12 @@ OVERTIME_S_MAX = 15.0
 OVERTIME_POLL_S = 0.25
 
 
-class Steered(Protocol):
+class Steered(Searched, Protocol):
     """What ``Course`` needs of the run."""
 
     environment: Any
-    options: Any
     plan: flags.Plan
-    ledger: Ledger
     tasks: Group
-
-    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool: ...
-
-    def collect(self) -> None: ...
-
-    def cut(self) -> Window: ...
 
     def say(self, *lines: str, end: str = "\n") -> None: ...
 
@@ -79,10 +70,9 @@ class Course:
             self.trouble = f"no user was ready to send within {READY_S:g} s; the log may tell why"
         elif plan.finds_limit:
             run.say(limit.HEAD)
-            times_s = run.options.dkv_step_time, run.options.dkv_timeout
-            for step in self._rates.search(int(plan.rate_per_s), plan.terms, self._cut, *times_s):
+            for step in Search(run, self._rates, plan.terms, self._cut).steps(int(plan.rate_per_s)):
                 self.steps.append(step)
-                run.say(limit.row(step))
+                run.say(limit.row(step) + ("; trying again" if limit.is_repeated(self.steps) else ""))
         elif plan.events:
             self._events_at(plan.rate_per_s, LOWERINGS_MAX if self._may_lower() else 0)
         else:

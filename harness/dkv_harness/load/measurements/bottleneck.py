@@ -1,10 +1,12 @@
-"""Says what limited the rate of a test that has no ``--dkv-rate``. Pure.
+"""Says what limited the rate of a test. Pure.
 
-In such a test each user sends a request, waits for its answer, and pauses. The rate is easily taken for the cluster's
-limit, although it mostly follows from the number of users and their pauses.
+A rate is easily taken for the cluster's limit. But the load generator may have been too slow, or short of a core. And
+without ``--dkv-rate``, the rate mostly follows from the number of users and their pauses.
 """
 
 from __future__ import annotations
+
+from typing import NamedTuple
 
 from dkv.notation import counted
 from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX, Window
@@ -14,12 +16,67 @@ IN_FLIGHT_MIN = 8
 """The system under test is the limit if the users wait for it for this share of their time, and with at least this many
 requests in flight. Fewer requests do not keep a cluster busy, however long each takes.
 """
+MACHINE_SHARE_MAX = 0.85
+CORE_WAIT_SHARE_MIN = 0.1
+"""A machine is full if its cores are busier than MACHINE_SHARE_MAX, and the generator feels it by waiting for one. The
+share stays below 1 even then, since processes that wait for each other leave gaps.
+"""
 
 
-def line(window: Window, users: int, waited_s: float, *, has_our_users: bool) -> str:
+class Cores(NamedTuple):
+    """The shares of a window in which a generator ran and waited for a core, and in which its machine was busy."""
+
+    running: float = 0.0
+    waiting: float = 0.0
+    machine: float = 0.0
+
+    @classmethod
+    def of(cls, window: Window) -> Cores:
+        """Return the shares of the process that had the least time to spare."""
+        times_s = window.cpu_s, window.core_wait_s, window.machine_busy_s
+        shares = (cls(*(min(1, each.get(name, 0) / window.seconds) for each in times_s)) for name in window.cpu_s)
+        return max(shares, key=lambda each: each.running + each.waiting, default=cls())
+
+    @property
+    def is_generator_busy(self) -> bool:
+        """Whether the generator hardly slept. Its processor time alone would not show that of a starved process."""
+        return self.running + self.waiting > GENERATOR_SHARE_MAX
+
+    @property
+    def is_machine_full(self) -> bool:
+        """Whether more cores would have helped, which they do not for a generator that has a whole one."""
+        is_starved = self.waiting > CORE_WAIT_SHARE_MIN and self.running <= GENERATOR_SHARE_MAX
+        return is_starved and self.machine > MACHINE_SHARE_MAX
+
+    def cause(self) -> str:
+        """Name the machine if it is full, and else the generator."""
+        took = f"took {self.running:.0%} of a core"
+        if self.waiting > CORE_WAIT_SHARE_MIN:
+            took += f" and waited for one {self.waiting:.0%} of the time"
+        if self.is_machine_full:
+            return f"the machine, whose cores were {self.machine:.0%} busy: Locust {took}"
+        return f"the load generator, which {took}"
+
+
+def of_step(window: Window) -> str:
+    """Return the line for the step of a search that was too slow."""
+    cores = Cores.of(window)
+    p99_ms = window.latencies.percentile_ms(99) or 0
+    if cores.is_machine_full:
+        return f"limited by {cores.cause()}"
+    advice = "use --processes, on cores that the nodes do not need"
+    if cores.is_generator_busy:
+        return f"limited by {cores.cause()}; {advice}"
+    if window.late_p99_ms > p99_ms / 2 > 0:
+        return f"limited by the load generator, whose lateness was over half of the p99; {advice}"
+    return f"limited by the cluster: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
+
+
+def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, may_pause: bool = True) -> str:
     """Return the line for a window in which users ran. ``waited_s`` sums all requests' times, also of failed ones.
 
-    Only dkv's users can keep a rate, so only their test can search for the highest one.
+    Only dkv's users can keep a rate, so only their test can search for the highest one. Users that never pause,
+    and yet seldom wait for an answer, wait for their turn in the generator.
     """
     in_flight, waiting = waited_s / window.seconds, min(1.0, waited_s / window.user_s)
     system = "cluster" if has_our_users else "application"
@@ -28,8 +85,12 @@ def line(window: Window, users: int, waited_s: float, *, has_our_users: bool) ->
         told = f"{failed:,} of {counted(failed + succeeded, 'request')} failed" if failed else "no request was answered"
         return f"limited by the {system}: {told}, so the rate says nothing about its speed"
     advice = "--dkv-find-limit finds the highest rate" if has_our_users else "-u sets the number of users"
-    if window.generator_share > GENERATOR_SHARE_MAX:
-        cause = f"the load generator, which took {window.generator_share:.0%} of a core"
+    cores = Cores.of(window)
+    is_generator_behind = cores.is_generator_busy or (waiting < WAITING_SHARE_MIN and not may_pause)
+    if cores.is_machine_full and (is_generator_behind or (waiting >= WAITING_SHARE_MIN and in_flight >= IN_FLIGHT_MIN)):
+        cause = cores.cause()
+    elif is_generator_behind:
+        cause = cores.cause()
         advice = f"with --processes, {advice}" if has_our_users else "--processes gives it more cores"
     elif waiting < WAITING_SHARE_MIN:
         cause = f"the users' number and pauses: {counted(users, 'user')}, waiting for answers {waiting:.0%} of the time"

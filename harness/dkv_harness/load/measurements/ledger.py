@@ -14,7 +14,7 @@ from dkv_harness.load.clients.replies import is_write
 from dkv_harness.load.measurements.latency import Part, spellings
 from dkv_harness.load.measurements.requirement import Term, counts_failures
 from dkv_harness.load.measurements.timeline import Timeline
-from dkv_harness.load.measurements.window import PAUSE_S_MIN, Window
+from dkv_harness.load.measurements.window import BY_PROCESS, PAUSE_S_MIN, Window
 from dkv_harness.masking import masked
 from dkv_harness.measures.request_log import RequestLog
 
@@ -44,6 +44,8 @@ class Users(NamedTuple):
     silent: Sequence[Wait] = ()
     stopped_s: float = math.inf
     """When the last user ended, if none runs."""
+    starting: int = 0
+    """How many of the users that the pacer has added are not yet ready to send."""
 
 
 class Row(NamedTuple):
@@ -130,7 +132,8 @@ class Ledger:
         self.is_preparing = False
         self.window.began_s = now_s
         self.window.latencies.put_outside()
-        self.window.cpu_s.clear()
+        for name in BY_PROCESS:
+            getattr(self.window, name).clear()
 
     def advance(self, now_s: float) -> None:
         """Extend the measured interval up to now, unless it has ended."""
@@ -211,8 +214,8 @@ class Ledger:
         self.window.add(taken | {"pauses_s": pauses_s}, is_later=self.closed_s < math.inf)
         self.timeline.shares.add(taken["nodes"])
         self.abandoned += map(Wait._make, taken["abandoned"])
-        for process, (requests, silent, stopped_s) in taken["users"].items():
-            self.users[process] = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], stopped_s)
+        for process, (requests, silent, *rest) in taken["users"].items():
+            self.users[process] = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], *rest)
         if self.keeps_requests:
             self.log.add(taken["requests"])
         if self.keeps_seconds:

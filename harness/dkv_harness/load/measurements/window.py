@@ -33,6 +33,8 @@ UNSENT_SHARE_MAX, UNSENT_S_MAX = 0.01, 1.0
 """An open loop may fall short by UNSENT_SHARE_MAX of its requests, or by those due in UNSENT_S_MAX if that is more. The
 latter allows for the test's start and end, and for moving a dead worker's load to the others.
 """
+BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s")
+"""The fields of ``Window`` that have a time for each process."""
 
 
 class Window:
@@ -54,6 +56,10 @@ class Window:
         """The longest wait after which a stream got data: by its name, its method, and when it began."""
         self.cpu_s: defaultdict[str, float] = defaultdict(float)
         """The CPU time of each process that generates load."""
+        self.core_wait_s: defaultdict[str, float] = defaultdict(float)
+        """How long each of those processes was ready to run, and had no core."""
+        self.machine_busy_s: defaultdict[str, float] = defaultdict(float)
+        """For each of those processes: the mean time for which the cores that it may use were not idle."""
         self.late_micros: Counter[int] = Counter()
         """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
         self.counts: Counter[str] = Counter()
@@ -106,7 +112,8 @@ class Window:
 
     def encode(self) -> dict[str, Any]:
         """Return the measurements as plain values, for the master's ``add``."""
-        own = {"cpu_s": dict(self.cpu_s), "late": list(self.late_micros.items()), "loop": dict(self.counts)}
+        own = {"late": list(self.late_micros.items()), "loop": dict(self.counts)}
+        own |= {name: dict(getattr(self, name)) for name in BY_PROCESS}
         times = {name: [*getattr(self, name).items()] for name in ("failed_at", "last_s", "answered", "pauses_s")}
         return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
 
@@ -119,8 +126,9 @@ class Window:
         for greatest, pairs in ((self.last_s, encoded["last_s"]), (self.pauses_s, encoded.get("pauses_s", ()))):
             for key, seconds in pairs:
                 greatest[tuple(key)] = max(seconds, greatest.get(tuple(key), 0))
-        for process, cpu_s in encoded["cpu_s"].items():
-            self.cpu_s[process] += cpu_s
+        for name in BY_PROCESS:
+            for process, seconds in encoded.get(name, {}).items():
+                getattr(self, name)[process] += seconds
         self.late_micros.update(dict(encoded["late"]))
         self.counts.update(encoded["loop"])
         self.empty.update(encoded.get("empty", {}))

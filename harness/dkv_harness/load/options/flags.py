@@ -21,6 +21,7 @@ NODES = 3
 """The size of a cluster that the load test starts itself, unless ``--dkv-nodes`` says otherwise."""
 NO_WORKLOAD = "none"
 CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
+SPREAD = "spread"
 EVENTS_RATE_PER_S = 500
 """The default rate of a test with events: a tenth of what two cores serve, and still one request every 2 ms."""
 COMMAND_S, EVENT_REQUESTS_MAX = 1, 5_000_000
@@ -90,6 +91,12 @@ def add_flags(parser: Any) -> None:
     add("--dkv-zipf", "skew of the keys; 0 draws all alike", type=float, default=ycsb.THETA)
     add("--dkv-value-size", f"bytes (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})", default="", metavar="N")
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
+    add(
+        "--dkv-reads",
+        "auto follows the leader's invitation; spread asks all nodes",
+        default=AUTO,
+        choices=(AUTO, SPREAD),
+    )
     add("--dkv-think-time", "seconds between a user's requests", type=_seconds, default=0.02)
     add("--dkv-timeout", "seconds that a user waits for a reply", type=_seconds, default=5.0)
     add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")

@@ -10,7 +10,7 @@ from dkv_harness.experiment.event_list import parse_events
 from dkv_harness.load.measurements.requirement import parse_requirement
 from dkv_harness.load.options import flags
 
-OF_OUR_USERS = ("client", "workload", "keys", "zipf", "value_size", "level", "think_time", "timeout")
+OF_OUR_USERS = ("client", "workload", "keys", "zipf", "value_size", "level", "reads", "think_time", "timeout")
 _SETTING = re.compile(r"^[ \t-]*dkv-(events|require)[ \t=:]+(.*?)(?:[ \t]+;(.*?))?(?:[ \t]#.*)?\s*?$", re.MULTILINE)
 
 
@@ -22,7 +22,7 @@ def in_flags(options: Any, plan: flags.Plan, *, has_our_users: bool) -> Iterator
     if not plan.finds_limit:
         reasons["step_time"] = "it is for --dkv-find-limit"
     if options.dkv_system != "dkv":
-        reasons |= dict.fromkeys(("level", "run_dir"), "it is for dkv")
+        reasons |= dict.fromkeys(("level", "reads", "run_dir"), "it is for dkv")
     defaults = flags.completed(None)
     for name, reason in reasons.items():
         if getattr(options, f"dkv_{name}") != getattr(defaults, f"dkv_{name}"):

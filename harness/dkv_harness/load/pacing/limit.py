@@ -1,7 +1,8 @@
 """The logic of ``--dkv-find-limit``, which searches for the highest rate that meets the requirement. Pure.
 
 Each step offers one rate for a while, and "holds" if the requirement is met. The rate doubles until a step fails. Then
-the search bisects between the highest rate that held and the lowest that failed.
+the search bisects between the highest rate that held and the lowest that failed. A step that misses narrowly or
+briefly is repeated once, because a false miss would keep the whole search below it.
 """
 
 from __future__ import annotations
@@ -9,8 +10,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dkv_harness.load.measurements.requirement import RATE, Finding, Term, counts_failures, judge, parse_requirement
-from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX, Window
+from dkv_harness.load.clients.replies import UNANSWERED
+from dkv_harness.load.measurements import bottleneck
+from dkv_harness.load.measurements.requirement import (
+    FAILURES,
+    RATE,
+    Finding,
+    Term,
+    counts_failures,
+    judge,
+    parse_requirement,
+)
+from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
 from dkv_harness.measures import wording
 from dkv_harness.measures.measurements import LIMIT_GAP
@@ -21,11 +32,16 @@ USUAL_FAILURES = "failures<0.1%"
 USUAL_REQUIREMENT = f"p99<100ms,{USUAL_FAILURES}"
 GAP = LIMIT_GAP
 FAILED_MAX = 5
-"""The search ends after this many failed steps, since each overloads the cluster. Five are enough to halve the first
+"""The search ends after this many failed rates, since each overloads the cluster. Five are enough to halve the first
 rate down to a sixteenth.
 """
 ENDED_SHARE_MIN = 0.95
 """A step holds only if this share of the offered requests ends, in success or failure. Failures are judged apart."""
+PARTS = 5
+PEAK_SHARE_MIN = 0.9
+"""A miss is beyond doubt if the successes stayed below this share of the rate in each of a step's PARTS. Latency cannot
+tell that, since near the limit the backlog of a short pause lasts for seconds.
+"""
 
 
 class Step(NamedTuple):
@@ -34,17 +50,15 @@ class Step(NamedTuple):
     rate_per_s: int
     window: Window
     missed: tuple[str, ...]
-
-    @property
-    def is_generators_limit(self) -> bool:
-        """Whether the load generator may be the bottleneck: too busy, or late by over half of the p99 latency."""
-        window = self.window
-        p99_ms = window.latencies.percentile_ms(99) or 0
-        return window.generator_share > GENERATOR_SHARE_MAX or window.late_p99_ms > p99_ms / 2 > 0
+    is_doubtful: bool = False
+    """Whether it missed narrowly or briefly, as by a hiccup. Then only a second miss at this rate counts."""
 
 
-def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
-    """Judge a step by the requirement's ``terms``. A term such as ``rate>2000`` applies only to the final result."""
+def judged(rate_per_s: int, window: Window, terms: Sequence[Term], peak_per_s: float = 0.0) -> Step:
+    """Judge a step by the requirement's ``terms``. A term such as ``rate>2000`` applies only to the final result.
+
+    ``peak_per_s`` is the rate of the successes in the best of its PARTS.
+    """
     findings = judge((term for term in terms if term.measure != RATE), window.latencies, window.seconds)
     uncounted = [route for route in window.latencies.routes() if not counts_failures(terms, route)]
     if per_cent := window.latencies.failed_per_cent(uncounted):
@@ -52,7 +66,7 @@ def judged(rate_per_s: int, window: Window, terms: Sequence[Term]) -> Step:
     missed = [str(finding) for finding in findings if not finding.held]
     if _is_behind(rate_per_s, window):
         missed.append(f"only {wording.number(window.rate_per_s)} a second were answered")
-    return Step(rate_per_s, window, tuple(missed))
+    return Step(rate_per_s, window, tuple(missed), bool(missed) and peak_per_s >= PEAK_SHARE_MIN * rate_per_s)
 
 
 def _ended(window: Window) -> int:
@@ -63,11 +77,19 @@ def _is_behind(rate_per_s: int, window: Window) -> bool:
     return _ended(window) + 1 < ENDED_SHARE_MIN * rate_per_s * window.seconds  # + 1: one may be in flight
 
 
-def pause_s(step: Step, timeout_s: float) -> float:
-    """Return how long to pause after a step, so that its outstanding requests do not count in the next step."""
-    if _is_behind(step.rate_per_s, step.window) or step.window.latencies.failures:
-        return timeout_s
-    return min((step.window.latencies.percentile_ms(100) or 0) / 1e3, timeout_s)
+def pause_s(windows: Sequence[Window], timeout_s: float) -> float:
+    """Return how long to pause after a step's last answer. The cluster may still work on requests that failed."""
+    return timeout_s if any(code != UNANSWERED for each in windows for _, code in each.latencies.failures) else 0.0
+
+
+def counted_steps(steps: Sequence[Step]) -> list[Step]:
+    """Return the last step at each rate. A step that was repeated does not count."""
+    return [*{step.rate_per_s: step for step in steps}.values()]
+
+
+def is_repeated(steps: Sequence[Step]) -> bool:
+    """Whether the last step is to be repeated."""
+    return steps[-1].is_doubtful and all(step.rate_per_s != steps[-1].rate_per_s for step in steps[:-1])
 
 
 def best(steps: Sequence[Step]) -> Step | None:
@@ -77,8 +99,10 @@ def best(steps: Sequence[Step]) -> Step | None:
 
 def next_rate(steps: Sequence[Step]) -> int | None:
     """Return the rate for the next step, or None if the search is over. ``steps`` must not be empty."""
+    if is_repeated(steps):
+        return steps[-1].rate_per_s
     held = max((step.rate_per_s for step in steps if not step.missed), default=0)
-    failed = [step.rate_per_s for step in steps if step.missed]
+    failed = [step.rate_per_s for step in counted_steps(steps) if step.missed]
     if not failed:
         return min(2 * held, RATE_PER_S_MAX) if held < RATE_PER_S_MAX else None
     between = (held + min(failed)) // 2
@@ -87,7 +111,7 @@ def next_rate(steps: Sequence[Step]) -> int | None:
 
 def findings(steps: Sequence[Step], terms: Sequence[Term]) -> list[Finding]:
     """Evaluate all ``terms`` at the highest rate that held, or else at the lowest rate that was tried."""
-    step = best(steps) or min(steps, key=lambda step: step.rate_per_s, default=None)
+    step = best(steps) or min(counted_steps(steps), key=lambda step: step.rate_per_s, default=None)
     if step is None:
         return [Finding(term, None) for term in terms]
     return judge(terms, step.window.latencies, step.window.seconds)
@@ -109,12 +133,12 @@ def row(step: Step) -> str:
 
 
 def conclusion(steps: Sequence[Step]) -> Iterator[str]:
-    """Yield a line with the limit that was found, then warnings if the real limit may be higher."""
+    """Yield a line with the limit that was found, and one on what limited it."""
     if not steps:
         yield "limit: the test ended before the first step did"
         return
     held = best(steps)
-    failed = min((step for step in steps if step.missed), key=lambda step: step.rate_per_s, default=None)
+    failed = min((step for step in counted_steps(steps) if step.missed), key=lambda step: step.rate_per_s, default=None)
     parts = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
     parts += (
         [f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second"] if failed else []
@@ -122,8 +146,7 @@ def conclusion(steps: Sequence[Step]) -> Iterator[str]:
     yield f"limit: {', '.join(parts)}"
     if next_rate(steps) is not None:
         yield "WARNING: the test ended before the search did, so the limit may be higher."
-    if failed and failed.is_generators_limit:
-        yield (
-            f"WARNING: at {failed.rate_per_s:,} the load generator was busy or late itself, so the cluster may take "
-            "more. Use --processes, on cores that the nodes do not need."
-        )
+    elif failed and all(FAILURES in reason for reason in failed.missed):
+        yield "limited by the cluster: too many requests failed"
+    elif failed:
+        yield bottleneck.of_step(failed.window)

@@ -55,4 +55,5 @@ class Mix:
     def sent(self, sender: str) -> None:
         """Count a request of the class ``sender``."""
         for name, share in self.shares.items():
-            self._owed[name] = min(max(self._owed[name] + share - (name == sender), -OWED_MAX), OWED_MAX)
+            owed = self._owed[name] + share - (name == sender)
+            self._owed[name] = owed if -OWED_MAX < owed < OWED_MAX else math.copysign(OWED_MAX, owed)

@@ -9,11 +9,11 @@ from __future__ import annotations
 import math
 import os
 import random
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from itertools import cycle, islice
-from time import perf_counter
+from time import perf_counter, process_time
 from typing import Any
 
 import gevent
@@ -25,24 +25,21 @@ from locust.runners import STATE_RUNNING
 from dkv_harness import linux
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.choices import is_addable
+from dkv_harness.load.pacing.growth import Growth
 from dkv_harness.load.pacing.mix import Mix
 from dkv_harness.load.pacing.schedule import Schedule
 from dkv_harness.load.patches.raised import RAISED, USER
 
 USERS_MAX = 1_000
-"""The most users in one process. Each has a connection to every node, and Locust allows for 10,000 open files."""
-ADDS_PER_TICK = 16
-"""The most users added in one tick of the timer. It is enough for any rate that one process can send."""
-BEHIND_S = 0.005
-"""A tick that is later than this adds at most one user. This process is then behind, and busy users may already have
-replies waiting. They catch up sooner than new users, whose connections would put the process further behind.
-"""
-TICK_S_MIN = 0.0002
-"""The shortest interval between ticks. More wake-ups would only cost CPU; all due requests are sent in one tick."""
+"""The most users in one process. Each may need a connection to every node, and Locust allows for 10,000 open files."""
+TICK_S_MIN = 0.0005
+"""The shortest interval between ticks. One tick sends all due requests, and they still count as punctual."""
+LAST = -2
+"""The lowest priority of a watcher in gevent's loop."""
 COARSE_TICK_S = 0.001
 """The resolution of gevent's own timers, which are used where the system has no finer one."""
 HANDSHAKES_EVERY_S = 0.02
-"""The minimum interval between two users' TLS handshakes once the measurement has begun. One user's handshakes take
+"""The minimum interval between two users' TLS handshakes while requests are being sent. One user's handshakes take
 this process some milliseconds. Many at once would delay all other replies, and so cause still more users to be added.
 """
 TLS_USERS_MIN = 32
@@ -66,10 +63,12 @@ class Pacer:
         self._schedule: Schedule | None = None
         self._rate_per_s = 0.0
         self._mix = Mix()
+        self._growth = Growth(lambda: process_time() + linux.processor_wait_s(), perf_counter())
         self._timer = ExitStack()
         self._idle: defaultdict[str, list[Any]] = defaultdict(list)
         """The gevent waiters of the users that are waiting to send, by class name."""
         self._added = Group()
+        self._added_by_class = Counter[str]()
         self._starting: dict[Any, str] = {}
         """Maps the greenlet of each added user that has not yet called ``wait_until_due`` to its class name."""
         self._connecting = 0
@@ -89,6 +88,24 @@ class Pacer:
         self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
         return self._was_ready
 
+    @property
+    def is_paused(self) -> bool:
+        return self._schedule is None
+
+    @property
+    def starting(self) -> int:
+        """The number of added users that are not yet ready to send."""
+        return len(self._starting)
+
+    def provide(self, users: Mapping[str, float]) -> None:
+        """Add users until there are so many of each class, or the same part of each number if they are too many."""
+        running = self._added_by_class + Counter(self._environment.runner.user_classes_count)
+        part = USERS_MAX / max(USERS_MAX, sum(users.values()))
+        for name, count in users.items():
+            if is_addable(self._environment.user_classes_by_name[name]):
+                for _ in range(math.ceil(count * part) - running[name]):
+                    self._add(name)
+
     def _add_spare_users(self) -> None:
         self._has_spare_users = True
         runner, classes = self._environment.runner, self._environment.user_classes_by_name
@@ -100,7 +117,7 @@ class Pacer:
     @contextmanager
     def handshakes(self) -> Iterator[None]:
         """Pace the TLS handshakes that a user makes inside this context, before its first request."""
-        if self._was_ready:
+        if not self.is_paused:
             at_s = max(self._handshakes_from_s, perf_counter())
             self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
             gevent.sleep(at_s - perf_counter())
@@ -205,10 +222,11 @@ class Pacer:
         def expired() -> None:
             with suppress(BlockingIOError):
                 os.read(descriptor, 8)
-            self._tick()
+            loop.run_callback(self._tick)
 
         self._timer.callback(os.close, descriptor)
-        self._timer.enter_context(watcher := loop.io(descriptor, 1)).start(expired)
+        # A tick comes after the replies of the same wake-up, whose users can then send again, so that none is added.
+        self._timer.enter_context(watcher := loop.io(descriptor, 1, priority=LAST)).start(expired)
         self._timer.callback(watcher.stop)
 
     def _tick(self) -> None:
@@ -220,7 +238,8 @@ class Pacer:
         schedule, now_s = self._schedule, perf_counter()
         if schedule is None:
             return
-        is_behind, self._ticked_s = now_s - self._ticked_s > 1 / self._rate_per_s + BEHIND_S, now_s
+        self._ticked_s = now_s
+        self._growth.follow(now_s)
         while (name := self._mix.first(filter(self._idle.get, self._idle))) is not None:
             if (intended_s := schedule.take(now_s)) is None:
                 break
@@ -232,8 +251,8 @@ class Pacer:
         if not names:
             self._full_s = now_s
         elif now_s >= self._adds_from_s:
-            most = 1 if is_behind or self._adds_from_s else ADDS_PER_TICK
-            for name in random.choices(names, [self._mix.shares[name] for name in names], k=min(wanted, most)):
+            count = self._growth.take(1 if self._adds_from_s else wanted, now_s)
+            for name in random.choices(names, [self._mix.shares[name] for name in names], k=count):
                 self._add(name)
 
     def _addable(self) -> list[str]:
@@ -249,11 +268,12 @@ class Pacer:
         name = self._mix.behind()
         if name is None or self._idle[name] or name in self._starting.values() or now_s < self._adds_from_s:
             return
-        if name in self._addable():
+        if name in self._addable() and self._growth.take(1, now_s):
             self._add(name)
 
     def _add(self, name: str) -> None:
         if self._has_room():
+            self._added_by_class[name] += 1
             self._await_first_request(self._added.spawn(RAISED.noting(USER, lambda: self._start_user(name))), name)
 
     def _start_user(self, name: str) -> None:

@@ -7,24 +7,19 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from gevent import sleep
 from locust.runners import STATE_RUNNING
 
-from dkv_harness.load.measurements.requirement import Term
 from dkv_harness.load.measurements.window import Window
-from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.choices import is_addable, is_ours
-from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.mix import by_weight
 from dkv_harness.load.patches import runners
 
 SHARE_S = 0.02
 """How often the rate is offered again, which divides it among the processes that can send at that moment."""
-SETTLE_S = 1.0
-"""The unmeasured start of each step of a search, in which users are added and connections opened."""
 READY_S = 60.0
 """How long the first user may take to be ready. A thousand users' TLS handshakes take half as long."""
 MIX_S = 0.25
@@ -60,16 +55,17 @@ class Rates:
         """Keep offering the rate ``rate_at(time.monotonic())``, and return when that is None."""
         now_s = time.monotonic()
         while (rate_per_s := rate_at(now_s)) is not None:
-            self._offer(rate_per_s, self._mix(now_s))  # repeated, since workers may come or go
+            self._offer(rate_per_s, self.mix(now_s))  # repeated, since workers may come or go
             sleep(SHARE_S)
             before_s, now_s = now_s, time.monotonic()
             self._window().due += rate_per_s * (now_s - before_s)
 
-    def _hold(self, rate_per_s: float, seconds: float) -> None:
+    def hold(self, rate_per_s: float, seconds: float) -> None:
+        """Offer one rate for a while."""
         until_s = time.monotonic() + seconds
         self.follow(lambda now_s: rate_per_s if now_s < until_s else None)
 
-    def _mix(self, now_s: float) -> dict[str, float]:
+    def mix(self, now_s: float) -> dict[str, float]:
         """Return the users of each ``KvUser`` class, in fractions. They decide its share of the requests."""
         if now_s - self._counted_s >= MIX_S:
             runner = self._environment.runner
@@ -82,23 +78,3 @@ class Rates:
             self._users = by_weight({user.__name__: counts.get(user.__name__, 0) for user in ours}, weights)
             self._counted_s = now_s
         return self._users
-
-    def search(
-        self, first_per_s: int, terms: Sequence[Term], cut: Callable[[], Window], step_s: float, timeout_s: float
-    ) -> Iterator[Step]:
-        """Search for the highest rate that meets ``terms``, and yield each step when it ends.
-
-        ``cut`` ends the current measurement window, returns it, and begins the next.
-        """
-        steps: list[Step] = []
-        rate_per_s: int | None = first_per_s
-        while rate_per_s is not None:
-            self._hold(rate_per_s, SETTLE_S)
-            cut()
-            self._hold(rate_per_s, step_s)
-            window = cut()
-            self._offer(0, {})
-            steps.append(step := limit.judged(rate_per_s, window, terms))
-            yield step
-            if (rate_per_s := limit.next_rate(steps)) is not None:
-                sleep(limit.pause_s(step, timeout_s))

@@ -72,6 +72,7 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
 def load_of(options: Any, plan: Plan) -> dict[str, Any]:
     """Return the flags that shape the load but have no field in ``Cell``. ``compare`` warns if they differ."""
     load = {name: getattr(options, f"dkv_{name}") for name in ("zipf", "think_time", "timeout", "ramp")}
+    load |= {"reads": options.dkv_reads} if options.dkv_system == "dkv" else {}
     load |= {"require": masked(options.dkv_require)} if options.dkv_find_limit else {}
     load |= {"events": plan.listed, "event_time": options.dkv_event_time} if plan.events else {}
     return load | {name: sorted(getattr(options, name, None) or ()) for name in ("tags", "exclude_tags")}
@@ -213,7 +214,8 @@ def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
 def _over_rate(outcome: Outcome) -> Iterator[Curves]:
     """Yield a search's plot of latency against offered rate: the median, the required percentile, and its limit."""
     steps = sorted(
-        (step for step in outcome.verdict.steps if step.window.latencies.successes()), key=lambda step: step[0]
+        (step for step in limit.counted_steps(outcome.verdict.steps) if step.window.latencies.successes()),
+        key=lambda step: step[0],
     )
     if not steps:
         return
@@ -299,6 +301,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
     facts = {
         "events": "; ".join(events),
         "definition": "; ".join(manifest.get("definition", {}).values()),
+        "reads": manifest.get("load", {}).get("reads"),
         "command": manifest["command"],
         "versions": ", ".join(manifest["versions"].values()),
         "load generator's host": f"{host['system']}, {host['processors']} processors, "

@@ -111,6 +111,10 @@ class CoordinatingRun(Run):
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         """Have the load generators send at this rate. Return whether any is ready."""
 
+    @abstractmethod
+    def provide(self, users: Mapping[str, float]) -> None:
+        """Have the load generators start users, until together they have so many of each class."""
+
     def say(self, *lines: str, end: str = "\n") -> None:
         """Print lines. With ``--json`` they go to stderr, so that stdout holds only JSON."""
         self._said += ("\n".join(lines) + end).count("\n")
@@ -460,7 +464,10 @@ class CoordinatingRun(Run):
     def _bottleneck(self, window: Window) -> str:
         ended_s = self.environment.stats.total.total_response_time / 1e3
         waited_s = ended_s + sum(wait.age_s for wait in self.ledger.open)
-        return bottleneck.line(window, self._users_at_most, waited_s, has_our_users=self._has_our_users)
+        may_pause = bool(self.options.dkv_think_time) or not self._has_only_packaged_users
+        return bottleneck.line(
+            window, self._users_at_most, waited_s, has_our_users=self._has_our_users, may_pause=may_pause
+        )
 
     def _keep(self, verdict: Verdict, figures: list[str]) -> None:
         options, environment = self.options, self.environment
@@ -524,6 +531,9 @@ class LocalRun(CoordinatingRun, SendingRun):
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         return SendingRun.offer(self, rate_per_s, users)
 
+    def provide(self, users: Mapping[str, float]) -> None:
+        SendingRun.provide(self, users)
+
 
 class MasterRun(CoordinatingRun):
     """The master: it divides the rate among its workers, and adds up what they measure."""
@@ -559,6 +569,9 @@ class MasterRun(CoordinatingRun):
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
         return self._workers.share(rate_per_s, users)
+
+    def provide(self, users: Mapping[str, float]) -> None:
+        self._workers.provide(users)
 
     def receive(self, data: dict[str, Any], **_: Any) -> None:
         """Add a worker's report. It has no ledger if the worker has no ``Run`` yet, or lacks dkv's import."""

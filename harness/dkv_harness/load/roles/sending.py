@@ -10,21 +10,24 @@ import uuid
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
+from weakref import WeakValueDictionary
 
 from gevent import get_hub, sleep, spawn
 from gevent.event import Event
 
+from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.python_client import PythonClient
 from dkv_harness.load.clients.records import Records
 from dkv_harness.load.measurements.calls import CALLS, speaks_http, wait_of
 from dkv_harness.load.measurements.hiccups import BEAT_S, Hiccups
 from dkv_harness.load.measurements.ledger import Users
+from dkv_harness.load.measurements.processors import Processors
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches import listeners
 from dkv_harness.load.patches.raised import LISTENER, RAISED
 from dkv_harness.load.roles.run_state import Run
-from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, Master
+from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, PROVIDE, Master
 from dkv_harness.workloads import ycsb
 
 PARENT_S = 1.0
@@ -39,7 +42,8 @@ class SendingRun(Run):
         self.pacer: Pacer | None = None
         self.records: Records | None = None
         self.python_client: PythonClient | None = None
-        self._cpu_s = time.process_time()
+        self._pools: WeakValueDictionary[object, Pool] = WeakValueDictionary()
+        self._processors = Processors()
 
     def _start(self) -> None:
         super()._start()
@@ -61,6 +65,7 @@ class SendingRun(Run):
                 options.dkv_timeout,
                 lambda node: self.timeline.shares.answered(node, time.time()),
                 is_async=plan.client == flags.ASYNC,
+                spreads_reads=options.dkv_reads == flags.SPREAD,
             )
         # Another kind of user may block the process while it waits, and a stall would then pass for a hiccup.
         if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
@@ -82,11 +87,22 @@ class SendingRun(Run):
         self.pacer.set_rate(rate_per_s, users)
         return True
 
+    def provide(self, users: Mapping[str, float]) -> None:
+        """Start users until this process has so many of each class."""
+        if self.pacer:
+            self.pacer.provide(users)
+
+    def pool_for(self, headers: Mapping[str, str], timeout_s: float) -> Pool:
+        """Return a user's connections. They are shared only at a rate, where a user stands for no client of its own."""
+        pool = Pool(self.access.tls, headers, timeout_s)
+        return self._pools.setdefault((*headers.items(), timeout_s), pool) if self.pacer else pool
+
     def collect(self) -> None:
         super().collect()
-        before_s, self._cpu_s = self._cpu_s, time.process_time()
+        before = self._processors
+        self._processors = Processors()
         if self.ledger.closed_s == math.inf:
-            self.window.cpu_s[self._process] += self._cpu_s - before_s
+            self._processors.count_since(before, self.window, self._process)
         self._note_users()
 
     @property
@@ -99,7 +115,8 @@ class SendingRun(Run):
         if not self.ledger.is_stopping:
             have_stopped = not self.pacer and not self.environment.runner.user_count
             users = Users((), [*map(wait_of, CALLS.silent.values())], CALLS.user_ended_s if have_stopped else math.inf)
-        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())])
+        starting = self.pacer.starting if self.pacer else 0
+        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())], starting=starting)
 
     def _stop(self) -> None:
         self._hiccups = None
@@ -136,6 +153,7 @@ class WorkerRun(SendingRun):
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
         self._master = Master(environment.runner, self.send, self.offer)
+        environment.runner.register_message(PROVIDE, lambda msg, **_: self.provide(msg.data))
         if getattr(self.options, "processes", None):
             spawn(self._quit_with_parent, os.getppid())
 

@@ -21,6 +21,7 @@ from locust.runners import STATE_RUNNING
 from dkv_harness.load.patches import runners
 
 BRIEFING, RATE, ASK, REPORT, RESET = "dkv_briefing", "dkv_rate", "dkv_ask", "dkv_report", "dkv_reset"
+PROVIDE = "dkv_provide"
 LEDGER, EXCEPTIONS = "dkv_ledger", "dkv_exceptions"
 """The fields of a report that have the worker's measurements, and what was raised there."""
 ANSWER_S = 3.0
@@ -107,6 +108,12 @@ class Workers:
                 message = {"rate_per_s": own_per_s, "weights": dict(users), "delay_s": delay_s}
                 self._runner.send_message(RATE, message, worker)
         return bool(sending)
+
+    def provide(self, users: Mapping[str, float]) -> None:
+        """Have each active worker start its share of these users."""
+        active = self._active()
+        for worker in active:
+            self._runner.send_message(PROVIDE, {name: count / len(active) for name, count in users.items()}, worker)
 
     def follow(self) -> None:
         """Redistribute the users whenever workers come, go or return. Runs for one test, until it is killed.

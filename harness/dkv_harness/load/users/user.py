@@ -9,6 +9,7 @@ from __future__ import annotations
 import random
 import sys
 import time
+from contextlib import nullcontext
 from itertools import count
 from typing import Any
 
@@ -21,10 +22,12 @@ from dkv.client.kernel.choice import HOPS_MAX
 from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests.arguments import credentials
 from dkv.errors import LeaderHint
+from dkv.protocol import invitations
 from dkv_harness.load.clients import asyncio_loop, records
-from dkv_harness.load.clients.connection import Connection
+from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.replies import Response, document, failure, found_nothing
 from dkv_harness.load.measurements.calls import CALLS
+from dkv_harness.load.options import flags
 from dkv_harness.load.patches.http_clients import PacedEvent
 from dkv_harness.load.run import SEED, run_of
 from dkv_harness.workloads import ycsb
@@ -32,6 +35,8 @@ from dkv_harness.workloads import ycsb
 PAGE = 100
 """The number of keys that one scan reads."""
 _EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
+
+_INVITED = {invitations.HEADER.lower(): "1"}
 
 _numbers = count()
 _encode = msgspec.json.Encoder().encode
@@ -65,11 +70,14 @@ class KvUser(FastHttpUser):
         self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process numbers its users from 0
         access = run.access
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
-        self._connections: dict[str, Connection] = {}
+        self._pool: Pool | None = None
         self._intended_s: float | None = None
         self._rmw_began_s: float | None = None
         """When the current read-modify-write began; None outside of one."""
-        self._needs_handshakes = access.tls is not None and not self.proxy_host and run.python_client is None
+        is_raw = not (self.proxy_host or run.python_client or run.foreign)
+        is_between_steps = run.plan.finds_limit and run.pacer is not None and run.pacer.is_paused
+        self._connects_ahead = is_raw and (access.tls is not None or is_between_steps)
+        self._follows_invitations = run.options.dkv_reads != flags.SPREAD
         if access.tls is not None:
             self.insecure = False  # By default Locust accepts any certificate.
             self.ssl_context_factory = lambda **_: access.tls
@@ -90,8 +98,8 @@ class KvUser(FastHttpUser):
         return greenlet
 
     def _close_connections(self, _: object) -> None:
-        while self._connections:
-            self._connections.popitem()[1].close()
+        if self._pool:
+            self._pool.leave()
 
     def on_start(self) -> None:
         """Stop this user if no cluster was found. ``Run`` has already reported why."""
@@ -116,22 +124,19 @@ class KvUser(FastHttpUser):
         pacer = self.run_of.pacer
         if pacer is None:
             return time.perf_counter()
-        if self._needs_handshakes:
-            self._needs_handshakes = False
-            with pacer.handshakes():
-                self._connect_to_all()
+        if self._connects_ahead:
+            self._connects_ahead = False
+            with pacer.handshakes() if self.run_of.access.tls else nullcontext():
+                self._connect_ahead()
         return pacer.wait_until_due(type(self).__name__)
 
-    def _connect_to_all(self) -> None:
-        """Open the TLS connections in advance, so that no request's latency includes a handshake.
-
-        The ``/readyz`` request makes each connection read the session tickets that follow a handshake. Left unread,
-        they would make the idle socket readable, which ``Connection`` takes to mean that the node has closed it.
-        """
+    def _connect_ahead(self) -> None:
+        """Open this user's share of the connections. All users may wait for the leader, but seldom for one follower."""
         nodes = self.run_of.nodes
+        pool = self._pool or self._join_pool()
         for node in nodes.known:
             if not nodes.is_excluded(node, time.monotonic()):
-                self._connect(node).exchange("GET", "/readyz", b"")
+                pool.open_ahead(node, 1 if nodes.leader in (node, None) else 1 / len(nodes))
 
     @tag("get", "read")
     def get(self, key: str | None = None) -> None:
@@ -266,7 +271,14 @@ class KvUser(FastHttpUser):
         began_s = self._begin()
         nodes = run.nodes
         slot = nodes.slot(key)
-        node = nodes.choose(time.monotonic(), at_leader=at_leader, slot=slot)
+        may_be_invited = name == "get" and self._follows_invitations
+        node = nodes.choose(
+            time.monotonic(),
+            at_leader=at_leader,
+            slot=slot,
+            any_speed=True,
+            may_be_invited=may_be_invited,
+        )
         self._open_call(method, name, began_s)
         try:
             response = self._send(node, method, path, body)
@@ -279,6 +291,10 @@ class KvUser(FastHttpUser):
         code = failure(response.status_code, response.content, response.error, mutates=mutates)
         if code is None and not mutates and found_nothing(response):
             run.ledger.window.empty[name] += 1
+        # An invitation holds for its whole time. If one reply without it ended it, each burst after a hiccup would go
+        # to the followers, where it costs more, and so prolong itself.
+        if may_be_invited and response.invites:
+            nodes.hear_invitation(node, _INVITED, time.monotonic())
         self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
         self._fire_request(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
         return code is None
@@ -287,15 +303,16 @@ class KvUser(FastHttpUser):
         if self.proxy_host:
             response = self._send_by_client(node, method, path, body)
         else:
-            response = (self._connections.get(node) or self._connect(node)).exchange(method, path, body)
+            response = (self._pool or self._join_pool()).exchange(node, method, path, body)
         if response.shards:
             self.run_of.nodes.routes.heard(node, response.shards)
         return response
 
-    def _connect(self, node: str) -> Connection:
-        headers = {**(self.default_headers or {}), **self._headers}
-        self._connections[node] = Connection(node, self.run_of.access.tls, headers, self.network_timeout)
-        return self._connections[node]
+    def _join_pool(self) -> Pool:
+        """Join a pool at the first request, since ``on_start`` may still change the headers."""
+        self._pool = self.run_of.pool_for({**(self.default_headers or {}), **self._headers}, self.network_timeout)
+        self._pool.join()
+        return self._pool
 
     def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
         """Send through Locust's client, which supports proxies.

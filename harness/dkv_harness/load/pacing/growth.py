@@ -1,0 +1,45 @@
+"""Decides how many users an open loop may add when requests are due and no user is idle. Pure.
+
+More users help if the cluster is slow. If the generator is short of time they do harm: starting one costs as much as
+several requests, which makes the generator later still, and calls for yet more users.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+ADDS_PER_TICK = 4
+"""The most users that are added at once. More would take the generator all its time until the next tick."""
+BUSY_SHARE = 0.6
+PERIOD_S = 0.1
+"""The generator is *busy* if it ran or waited for a core for over BUSY_SHARE of the last period."""
+BUSY_ADDS_EVERY_S = 0.02
+"""A busy generator still adds a user this often, in case the cluster is slow too."""
+
+
+class Growth:
+    """The allowance of one process. ``awake_s`` returns how long that process has run or waited for a core so far."""
+
+    def __init__(self, awake_s: Callable[[], float], now_s: float) -> None:
+        self._awake_s = awake_s
+        self._period_from_s = now_s
+        self._awake_before_s = awake_s()
+        self._is_busy = False
+        self._next_add_s = now_s
+
+    def follow(self, now_s: float) -> None:
+        """Begin the next period if it is due."""
+        if (period_s := now_s - self._period_from_s) >= PERIOD_S:
+            awake_s = self._awake_s()
+            self._is_busy = awake_s - self._awake_before_s > BUSY_SHARE * period_s
+            self._period_from_s = now_s
+            self._awake_before_s = awake_s
+
+    def take(self, wanted: int, now_s: float) -> int:
+        """Return how many of the wanted users may be added now."""
+        if not self._is_busy:
+            return min(wanted, ADDS_PER_TICK)
+        if now_s < self._next_add_s:
+            return 0
+        self._next_add_s = now_s + BUSY_ADDS_EVERY_S
+        return 1
