@@ -23,6 +23,8 @@ SETTLE_S = 1.0
 """The unmeasured start of a step, in which queues reach their usual length. It is at most a quarter of the step."""
 IN_FLIGHT_S = 0.05
 """A step begins with enough users for requests that take this long, which is half of the usual limit on the p99."""
+START_S_MAX = 30.0
+"""How long a step waits for its users: about the time of a thousand users' TLS handshakes."""
 POLL_S = 0.05
 
 
@@ -65,7 +67,7 @@ class Search:
     def _start_users(self, rate_per_s: int) -> None:
         mix = self._rates.mix(time.monotonic())
         self._run.provide({name: rate_per_s * IN_FLIGHT_S * part / sum(mix.values()) for name, part in mix.items()})
-        self._wait_while(lambda _: any(users.starting for users in self._run.ledger.users.values()))
+        self._wait_while(lambda _: any(users.starting for users in self._run.ledger.users.values()), START_S_MAX)
 
     def _measure(self, rate_per_s: int) -> Step:
         run = self._run
@@ -87,13 +89,14 @@ class Search:
     def _drain(self, step: Step) -> None:
         """Wait for the step's requests. Younger ones are from users that keep no rate, and go on sending."""
         ledger = self._run.ledger
-        self._wait_while(lambda waited_s: any(wait.age_s > waited_s - POLL_S for wait in ledger.open))
-        sleep(limit.pause_s([step.window, ledger.window], self._run.options.dkv_timeout))
+        timeout_s = self._run.options.dkv_timeout
+        self._wait_while(lambda waited_s: any(wait.age_s > waited_s - POLL_S for wait in ledger.open), timeout_s)
+        sleep(limit.pause_s([step.window, ledger.window], timeout_s))
 
-    def _wait_while(self, is_busy: Callable[[float], bool]) -> None:
-        """Wait for at most a request's timeout. ``is_busy`` gets the time that has passed."""
+    def _wait_while(self, is_busy: Callable[[float], bool], timeout_s: float) -> None:
+        """``is_busy`` gets the time that has passed."""
         began_s = time.monotonic()
-        while (waited_s := time.monotonic() - began_s) < self._run.options.dkv_timeout:
+        while (waited_s := time.monotonic() - began_s) < timeout_s:
             self._run.collect()
             if not is_busy(waited_s):
                 return
