@@ -292,6 +292,10 @@ class ApiServer:
         bound: int = first.sockets[0].getsockname()[1]
         return bound
 
+    def bodies_bytes(self) -> int:
+        """The size of the large bodies that were admitted and are not answered yet."""
+        return self._admission.body_bytes
+
     def serve_watches(self, feed: Feed) -> None:
         """Begin to serve watches from this feed."""
         self._watches.feed = feed

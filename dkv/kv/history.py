@@ -260,6 +260,11 @@ class History:
     def __len__(self) -> int:
         return self._changes + (self._open.ends[-1] if self._open.ends else 0)
 
+    @property
+    def size_bytes(self) -> int:
+        """The estimated memory of all changes."""
+        return self._size_bytes + self._open.size_bytes
+
     # Writing
 
     def note(self, key: str, record: bytes) -> None:
@@ -323,12 +328,18 @@ class History:
             self._changes += count
             self._size_bytes += segment.size_bytes
             self._begin()
-            self._trim()
+            self.trim(HISTORY_BYTES_MAX)
 
-    def _trim(self) -> None:
+    def trim(self, limit_bytes: int, kept_changes: int = 0) -> None:
+        """Drop the oldest segments until the closed ones fit into ``limit_bytes`` and ``CHANGES_MAX``.
+
+        The newest ``kept_changes`` stay in any case.
+        """
         while self._closed:
             count = self._closed[0].ends[-1]
-            if self._changes - count < CHANGES_MAX and self._size_bytes <= HISTORY_BYTES_MAX:
+            if self._changes - count < CHANGES_MAX and self._size_bytes <= limit_bytes:
+                return
+            if len(self) - count < kept_changes:
                 return
             oldest = self._closed.popleft()
             self._changes -= count
@@ -385,7 +396,7 @@ class History:
         self.oldest = older.oldest
         self._deletions = older._deletions + self._deletions
         self._moves = older._moves + self._moves
-        self._trim()
+        self.trim(HISTORY_BYTES_MAX)
 
     # Checkpoints
 

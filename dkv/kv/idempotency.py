@@ -47,6 +47,9 @@ IDS_MAX = 200_000
 six seconds at the highest rate of single writes.
 """
 
+BYTES_PER_WEIGHT: Final = 300
+"""The memory of a single id, by the 60 MB of a full table. Packed ids of the same weight take less."""
+
 RUN_BYTES_PER_ID: Final = 120
 """This many bytes of a run (packed ids, see ``id_runs``) weigh as much as one single id. The table can then hold two
 million ids of large batches, in less memory than ``IDS_MAX`` single ids take.
@@ -228,6 +231,11 @@ class IdempotencyTable:
 
     def __len__(self) -> int:
         return len(self._groups) + self._ids_in_runs
+
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate of the table's memory."""
+        return BYTES_PER_WEIGHT * (self._callers.weight + self._transient.weight)
 
     @property
     def floor(self) -> int:

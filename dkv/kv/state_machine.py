@@ -426,6 +426,16 @@ class KeyValue:
         return view.release()
 
     @property
+    def views(self) -> list[ReadView]:
+        """The open read views."""
+        return self._rows.views
+
+    @property
+    def ids_bytes(self) -> int:
+        """The estimated memory of the idempotency ids."""
+        return self._answered.memory_bytes
+
+    @property
     def count(self) -> int:
         """The number of users' keys, including expired keys that are not swept yet."""
         return self._rows.count - sum([len(deletion.order) for deletion in self._rows.deletions])

@@ -61,6 +61,7 @@ from dkv.node.founding import OlderClusterFinder
 from dkv.node.group_flags import apply_flags
 from dkv.node.join import REMOVED, RETRY_S, Joiner
 from dkv.node.listeners import Listeners, listen
+from dkv.node.memory_budget import bodies_bytes_max
 from dkv.node.mending import Mending, former_self
 from dkv.node.replacement import ReplacementNotifier, SuccessorDetector
 from dkv.node.status import DAMAGED, Components, NodeOperations
@@ -160,7 +161,11 @@ class Node:
             self._metrics,
             on_fatal=die,
             on_follower=OnFollower(config.on_follower),
-            limits=Limits(shutdown_delay_s=config.shutdown_delay, connections_max=config.connections_max),
+            limits=Limits(
+                shutdown_delay_s=config.shutdown_delay,
+                connections_max=config.connections_max,
+                in_flight_body_bytes_max=bodies_bytes_max(config.state_bytes_max),
+            ),
             clock=self._clock,
             egress=egress,
             cors_origins=config.cors_origin,
@@ -383,6 +388,7 @@ class Node:
             hints=self._hints,
             call=self._calls.call,
             gossip=gossip_agent,
+            bodies_bytes=self._server.bodies_bytes,
             fail=self._fail,
             certificates=self._certificates,
         )

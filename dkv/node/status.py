@@ -36,6 +36,7 @@ from dkv.gossip.agent.views import MemberView
 from dkv.kv.state_machine import KeyValue
 from dkv.net.peers import Peers
 from dkv.node.health import CODES, Certificate, Condition, Memory, Trouble, damaged, troubles
+from dkv.node.memory_parts import MemoryParts
 from dkv.node.mending import Mending
 from dkv.node.scrubbing import Scrubber
 from dkv.placement.orders import MoveOrder, SettingsOrder
@@ -90,6 +91,7 @@ class Components(msgspec.Struct, frozen=True):
     scrubber: Scrubber
     comparer: Comparer
     slow_leader: SlowLeader
+    memory: MemoryParts
     certificates: Certificates | None = None
 
 
@@ -403,6 +405,7 @@ class NodeOperations:
             log_bytes=status.log_bytes,
             memory_bytes=memory.used_bytes,
             memory_limit_bytes=memory.limit_bytes,
+            memory_parts_bytes=components.memory.used_bytes(),
             certificate_expires_at_s=None if certificates is None else certificates.expires_at_s,
             failed_handshakes=None if certificates is None else certificates.refusals,
             troubles={code: code in found for code in CODES},
@@ -479,7 +482,11 @@ def _resources(components: Components) -> dict[str, Any]:
     """Return the part of ``/status`` about memory, disk space and the certificate's expiry."""
     disk, tls = components.disk, components.certificates
     return {
-        "memory": _memory(components)._asdict(),
+        "memory": {
+            **_memory(components)._asdict(),
+            "parts": {f"{part}_bytes": size for part, size in components.memory.used_bytes().items()},
+            "budget": asdict(components.memory.budget()),
+        },
         "disk": {"free_bytes": disk.free_bytes(), "reserve_bytes": disk.reserve_bytes},
         "tls": None if tls is None else {"expires_at_s": tls.expires_at_s, "failed_handshakes": tls.refusals},
     }

@@ -10,6 +10,9 @@ PROPOSAL_BYTES_MAX = 3 * 1024 * 1024
 """
 
 
+LOG_SHARE = 0.5
+"""The log of a large state grows to this share of the state's size before a checkpoint, unless memory is short."""
+
 CHECKPOINT_LAG_MAX = 0.5
 """The upper limit of ``Options.checkpoint_lag``. The log that a restart has to replay grows by the same fraction."""
 

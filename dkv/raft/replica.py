@@ -423,6 +423,10 @@ class Replica(Generic[M]):
         """Request a checkpoint that covers ``index``, unless there is one already."""
         self._state.want_checkpoint(index)
 
+    def limit_log(self, share: float) -> None:
+        """Set the share of the state's size at which a log beyond ``Options.checkpoint_bytes`` causes a checkpoint."""
+        self._state.limit_log(share)
+
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
         """Replace the damaged checkpoint at ``index`` with one written from memory, if it is still the newest."""
         self._state.rewrite_checkpoint(index, error)

@@ -32,7 +32,7 @@ from dkv.raft.contracts import (
 )
 from dkv.raft.log import Log
 from dkv.raft.messages import Message, SnapshotChunk, SnapshotPull
-from dkv.raft.options import Options
+from dkv.raft.options import LOG_SHARE, Options
 from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, SnapshotSender
 from dkv.raft.storage.recovery import RecoveryPoint, read_through
 
@@ -91,6 +91,7 @@ class Checkpointing:
         self._log, self._store, self._options, self._background = log, store, options, background
         self._cluster, self._group = cluster, group
         self.index = index
+        self.log_share: float = LOG_SHARE
         self.wanted_index = 0
         """The index that a backup needs a checkpoint to cover."""
         self.is_bad = False
@@ -187,7 +188,8 @@ class Checkpointing:
             spare = spare_entries(options.checkpoint_entries, machine.count, size_bytes)
             if beyond >= options.checkpoint_scaling * spare:
                 return True
-        bytes_due = max(options.checkpoint_bytes, max(self._state_bytes, self.written_bytes) // 2) * later
+        share_bytes = int(max(self._state_bytes, self.written_bytes) * self.log_share)
+        bytes_due = max(options.checkpoint_bytes, share_bytes) * later
         return self._log.size_bytes >= bytes_due + self._kept_bytes()
 
     def _has_halved(self, size_bytes: int) -> bool:
@@ -407,6 +409,9 @@ class State(Generic[M]):
         if self._retiring and next(self._retiring[0], self) is self:
             self._retiring.pop(0)
         self._is_tidy = self.machine.tidy()
+
+    def limit_log(self, share: float) -> None:
+        self._checkpointing.log_share = share
 
     def has_large_base(self, applied_index: int) -> bool:
         return self._checkpointing.has_large_base(applied_index, self.machine.size_bytes)

@@ -89,6 +89,7 @@ class Figures(msgspec.Struct, frozen=True):
     log_bytes: int | None = None
     memory_bytes: int | None = None
     memory_limit_bytes: int | None = None
+    memory_parts_bytes: Mapping[str, int] = msgspec.field(default_factory=dict)
     certificate_expires_at_s: float | None = None
     failed_handshakes: int | None = None
     troubles: Mapping[str, bool] = msgspec.field(default_factory=dict)
@@ -308,6 +309,10 @@ class Metrics:
         for cause, is_present in figures.slow.items():
             slow.add_metric([cause], is_present)
         yield slow
+        memory = GaugeMetricFamily("dkv_server_memory_bytes", "Estimated memory of all groups.", labels=["part"])
+        for part, size_bytes in figures.memory_parts_bytes.items():
+            memory.add_metric([part], size_bytes)
+        yield memory
 
     def _http_families(self) -> Iterator[Metric]:
         requests = CounterMetricFamily(

@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from dkv.cluster.leader_changes import LeaderChanges
 from dkv.directory import Directory, name_in
 from dkv.errors import DkvError, LeadershipLost, NoLeader, NotLeader, Outcome, ShuttingDown, Timeout
+from dkv.kv.history import History
 from dkv.kv.sharded.entries import Phase
 from dkv.placement import table as tables
 from dkv.placement.table import Move
@@ -58,6 +59,12 @@ class HasFrozen(GroupRequest, frozen=True):
     epoch: int
 
 
+class Mirrored(Protocol):
+    """A copy of a group's history, which this node keeps for watches or waits."""
+
+    history: History
+
+
 class Routing:
     """Maps slots to groups and groups to nodes, and retries requests until they reach a leader.
 
@@ -69,6 +76,7 @@ class Routing:
         self.home, self.directory, self.rpc, self.clock = home, directory, rpc, clock
         self.me = home.replica.me
         self.local = {HOME: home}
+        self.mirrors: list[Mirrored] = []
         self.table = tables.unsharded((), None)
         self.table_revision = 0
         self.owners = list(self.table.slots)

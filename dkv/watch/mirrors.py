@@ -143,6 +143,14 @@ class Mirror:
         self._exhausted_until = float("-inf")
 
     async def run(self) -> None:
+        """Copy until cancelled. Meanwhile the copy counts towards the node's budget of memory."""
+        self._routing.mirrors.append(self)
+        try:
+            await self._copy()
+        finally:
+            self._routing.mirrors.remove(self)
+
+    async def _copy(self) -> None:
         leader, rotation = self._routing.leader(self.group), count()
         while True:
             hosts = self._hosts()

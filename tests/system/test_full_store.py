@@ -61,3 +61,16 @@ def test_the_smallest_member_limits_the_store_as_long_as_it_is_one(start: Start)
         client.remove("n3")
         eventually(lambda: codes(n1) + codes(n2), [])
         client.set("more", "v")
+
+
+@pytest.mark.slow
+def test_the_groups_and_a_watch_share_one_budget_for_history(start: Start) -> None:
+    node = start("n1", "--groups", "3", "--state-bytes-max", "32MiB")
+    eventually(lambda: [group["slots"] > 80 for group in node.ask("GET", "/status").json["groups"]], [True] * 3)
+    with Client(node.ready["rest"], PATIENCE_S) as client, client.watch() as events:
+        for number in range(40):
+            revision = client.set(f"document/{number % 10}", "v" * 2**20)
+            assert next(events).revision == revision
+        share_bytes = client.status()["memory"]["budget"]["history_bytes"]
+        assert share_bytes == 32 * 2**20
+        eventually(lambda: share_bytes / 2 < client.status()["memory"]["parts"]["history_bytes"] <= share_bytes, True)

@@ -86,6 +86,7 @@ def operations(inside: Inside, awaited: tuple[str, ...] = ()) -> NodeOperations:
             nobody,
             SimpleNamespace(dissenters=dict),
             SimpleNamespace(slowness=None),
+            nobody,
         )
     )
     return found

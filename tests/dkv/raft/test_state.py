@@ -119,6 +119,15 @@ def test_a_checkpoint_is_due_when_a_large_state_has_halved(written_bytes, size_b
     assert stand.checkpointing.is_writing is due
 
 
+@pytest.mark.parametrize(("share", "given_bytes", "due"), [(0.5, 1, False), (0.25, 1, True), (0.25, 45, False)])
+def test_a_smaller_share_of_memory_brings_a_checkpoint_forward_but_not_below_the_setting(share, given_bytes, due):
+    stand = Stand(checkpoint_bytes=given_bytes)
+    stand.checkpointing.written_bytes = stand.machine.size_bytes = 160
+    stand.checkpointing.log_share = share
+    stand.step(applied=5)
+    assert stand.checkpointing.is_writing is due
+
+
 def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
     stand = Stand(checkpoint_entries=100, checkpoint_bytes=10**7, last=LAST - 4)
     for entry in (Entry(bytes(3 * 10**6), LAST - 3, 1), *entries_of(1, 1, 1, first=LAST - 2)):
