@@ -187,7 +187,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--flood",
     metavar="'KIND [N]'",
-    help="Beside the clients, a busy program keeps 64 or N requests in flight: batches, values, scans or gets.",
+    help="Beside the clients, a busy program keeps 64 or N requests in flight: batches, values, scans, gets, bursts.",
 )
 @click.option(
     "--network",

@@ -19,7 +19,8 @@ from dkv_harness.cluster.child_process import ChildProcess, death
 from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError, Refused, UsageError
 
-KINDS = ("batches", "values", "scans", "gets")
+STEADY_KINDS = ("batches", "values", "scans", "gets")
+KINDS = (*STEADY_KINDS, "bursts")
 SYSTEMS = ("dkv", "etcd")
 IN_FLIGHT, IN_FLIGHT_MAX = 64, 4_096
 """The default and the greatest number of requests in flight. Each has a connection of its own."""

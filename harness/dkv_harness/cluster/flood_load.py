@@ -38,6 +38,7 @@ PREFIX = "flood/"
 BATCHES, BATCH_KEYS, SMALL_BYTES = 64, 1_000, 100
 """With 64 batches, those of a usual flood share no key, so that they do not wait for one another's locks."""
 VALUES, LARGE_BYTES = 16, 1_000_000
+BURST_BYTES = 100_000
 ANSWER_S = 10.0
 """The timeout of a request. It exceeds those of dkv and etcd, so that a node that runs gives its own answer."""
 PAUSE_S = 0.05
@@ -80,6 +81,8 @@ def requests_of(kind: str, dialect: FullDialect) -> tuple[Request | None, list[t
         return None, [(small[n][0], dialect.batch(small[n : n + BATCH_KEYS])) for n in range(0, len(small), BATCH_KEYS)]
     if kind == "values":
         return None, [(key, dialect.set(key, value)) for key, value in pairs(VALUES, LARGE_BYTES)]
+    if kind == "bursts":
+        return None, [(key, dialect.set(key, value)) for key, value in pairs(VALUES, BURST_BYTES)]
     if kind == "scans":
         page = pairs(BATCH_KEYS, SMALL_BYTES)
         return dialect.batch(page, anywhere=True), [(folder, dialect.scan(folder, BATCH_KEYS))]
@@ -95,6 +98,8 @@ class FloodLoad(RoutedLoad):
         self._credentials, roster = security.credentials(self._run_dir), self._run_dir.load()
         self._is_dkv = roster is None or roster.system == "dkv"
         self._filling, requests = requests_of(job.kind, DkvDialect() if self._is_dkv else EtcdDialect())
+        self._resting = 0
+        """The senders that wait for the next burst."""
         token = self._credentials.token or ""
         work = [(slot_of(key), replace(request, token=token).encoded(HOST)) for key, request in requests]
         super().__init__(work, [job.first] * SLOTS, self._credentials.context())
@@ -130,6 +135,15 @@ class FloodLoad(RoutedLoad):
             ticks.write(msgspec.json.encode(tick) + b"\n")
         self._clients = 0  # So ``stop`` waits for no reply.
         await self.stop()
+
+    def _next(self) -> None:
+        """Send a client's next request. In a flood of bursts, all send at once when the last has its answer."""
+        self._resting += 1
+        if self._job.kind != "bursts" or self._resting == self._job.in_flight:
+            senders = self._resting
+            self._resting = 0
+            for _ in range(senders):
+                super()._next()
 
     def _members(self) -> Sequence[str]:
         roster = self._run_dir.load()

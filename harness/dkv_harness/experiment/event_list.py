@@ -28,7 +28,7 @@ _FAULTS = {"pause {}": "resume all"} | dict.fromkeys(
     ("isolate {}", "slow-disk {} 200ms", "slow {} 100ms", "throttle {} 10%"), "heal"
 )
 _SLOW = [each for role in _ROLES for fault, end in _FAULTS.items() for each in (fault.format(role), end)]
-_BUSY = [each for kind in flood.KINDS for each in (f"flood {kind}", "heal")]
+_BUSY = [each for kind in flood.STEADY_KINDS for each in (f"flood {kind}", "heal")]
 NAMED = {"churn": _CHURN, "slow": _SLOW, "all": _CHURN + _SLOW, "busy": _BUSY}
 
 _ONE = ("SELECTOR",)

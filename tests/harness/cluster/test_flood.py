@@ -105,6 +105,16 @@ input()
     assert not list(tmp_path.glob("flood-*"))
 
 
+def test_a_burst_begins_when_all_senders_have_their_answers(tmp_path: Path) -> None:
+    load = FloodLoad(Job("bursts", 3, str(tmp_path), "127.0.0.1:1", ""))
+    sent = []
+    load._send = lambda *request: sent.append(request)
+    load._begin(3)
+    for count in (3, 3, 6):
+        load._next()
+        assert len(sent) == count
+
+
 def flood_in_each_way(cluster: Cluster) -> None:
     floods, path = cluster.operator.floods, cluster.run_dir.path
     for kind in KINDS:
@@ -114,9 +124,9 @@ def flood_in_each_way(cluster: Cluster) -> None:
     max(processes(path), key=psutil.Process.create_time).kill()
     Operator(cluster.run_dir).heal()  # As by hand, from another process.
     wait(lambda: not processes(path) and floods[-1].trouble())
-    assert [flood.trouble() for flood in floods] == ["", "", "", "the flood's process ended by signal 9"]
+    assert [flood.trouble() for flood in floods] == ["", "", "", "", "the flood's process ended by signal 9"]
     assert Flooding(cluster, "").check().validity is Validity.UNKNOWN
-    assert [act.verb for act in acts.read(cluster.run_dir, 0)] == [*["flood"] * 4, "heal"]
+    assert [act.verb for act in acts.read(cluster.run_dir, 0)] == [*["flood"] * 5, "heal"]
 
 
 @pytest.mark.slow
