@@ -15,6 +15,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from yarl import URL
 
+from dkv.api.admission.intake import LARGE_BYTES, Intake
 from dkv.runtime.connection_errors import contained, end_connection
 
 DESCRIPTORS_RESERVED: Final = 256
@@ -139,25 +140,42 @@ class Connection(ContainedHandler):
     the connection is beyond the limit (``RESERVE_MAX``).
     """
 
-    __slots__ = ("_answered", "_on_malformed", "_places", "has_ended", "is_reserved", "on_hang_up")
+    __slots__ = ("_answered", "_intake", "_on_malformed", "_places", "has_ended", "is_reserved", "on_hang_up")
 
     def __init__(
-        self, server: web.Server, *, places: Places, on_malformed: MalformedHandler, is_reserved: bool, **options: Any
+        self,
+        server: web.Server,
+        *,
+        places: Places,
+        intake: Intake,
+        on_malformed: MalformedHandler,
+        is_reserved: bool,
+        **options: Any,
     ) -> None:
         super().__init__(server, **options)
         self._places = places
+        self._intake = intake
         self._on_malformed = on_malformed
         self._answered = 0
         self.has_ended = False
         self.is_reserved = is_reserved
         self.on_hang_up: Callable[[], None] | None = None
 
+    @property
+    def is_reading_paused(self) -> bool:
+        return self._reading_paused or self._buffer_paused
+
+    def data_received(self, data: bytes) -> None:
+        super().data_received(data)
+        if len(data) >= LARGE_BYTES:
+            self._intake.note_large_read()
+
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether to keep the connection open for outstanding replies. Reading an incomplete body now fails."""
         self.has_ended = True
         if self.on_hang_up is not None:
             self.on_hang_up()
-        if not (self._reading_paused or self._buffer_paused):  # If paused, the body's rest may be in a buffer.
+        if not self.is_reading_paused:  # If paused, the body's rest may be in a buffer.
             request = self._current_request
             body = self._messages[-1][1] if self._messages else None if request is None else request.content
             if body is not None and not body.is_eof():

@@ -22,6 +22,7 @@ from aiohttp import HttpVersion11, web
 from aiohttp.abc import AbstractStreamWriter
 from aiohttp.http_exceptions import LineTooLong
 
+from dkv.api.admission.intake import Intake
 from dkv.api.admission.limits import URL_BYTES_MAX, Limits
 from dkv.api.admission.long_requests import LongRequests
 from dkv.api.connection import Connection, Places, new_request, pass_eof_on
@@ -140,8 +141,10 @@ class AiohttpResponse(web.StreamResponse):
             raise ConnectionResetError("the client did not read its reply in time") from None
 
 
-LINGERING_S: Final = 2.0
-"""How long the rest of a refused body is read and dropped, so that the client gets to see the refusal."""
+LINGERING_S: Final = 10.0
+"""How long the rest of a refused body is read and dropped, so that the client gets to see the refusal. It is as
+long as an accepted body may take, since in a burst both wait for the ``Intake``.
+"""
 
 BACKLOG: Final = 1024
 """The listening socket's backlog. It equals the default limit of requests in flight."""
@@ -255,11 +258,13 @@ class ApiServer:
             )
             _logger.warning(text, places.limit)
         server = self._server = web.Server(self._handle, request_factory=new_request, access_log=None)
+        intake = Intake(self._clock, self._transports)
 
         def full(is_reserved: bool) -> Connection:
             return Connection(
                 server,
                 places=places,
+                intake=intake,
                 on_malformed=self._malformed,
                 is_reserved=is_reserved,
                 loop=loop,
@@ -272,7 +277,9 @@ class ApiServer:
                 max_line_size=URL_BYTES_MAX,
             )
 
-        lanes = self._lanes = Lanes(self._hot, places, self._limits, loop, full, self._turn_away, self._no_place)
+        lanes = self._lanes = Lanes(
+            self._hot, places, self._limits, loop, full, self._turn_away, self._no_place, intake
+        )
 
         def accept() -> asyncio.Protocol:
             return lanes.lane() if self._https is None else self._https.wrap(lanes.lane(), is_full=places.are_all_taken)
@@ -291,6 +298,13 @@ class ApiServer:
             raise StartupError(f"Cannot listen for HTTP on {host}:{port}: {error.strerror or error}.") from None
         bound: int = first.sockets[0].getsockname()[1]
         return bound
+
+    def _transports(self) -> list[asyncio.Transport]:
+        """The connections on which requests arrive, in the lane and at aiohttp."""
+        assert self._lanes is not None, "a connection was read before the server started"
+        assert self._server is not None, "a connection was read before the server started"
+        full = [each.transport for each in self._server.connections if each.transport is not None]
+        return [lane.transport for lane in self._lanes.open] + full
 
     def bodies_bytes(self) -> int:
         """The size of the large bodies that were admitted and are not answered yet."""

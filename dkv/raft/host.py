@@ -77,6 +77,8 @@ The node never sleeps for this. Two passes are needed because a request over TLS
 commit costs as much as twenty sets, and within eight passes nearly all clients that the last commit answered have sent
 their next write.
 """
+LINGER_S_MAX: Final = 0.025
+"""Nor does a turn linger for longer than this, a quarter of a heartbeat, however few passes that were."""
 AFTER_TURN_INTERVAL_S: Final = 0.08
 """Turns that only exchange messages run the ``after_turn`` callbacks at most this often. Otherwise the callbacks would
 be a third of such a turn's cost.
@@ -204,6 +206,7 @@ class Host:
         self._needs_next_turn = False
         self._lingers = 0
         """The number of passes of the event loop for which the scheduled turn still waits."""
+        self._lingers_until = 0.0
         self._phase = _IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer = TurnTimer(clock, self._on_timer)
@@ -471,12 +474,18 @@ class Host:
         self._lingers = LINGER_PASSES
 
     def _turn_or_linger(self, passes: int) -> None:
-        if self._lingers and passes < LINGER_PASSES_MAX:
+        if self._lingers and self._may_linger(passes):
             self._lingers -= 1
             self._turn_handle = self._loop.call_soon(self._turn_or_linger, passes + 1)
         else:
             self._lingers = 0
             self._turn()
+
+    def _may_linger(self, passes: int) -> bool:
+        now = self._clock.now()
+        if not passes:
+            self._lingers_until = now + LINGER_S_MAX
+        return passes < LINGER_PASSES_MAX and now < self._lingers_until
 
     def wake_by(self, due: float, group: GroupId) -> None:
         """Schedule a turn for ``group`` at ``due`` (clock seconds), unless one comes earlier."""

@@ -375,6 +375,9 @@ class TlsLayer(asyncio.Protocol):
     def write_eof(self) -> None:
         self._raw.write_eof()
 
+    def is_reading(self) -> bool:
+        return self._raw.is_reading()
+
     def pause_reading(self) -> None:
         self._raw.pause_reading()
 

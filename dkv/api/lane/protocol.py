@@ -17,6 +17,7 @@ from typing import Final, cast
 
 from aiohttp import web
 
+from dkv.api.admission.intake import LARGE_BYTES, Intake
 from dkv.api.admission.limits import Limits
 from dkv.api.connection import Places, pass_eof_on
 from dkv.api.exchange import scheme_of
@@ -81,6 +82,7 @@ class Lanes:
         full: Callable[[bool], web.RequestHandler],
         turn_away: Callable[[], bytes],
         no_place: Callable[[], Busy],
+        intake: Intake,
     ) -> None:
         """Store what the connections share.
 
@@ -90,6 +92,7 @@ class Lanes:
         """
         self.hot, self.places, self.limits, self.full, self.turn_away = hot, places, limits, full, turn_away
         self.no_place = no_place
+        self.intake = intake
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.reserved: dict[Lane, float] = {}
@@ -193,6 +196,14 @@ class Lane(asyncio.Protocol):
         self._since = 0.0
         self.scheme = ""
 
+    @property
+    def transport(self) -> asyncio.Transport:
+        return self._transport
+
+    @property
+    def is_reading_paused(self) -> bool:
+        return self._is_reading_paused
+
     def unsent_bytes(self) -> int:
         return self._replies_bytes + (self._transport.get_write_buffer_size() if self._unread else 0)
 
@@ -240,6 +251,8 @@ class Lane(asyncio.Protocol):
         elif not self._unread:
             self._since = self._lanes.now
         self._serve_buffered()
+        if len(data) >= LARGE_BYTES:
+            self._lanes.intake.note_large_read()
 
     def eof_received(self) -> bool:
         """Keep the connection open, since a client that has half-closed it may still read (RFC 9112 §9.6).
@@ -484,6 +497,8 @@ class Lane(asyncio.Protocol):
                 self._transport.abort()
         elif self._is_due or not self._pipeline.is_empty:
             return
+        elif self._lanes.intake.holds(self._transport):  # The client waits for this node.
+            self._since = now
         elif self._buffer:
             if waited_s > min(PARTIAL_REQUEST_WAIT_S, limits.keepalive_timeout_s):
                 self._become_full(b"")

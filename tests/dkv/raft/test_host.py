@@ -627,10 +627,19 @@ async def test_those_who_follow_a_turn_are_called_after_it_settled(scene: Scene)
     assert scene.diary == [*TURN, "settle", "after"]
 
 
+def stopped_clock(scene: Scene) -> SimpleNamespace:
+    clock = SimpleNamespace(time=MonotonicClock().now(), now=lambda: clock.time)
+    scene.host._clock = clock
+    return clock
+
+
+@pytest.mark.parametrize(("pass_s", "passes"), [(0.0, LINGER_PASSES_MAX), (0.02, 2)])
 @pytest.mark.asyncio
-async def test_a_turn_lingers_while_writes_come_and_no_longer_than_its_bound(scene: Scene) -> None:
+async def test_a_turn_lingers_while_writes_come_and_no_longer_than_its_bound(scene: Scene, pass_s, passes) -> None:
+    clock = stopped_clock(scene)
     scene.host.wake()
-    for _ in range(LINGER_PASSES_MAX + 1):
+    for _ in range(passes + 1):
+        clock.time += pass_s
         assert scene.host.turns == 1
         scene.host.linger()
         await asyncio.sleep(0)
@@ -639,6 +648,7 @@ async def test_a_turn_lingers_while_writes_come_and_no_longer_than_its_bound(sce
 
 @pytest.mark.asyncio
 async def test_a_turn_lingers_over_one_pass_without_a_write_and_not_over_two(scene: Scene) -> None:
+    stopped_clock(scene)
     scene.host.wake()
     scene.host.linger()
     turns = []

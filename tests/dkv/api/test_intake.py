@@ -1,0 +1,85 @@
+"""A burst of uploads is read over many passes of the event loop, and small requests pass it."""
+
+import asyncio
+import socket
+from contextlib import ExitStack
+from itertools import pairwise
+from unittest import mock
+
+import pytest
+
+from dkv.api.admission import intake
+from dkv.runtime.clock import MonotonicClock
+from tests.pki import Pki
+
+pytestmark = pytest.mark.asyncio
+UPLOAD = b"PUT /v1/kv/k?raw HTTP/1.1\r\nHost: localhost\r\nContent-Length: 20000\r\n\r\n" + b"x" * 20_000
+SENDERS = 40
+
+
+@pytest.fixture(autouse=True)
+def short_passes(monkeypatch):
+    monkeypatch.setattr(intake, "READING_S", 0.0)
+    monkeypatch.setattr(intake, "READS_MIN", 2)
+    monkeypatch.setattr(intake, "RELEASES_PER_PASS", 1)
+
+
+async def test_a_burst_is_read_a_little_in_each_pass_and_a_probe_passes_it(start_edge, monkeypatch):
+    loop = asyncio.get_running_loop()
+    probe = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    reads = mock.create_autospec(intake.Intake.note_large_read, side_effect=intake.Intake.note_large_read)
+    monkeypatch.setattr(intake.Intake, "note_large_read", reads)
+    async with start_edge() as edge:
+        with ExitStack() as stack:
+            address = ("127.0.0.1", edge.port)
+            prober, *senders = [stack.enter_context(socket.create_connection(address)) for _ in range(1 + SENDERS)]
+            for each in (prober, *senders):
+                each.setblocking(False)
+                each.sendall(b"GET /v1/kv/k HTTP/1.1\r\nHost: localhost\r\n\r\n")
+                await loop.sock_recv(each, 4096)
+            for each in senders:
+                each.sendall(UPLOAD)
+            prober.sendall(probe)
+            assert (await loop.sock_recv(prober, 4096)).startswith(b"HTTP/1.1 200")
+            counts = [reads.call_count]
+            assert 0 < counts[0] < SENDERS / 2
+            for _ in range(SENDERS):
+                await asyncio.sleep(0)
+                counts.append(reads.call_count)
+            assert max(later - earlier for earlier, later in pairwise(counts)) <= 2
+            for each in senders:
+                assert (await loop.sock_recv(each, 4096)).startswith(b"HTTP/1.1 200")
+    assert len(edge.store.writes) == SENDERS
+
+
+async def test_held_uploads_over_tls_arrive_whole(start_edge, tmp_path, monkeypatch):
+    waiting = mock.Mock(side_effect=intake._waiting_bytes)
+    monkeypatch.setattr(intake, "_waiting_bytes", waiting)
+    pki = Pki(tmp_path)
+    context = pki.trusting()
+    values = [str(digit) * size for digit in range(4) for size in (100_000, 600_000)]
+
+    async def upload(value):
+        url = f"https://{edge.rest}/v1/kv/k"
+        async with edge.session.put(url, json=value, ssl=context, headers={"X-DKV-Timeout": "60"}) as reply:
+            assert reply.status == 200
+
+    async with start_edge(certificates=pki.of("n1")) as edge:
+        await asyncio.gather(*map(upload, values))
+    assert waiting.called
+    assert sorted(command.value for (command,) in edge.store.writes) == values
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "closed", "paused"])
+async def test_a_released_connection_is_read_only_if_its_protocol_wants(meanwhile, monkeypatch):
+    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: intake.LARGE_BYTES)
+    transport = mock.Mock(is_closing=lambda: False)
+    gate = intake.Intake(MonotonicClock(), lambda: [transport])
+    for _ in range(2):
+        gate.note_large_read()
+    assert gate.holds(transport)
+    transport.is_closing = lambda: meanwhile == "closed"
+    transport.get_protocol().is_reading_paused = meanwhile == "paused"
+    await asyncio.sleep(0)
+    assert not gate.holds(transport)
+    assert transport.resume_reading.called == (meanwhile == "nothing")
