@@ -165,6 +165,10 @@ class Connection(ContainedHandler):
     def is_reading_paused(self) -> bool:
         return self._reading_paused or self._buffer_paused
 
+    @property
+    def has_begun(self) -> bool:
+        return self._waiter is None or self._waiter.done()  # aiohttp waits for the next request by this future.
+
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
         if len(data) >= LARGE_BYTES:

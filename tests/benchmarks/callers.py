@@ -70,6 +70,11 @@ def metric(address, name):
     return sum(float(line.rpartition(" ")[2]) for line in lines if line.startswith((f"{name} ", f"{name}{{")))
 
 
+def memory_mib(pid, field):
+    """A process's resident memory: ``VmRSS`` now, or ``VmHWM`` at its peak."""
+    return int(Path(f"/proc/{pid}/status").read_text().partition(f"{field}:")[2].split()[0]) // 1024
+
+
 class Refused(Exception):
     """An error reply. Its argument has the code and the outcome."""
 

@@ -62,6 +62,7 @@ class _Flow:
     def __init__(self, now: float) -> None:
         self.jobs: OrderedDict[Job, None] = OrderedDict()
         self.starts, self.pace_s, self._advanced_at = 0, 0.0, now
+        self._returns_until = now
 
     def note_start(self, now: float) -> None:
         self.starts += 1
@@ -71,6 +72,15 @@ class _Flow:
     @property
     def drain_s(self) -> float:
         return len(self.jobs) * (self.pace_s if self.starts else USUAL_S)
+
+    def put_off(self, now: float, limit_s: float) -> float:
+        """Return how much later than the first a further job should return, of those that found the queue full.
+
+        They then return at the pace at which they can be served. All at once, most would send their bodies in vain.
+        """
+        later_s = min(limit_s, max(0.0, self._returns_until - now))
+        self._returns_until = now + later_s + (self.pace_s if self.starts else USUAL_S)
+        return later_s
 
     def late_jobs(self, now: float, later_s: float) -> list[Job]:
         """Return the jobs whose time is over, and the newest one that will not start in time.
@@ -133,6 +143,7 @@ class FairQueue:
         flow.jobs[job] = None
         if min(len(self.waiting), len(flow.jobs) * self._flows_count) > self._waiting_max:
             self._refuse(job, 0.0)
+            job.retry_after_s += flow.put_off(now, timeout_s)
         return job in self.waiting
 
     def remove(self, job: Job, now: float) -> list[Job]:

@@ -16,7 +16,7 @@ import sys
 import termios
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import Final
+from typing import Final, Protocol, cast
 
 from dkv.runtime.clock import Clock
 
@@ -30,25 +30,42 @@ reads. Fewer are not worth a system call for each open connection.
 """
 
 RELEASES_PER_PASS: Final = 8
-"""Few enough that their reads, up to four for a megabyte, seldom cause the next holding."""
+"""For each of the two queues. Few enough that their reads seldom cause the next holding."""
+
+
+class Reader(Protocol):
+    """The protocol of a connection on which requests arrive."""
+
+    @property
+    def is_reading_paused(self) -> bool:
+        """Whether the protocol has paused its transport for reasons of its own."""
+        ...
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether a request has been read, at least in part, and is not over."""
+        ...
 
 
 class Intake:
-    """Holds and releases the connections of one port, which ``transports`` lists.
+    """Holds and releases the connections of one port, which ``transports`` lists. Their protocols are ``Reader``s.
 
-    A protocol that pauses its transport for reasons of its own says so by an attribute ``is_reading_paused``.
+    Connections whose request has begun have a queue of their own. Their timeouts run, and they take memory, so they
+    must not wait behind thousands of new ones. Each pass also releases the newest connection, so that a large batch of
+    renewals that comes after a burst does not wait for all of it.
     """
 
     def __init__(self, clock: Clock, transports: Callable[[], Iterable[asyncio.Transport]]) -> None:
         self._clock = clock
         self._transports = transports
-        self._held: dict[asyncio.Transport, None] = {}
+        self._begun: dict[asyncio.Transport, None] = {}
+        self._new: dict[asyncio.Transport, None] = {}
         self._reads = 0
         self._began_at = 0.0
         self._is_scheduled = False
 
     def holds(self, transport: asyncio.Transport) -> bool:
-        return transport in self._held
+        return transport in self._new or transport in self._begun
 
     def note_large_read(self) -> None:
         """Count a read of at least ``LARGE_BYTES``, after its protocol has taken the data."""
@@ -64,7 +81,8 @@ class Intake:
         for transport in self._transports():
             if not transport.is_closing() and transport.is_reading() and _waiting_bytes(transport) >= LARGE_BYTES:
                 transport.pause_reading()
-                self._held[transport] = None
+                queue = self._begun if cast(Reader, transport.get_protocol()).has_begun else self._new
+                queue[transport] = None
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
@@ -74,12 +92,19 @@ class Intake:
     def _begin_pass(self) -> None:
         self._is_scheduled = False
         self._reads = 0
-        if self._held:
+        if self._begun or self._new:
             self._schedule()
-        for transport in list(islice(self._held, RELEASES_PER_PASS)):
-            del self._held[transport]
-            if not transport.is_closing() and not getattr(transport.get_protocol(), "is_reading_paused", False):
-                transport.resume_reading()
+        _release(self._begun, islice(self._begun, RELEASES_PER_PASS))
+        _release(self._new, islice(self._new, 1 if self._begun else RELEASES_PER_PASS))
+        _release(self._new, islice(reversed(self._new), 1))
+
+
+def _release(queue: dict[asyncio.Transport, None], chosen: Iterable[asyncio.Transport]) -> None:
+    for transport in list(chosen):
+        del queue[transport]
+        # A connection may have become a watch meanwhile, whose protocol is no ``Reader``.
+        if not transport.is_closing() and not getattr(transport.get_protocol(), "is_reading_paused", False):
+            transport.resume_reading()
 
 
 def _waiting_bytes(transport: asyncio.Transport) -> int:

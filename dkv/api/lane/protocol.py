@@ -204,6 +204,10 @@ class Lane(asyncio.Protocol):
     def is_reading_paused(self) -> bool:
         return self._is_reading_paused
 
+    @property
+    def has_begun(self) -> bool:
+        return bool(self._buffer) or not self._pipeline.is_empty
+
     def unsent_bytes(self) -> int:
         return self._replies_bytes + (self._transport.get_write_buffer_size() if self._unread else 0)
 
