@@ -610,6 +610,8 @@ def _raft_options(where: str, value: Any) -> Options:
     options = _table(Options)(where, value)
     if "checkpoint_entries" in value and "checkpoint_scaling" not in value:
         options = replace(options, checkpoint_scaling=0.0)
+    if "catch_up_bytes" in value and "catch_up_bytes_min" not in value:
+        options = replace(options, catch_up_bytes_min=options.catch_up_bytes)
     append_bytes = min(max(options.append_bytes, APPEND_BYTES_MIN), APPEND_BYTES_MAX)
     return replace(
         options,

@@ -67,7 +67,8 @@ class Handling:
         cors: Cors,
         value_bytes_max: Callable[[], int],
     ) -> None:
-        self.admission = Admission(limits, Bulk(limits.in_flight_body_bytes_max * 3 // 4, clock, metrics.queue))
+        bulk = Bulk(limits.in_flight_body_bytes_max * 3 // 4, clock, metrics.queue, limits.waiting_share)
+        self.admission = Admission(limits, bulk)
         self.drained = asyncio.Event()
         self._envelope = envelope
         self._slow_request_s = limits.slow_request_s

@@ -1,7 +1,8 @@
 """Divides the memory that a node's keys leave among its other parts, for all groups together. Does no I/O.
 
-A node is taken to have three times its own ``state_bytes_max``, which is true of the default. The keys count twice.
-Their second share holds a snapshot while a follower loads it, and at a leader the log that is kept for that follower.
+A node is taken to have three times its own ``state_bytes_max``, which is true of the default. The state counts twice.
+At a follower, its second share holds a snapshot while that is loaded. At a leader, it holds the log that is kept for
+that follower, and what is written during a checkpoint.
 
 A share only lowers a part's own limit, so a node with much memory to spare keeps the usual amounts.
 """
@@ -24,11 +25,25 @@ PROCESS_BYTES: Final = 128 * MIB
 PART_BYTES_MIN: Final = 32 * MIB
 """The floor of each share. It fits two bodies of the largest size, and the changes of 16 of the largest entries."""
 
+USUAL_LOG_BYTES: Final = 64 * MIB
+"""The longest log of a small state at the default settings. The catch-up gets no less, or it could keep nothing."""
+
 HISTORY_BYTES_MIN: Final = 4 * MIB
 """No history is trimmed below this, however many there are. It fits a full segment that ends with the largest entry."""
 
 LOG_SHARE_MIN: Final = LOG_SHARE / 2
 """The budget makes checkpoints at most twice as frequent, since each of them writes the whole state."""
+
+CATCH_UP_SHARE: Final = 2 / 3
+"""The part of the keys' second share that is for the catch-up. The log grows by a quarter of the state while a snapshot
+is sent (``catch_up.LEAD_FACTOR``), which leaves time to load it.
+"""
+
+WAITING_QUOTA_BYTES: Final = 1536 * MIB
+WAITING_SHARE_MIN: Final = 0.25
+"""The buffers of large requests that wait take up to 460 MB (``dkv.api.admission.bulk``). Below this quota, fewer may
+wait, in proportion, down to a quarter of them.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,27 +51,33 @@ class Budget:
     """The shares of the parts that can shrink."""
 
     log_bytes: int
+    catch_up_bytes: int
     history_bytes: int
     scans_bytes: int
     bodies_bytes: int
 
-    def log_share(self, state_bytes: int) -> float:
-        """The share of a state's size to which its log may grow, even at the node whose checkpoints come last."""
-        fitting = self.log_bytes / (1 + CHECKPOINT_LAG_MAX) / max(1, state_bytes)
+    def log_share(self, state_bytes: int, overhead: float = 1.0) -> float:
+        """The share of a state's size to which its log may grow, even at the node whose checkpoints come last.
+
+        ``overhead`` is the memory that a byte of the log takes.
+        """
+        fitting = self.log_bytes / overhead / (1 + CHECKPOINT_LAG_MAX) / max(1, state_bytes)
         return max(LOG_SHARE_MIN, min(LOG_SHARE, fitting))
 
 
 def divide(quota_bytes: int, keys_bytes: int, ids_bytes: int) -> Budget:
-    """Return the shares at a node with this quota, of which the log gets up to three quarters.
+    """Return the shares at a node with this quota. The catch-up also gets what the log has no use for.
 
     Idempotency ids are replicated and promised, so they are counted and never trimmed.
     """
-    spare_bytes = _spare_bytes(quota_bytes, keys_bytes) - ids_bytes
+    spare_bytes = _spare_bytes(quota_bytes, keys_bytes + ids_bytes)
     history_bytes = max(PART_BYTES_MIN, spare_bytes // 8)
     scans_bytes = max(PART_BYTES_MIN, spare_bytes // 8)
     bodies_bytes = bodies_bytes_max(quota_bytes)
-    log_bytes = max(PART_BYTES_MIN, spare_bytes - history_bytes - scans_bytes - bodies_bytes)
-    return Budget(log_bytes, history_bytes, scans_bytes, bodies_bytes)
+    left_bytes = max(PART_BYTES_MIN, spare_bytes - history_bytes - scans_bytes - bodies_bytes)
+    log_bytes = min(left_bytes, keys_bytes + USUAL_LOG_BYTES)
+    catch_up_bytes = max(USUAL_LOG_BYTES, int(CATCH_UP_SHARE * keys_bytes) + left_bytes - log_bytes)
+    return Budget(log_bytes, catch_up_bytes, history_bytes, scans_bytes, bodies_bytes)
 
 
 def bodies_bytes_max(quota_bytes: int) -> int:
@@ -65,8 +86,18 @@ def bodies_bytes_max(quota_bytes: int) -> int:
     return max(PART_BYTES_MIN, min(Limits().in_flight_body_bytes_max, fitting_bytes))
 
 
-def _spare_bytes(quota_bytes: int, keys_bytes: int) -> int:
-    return round(quota_bytes / STATE_SHARE) - 2 * keys_bytes - PROCESS_BYTES
+def waiting_share(quota_bytes: int) -> float:
+    """The share of the usual number of large requests that may wait."""
+    return max(WAITING_SHARE_MIN, min(1.0, quota_bytes / WAITING_QUOTA_BYTES))
+
+
+def memory_bytes(quota_bytes: int) -> int:
+    """The memory that a node with this quota is taken to have."""
+    return round(quota_bytes / STATE_SHARE)
+
+
+def _spare_bytes(quota_bytes: int, state_bytes: int) -> int:
+    return memory_bytes(quota_bytes) - 2 * state_bytes - PROCESS_BYTES
 
 
 def history_bytes_max(sizes_bytes: Sequence[int], share_bytes: int) -> int:

@@ -6,20 +6,26 @@ alike, and have equal digests.
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from typing import Final
 
 from dkv.kv.history import History
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
-from dkv.node.memory_budget import Budget, divide, history_bytes_max
+from dkv.node.freed_memory import FreedMemory
+from dkv.node.memory_budget import Budget, divide, history_bytes_max, memory_bytes
+from dkv.raft.replica import Replica
+from dkv.runtime import linux
 from dkv.runtime.clock import NEVER, Clock
 from dkv.sharding.routing import Routing
 from dkv.store.quota import estimate_bytes
 
-RECENT_S: Final = 1.0
-"""The budget spares the changes of the last one or two such periods. Watches read them only after the turn, which may
-have applied more than a history's share, and a watch that has lost its connection comes back for them.
+log = logging.getLogger(__name__)
+
+PERIOD_S: Final = 0.5
+"""How often the parts are measured. The changes of the last period stay in any history: watches read them only after
+the turn, which may have applied more than a history's share, and a watch that has lost its connection comes back.
 """
 
 
@@ -31,10 +37,10 @@ class MemoryParts:
         self._quota_bytes = quota_bytes
         self._bodies_bytes = bodies_bytes
         self._clock = clock
-        self._counted_at = -NEVER
+        self._freed = FreedMemory(memory_bytes(quota_bytes))
+        self._due = -NEVER
         self._counts: dict[History, int] = {}
-        self._earlier_counts: dict[History, int] = {}
-        """Each ``History.count`` at the beginning of this period of ``RECENT_S``, and of the one before."""
+        """Each ``History.count`` at the last measurement."""
 
     def used_bytes(self) -> dict[str, int]:
         """Estimate each part. A value that is both current and in the history counts in both."""
@@ -42,7 +48,8 @@ class MemoryParts:
         return {
             "keys": sum(map(estimate_bytes, machines)),
             "ids": sum(machine.ids_bytes for machine in machines),
-            "log": sum(local.replica.status().log_bytes for local in self._routing.local.values()),
+            "log": sum(replica.log_memory_bytes - replica.catch_up_bytes for replica in self._replicas()),
+            "catch_up": sum(replica.catch_up_bytes for replica in self._replicas()),
             "history": sum(history.size_bytes for history in self._histories(machines)),
             "scans": sum(view.size_bytes for view in _views(machines)),
             "bodies": self._bodies_bytes(),
@@ -54,31 +61,46 @@ class MemoryParts:
         return divide(self._quota_bytes, sum(map(estimate_bytes, machines)), ids_bytes)
 
     def follow(self) -> None:
-        """Bring the parts within their shares. The Raft host calls this about ten times a second, after a turn."""
+        """Bring the parts within their shares, if that is due. The Raft host calls this regularly, after a turn."""
+        now = self._clock.now()
+        if now < self._due:
+            return
+        self._due = now + PERIOD_S
         budget = self.budget()
         machines = self._machines()
-        log_share = budget.log_share(sum(machine.size_bytes for machine in machines))
-        for local in self._routing.local.values():
-            local.replica.limit_log(log_share)
+        _limit_logs(self._replicas(), budget)
         self._trim_longest(self._histories(machines), budget.history_bytes)
         _end_largest(_views(machines), budget.scans_bytes)
+        used = self.used_bytes()
+        if self._freed.should_return(now, linux.resident_bytes(), sum(used.values()), used["keys"]):
+            linux.return_freed_memory()  # A thread would not help: the event loop's next allocation would wait for it.
+            log.info("returned freed memory to the system", extra={"duration_s": round(self._clock.now() - now, 3)})
 
     def _trim_longest(self, histories: list[History], share_bytes: int) -> None:
-        if (now := self._clock.now()) >= self._counted_at + RECENT_S:
-            self._counted_at = now
-            self._earlier_counts = self._counts
-            self._counts = {history: history.count for history in histories}
         sizes_bytes = [history.size_bytes for history in histories]
         if sum(sizes_bytes) > share_bytes:
             limit_bytes = history_bytes_max(sizes_bytes, share_bytes)
             for history in histories:
-                history.trim(limit_bytes, history.count - self._earlier_counts.get(history, 0))
+                history.trim(limit_bytes, history.count - self._counts.get(history, 0))
+        self._counts = {history: history.count for history in histories}
+
+    def _replicas(self) -> list[Replica[KeyValue]]:
+        return [local.replica for local in self._routing.local.values()]
 
     def _machines(self) -> list[KeyValue]:
-        return [local.replica.machine for local in self._routing.local.values()]
+        return [replica.machine for replica in self._replicas()]
 
     def _histories(self, machines: list[KeyValue]) -> list[History]:
         return [machine.history for machine in machines] + [mirror.history for mirror in self._routing.mirrors]
+
+
+def _limit_logs(replicas: list[Replica[KeyValue]], budget: Budget) -> None:
+    """Logs get their share in proportion to their states. For a catch-up, a group may take what the others leave."""
+    overhead = sum(each.log_memory_bytes for each in replicas) / max(1, sum(each.log_bytes for each in replicas))
+    share = budget.log_share(sum(each.machine.size_bytes for each in replicas), overhead)
+    left_bytes = budget.catch_up_bytes - sum(each.catch_up_bytes for each in replicas)
+    for replica in replicas:
+        replica.limit_log(share, left_bytes + replica.catch_up_bytes)
 
 
 def _views(machines: list[KeyValue]) -> list[ReadView]:

@@ -61,7 +61,7 @@ from dkv.node.founding import OlderClusterFinder
 from dkv.node.group_flags import apply_flags
 from dkv.node.join import REMOVED, RETRY_S, Joiner
 from dkv.node.listeners import Listeners, listen
-from dkv.node.memory_budget import bodies_bytes_max
+from dkv.node.memory_budget import bodies_bytes_max, waiting_share
 from dkv.node.mending import Mending, former_self
 from dkv.node.replacement import ReplacementNotifier, SuccessorDetector
 from dkv.node.status import DAMAGED, Components, NodeOperations
@@ -165,6 +165,7 @@ class Node:
                 shutdown_delay_s=config.shutdown_delay,
                 connections_max=config.connections_max,
                 in_flight_body_bytes_max=bodies_bytes_max(config.state_bytes_max),
+                waiting_share=waiting_share(config.state_bytes_max),
             ),
             clock=self._clock,
             egress=egress,

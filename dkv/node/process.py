@@ -21,7 +21,7 @@ from dkv.net.door import LISTEN_BACKLOG, bind
 from dkv.node.systemd import ServiceManager
 from dkv.node.variables import misspelt
 from dkv.raft.storage.data_directory import check_access
-from dkv.runtime import logs, reload_signals
+from dkv.runtime import linux, logs, reload_signals
 
 OPEN_FILES = (1 << 20, 10_240)
 """The open-file limits to try if the system refuses to raise the soft limit to the hard one. They are the maxima of
@@ -32,6 +32,7 @@ Linux (``fs.nr_open``) and macOS (``OPEN_MAX``).
 def serve_node(config: Config) -> None:
     """Run a node until it is told to stop. Raises ``StartupError``, perhaps in an exception group."""
     reload_signals.ignore()
+    linux.use_one_heap()
     _trace_aborts()
     allow_open_files()
     check_access(config.data_dir)

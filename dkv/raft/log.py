@@ -10,9 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from dkv.raft.configuration import is_change, voters_at
 from dkv.raft.contracts import Entry, GroupLog, LoggedState, NodeId
+
+ENTRY_OVERHEAD_BYTES: Final = 160
+"""The memory of an entry besides its command's bytes: a tuple, a bytes object, an index and a place in the list."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -38,6 +42,11 @@ class Log:
         self.appended_bytes = 0
         """The size of all entries that this process has appended. Unlike ``size_bytes``, it never falls."""
         self.voters = self.voters_at(self.last_index)
+
+    @property
+    def memory_bytes(self) -> int:
+        """An estimate of the entries' memory."""
+        return self.size_bytes + ENTRY_OVERHEAD_BYTES * len(self.entries)
 
     @property
     def first_index(self) -> int:

@@ -76,6 +76,8 @@ class Options:
     """How much more of that log is kept for a peer that pulls a snapshot, or the size of the state if that is more. It
     lasts for ten seconds of a flood of large values on two cores.
     """
+    catch_up_bytes_min: int = 0
+    """A node that is short of memory keeps less, but at least this. By default it is a file's ``catch_up_bytes``."""
     snapshot_chunk_bytes: int = 256 * 1024
     """Chunks are larger on a long link, and while the log grows quickly (``catch_up``)."""
     snapshot_retry_s: float = 1.0
@@ -125,4 +127,5 @@ def shared(options: Options, groups: int) -> Options:
         checkpoint_entries=max(min(options.checkpoint_entries, 1000), options.checkpoint_entries // groups),
         keep_bytes=options.keep_bytes // groups,
         catch_up_bytes=options.catch_up_bytes // groups,
+        catch_up_bytes_min=options.catch_up_bytes_min // groups,
     )

@@ -423,9 +423,25 @@ class Replica(Generic[M]):
         """Request a checkpoint that covers ``index``, unless there is one already."""
         self._state.want_checkpoint(index)
 
-    def limit_log(self, share: float) -> None:
-        """Set the share of the state's size at which a log beyond ``Options.checkpoint_bytes`` causes a checkpoint."""
-        self._state.limit_log(share)
+    def limit_log(self, share: float, catch_up_bytes: int) -> None:
+        """Set the share of the state's size at which a log beyond ``Options.checkpoint_bytes`` causes a checkpoint, and
+        the most memory that the next trim may keep for peers that are catching up.
+        """
+        self._state.limit_log(share, catch_up_bytes)
+
+    @property
+    def log_bytes(self) -> int:
+        return self._log.size_bytes
+
+    @property
+    def log_memory_bytes(self) -> int:
+        """The estimated memory of the log, including ``catch_up_bytes``."""
+        return self._log.memory_bytes
+
+    @property
+    def catch_up_bytes(self) -> int:
+        """The estimated memory of the entries that are kept only for peers that are catching up."""
+        return self._state.catch_up_bytes
 
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
         """Replace the damaged checkpoint at ``index`` with one written from memory, if it is still the newest."""

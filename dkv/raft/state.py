@@ -13,6 +13,7 @@ is durable.
 from __future__ import annotations
 
 import logging
+import sys
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, Final, Generic, TypeVar
@@ -30,7 +31,7 @@ from dkv.raft.contracts import (
     NodeId,
     StateMachine,
 )
-from dkv.raft.log import Log
+from dkv.raft.log import ENTRY_OVERHEAD_BYTES, Log
 from dkv.raft.messages import Message, SnapshotChunk, SnapshotPull
 from dkv.raft.options import LOG_SHARE, Options
 from dkv.raft.snapshots import Background, ReadySnapshot, SnapshotReceiver, SnapshotSender
@@ -52,6 +53,11 @@ FIXED_COST_BYTES: Final = 512 * 1024
 PACE_FACTOR: Final = 2
 """A checkpoint is written at least this many times as fast as the log grows, with up to ``append_bytes`` in a turn. A
 flooded node has few turns: at one block each, its log would grow to several times the state before it is trimmed.
+"""
+
+SHORT_PACE_FACTOR: Final = 4
+"""The same while memory is short, or log is kept for a peer. What is written during a checkpoint takes memory twice: in
+the log, and beside the old value that the checkpoint still needs.
 """
 
 KEYS_PER_ENTRY: Final = 3
@@ -92,6 +98,8 @@ class Checkpointing:
         self._cluster, self._group = cluster, group
         self.index = index
         self.log_share: float = LOG_SHARE
+        self.catch_up_bytes_max = sys.maxsize
+        """What the node's budget of memory allows: see ``Replica.limit_log``."""
         self.wanted_index = 0
         """The index that a backup needs a checkpoint to cover."""
         self.is_bad = False
@@ -116,6 +124,8 @@ class Checkpointing:
         self.catch_up = CatchUp(options)
         self._held_bytes = 0
         """The size of the entries that the last trim has kept only for peers that are catching up."""
+        self.catch_up_bytes = 0
+        """The memory of those entries."""
 
     @property
     def is_writing(self) -> bool:
@@ -129,7 +139,8 @@ class Checkpointing:
         self._was_short = short_of_room
         self._peak_bytes = max(self._peak_bytes, machine.size_bytes)
         if self._blocks is not None:
-            due_bytes = PACE_FACTOR * (self._log.appended_bytes - self._appended_before_bytes)
+            factor = SHORT_PACE_FACTOR if self._held_bytes or self.log_share < LOG_SHARE else PACE_FACTOR
+            due_bytes = factor * (self._log.appended_bytes - self._appended_before_bytes)
             due_bytes = min(due_bytes, self._state_bytes + self._options.append_bytes)
             self._take_block()
             while self.is_writing and self._state_bytes < due_bytes:
@@ -309,12 +320,16 @@ class Checkpointing:
 
     def _hold(self, keep_from: int) -> int:
         """Return ``keep_from``, lowered for the peers that are catching up and whose entries fit into the limit."""
-        self._held_bytes = 0
+        self._held_bytes = self.catch_up_bytes = 0
+        options = self._options
         for index in [] if self._was_short else sorted(self.catch_up.needed_indexes):
             if self._log.first_index <= index < keep_from:
                 size_bytes = sum(len(self._log.entry(position).command) for position in range(index, keep_from))
-                if size_bytes <= max(self._options.catch_up_bytes, self.written_bytes):
+                memory_bytes = size_bytes + ENTRY_OVERHEAD_BYTES * (keep_from - index)
+                has_memory = memory_bytes <= self.catch_up_bytes_max or size_bytes <= options.catch_up_bytes_min
+                if has_memory and size_bytes <= max(options.catch_up_bytes, self.written_bytes):
                     self._held_bytes = size_bytes
+                    self.catch_up_bytes = memory_bytes
                     return index
         return keep_from
 
@@ -410,8 +425,13 @@ class State(Generic[M]):
             self._retiring.pop(0)
         self._is_tidy = self.machine.tidy()
 
-    def limit_log(self, share: float) -> None:
+    def limit_log(self, share: float, catch_up_bytes: int) -> None:
         self._checkpointing.log_share = share
+        self._checkpointing.catch_up_bytes_max = catch_up_bytes
+
+    @property
+    def catch_up_bytes(self) -> int:
+        return self._checkpointing.catch_up_bytes
 
     def has_large_base(self, applied_index: int) -> bool:
         return self._checkpointing.has_large_base(applied_index, self.machine.size_bytes)

@@ -1,7 +1,7 @@
 """Linux-specific system calls and files, with fallbacks for other systems. The rest of dkv needs only POSIX.
 
 Each function tests for the call or file that it needs rather than for the system's name, because sandboxes and some
-builds of Python lack them on Linux too. ``ctypes`` is imported where it is used, so that a node starts without it.
+builds of Python lack them on Linux too. ``ctypes`` is imported where it is used, so that a command starts without it.
 """
 
 from __future__ import annotations
@@ -131,6 +131,29 @@ def boot_time() -> float:
 
 LARGE_PAGE_BYTES: Final = 2 * 1024 * 1024
 _MADV_COLLAPSE: Final = 25
+_M_ARENA_MAX: Final = -8
+
+
+def resident_bytes() -> int:
+    """Return the memory that this process has now, or 0 if that is unknown."""
+    pages = read_text(Path("/proc/self/statm")).split()
+    return int(pages[1]) * os.sysconf("SC_PAGE_SIZE") if pages else 0
+
+
+def use_one_heap() -> None:
+    """Have all threads allocate from one heap of glibc. Call before a thread starts.
+
+    Otherwise a thread that loads a snapshot cannot use the memory that the state before the present one has freed.
+    Threads seldom compete for the heap, since they allocate under the interpreter's lock.
+    """
+    with suppress(OSError, ImportError):
+        call_libc("mallopt", _M_ARENA_MAX, 1)
+
+
+def return_freed_memory() -> None:
+    """Give the free pages of glibc's heap back to the system. Other C libraries do that unasked."""
+    with suppress(OSError, ImportError):
+        call_libc("malloc_trim", 0)
 
 
 def memory_limits(root: Path = Path("/")) -> list[int]:

@@ -46,9 +46,10 @@ _logger = logging.getLogger("dkv.api")
 class Bulk:
     """The two queues of one node. ``memory_bytes`` is the room for bodies."""
 
-    def __init__(self, memory_bytes: int, clock: Clock, meter: QueueMeter) -> None:
+    def __init__(self, memory_bytes: int, clock: Clock, meter: QueueMeter, waiting_share: float = 1.0) -> None:
         self.window, self._clock, self._meter = Window(), clock, meter
-        self.memory, self.work = FairQueue(memory_bytes, UNREAD_MAX), FairQueue(WINDOW_MIN, READ_MAX)
+        self.memory = FairQueue(memory_bytes, int(UNREAD_MAX * waiting_share))
+        self.work = FairQueue(WINDOW_MIN, int(READ_MAX * waiting_share))
         self._is_ticking = False
         self._full_at = self._reported_at = -NEVER
 

@@ -60,6 +60,8 @@ class Limits:
     """The total size of the large bodies in memory. From three quarters of it on, further ones wait unread. The rest
     is for chunked bodies, whose size is not known beforehand.
     """
+    waiting_share: float = 1.0
+    """The share of ``bulk.UNREAD_MAX`` and ``bulk.READ_MAX`` for which the node has memory."""
     connections_max: int = CONNECTIONS_MAX
     """Open connections. Fewer are allowed if the process has fewer descriptors."""
     watchers_max: int = 10_000

@@ -1,0 +1,46 @@
+"""Decides when the memory that a node has freed goes back to the system. Does no I/O.
+
+The C library keeps freed memory for later use, which is right for a log that grows and is trimmed in turn. Returning it
+holds up all allocations for a moment, and each page costs a fault at its next use. So it is returned only when much of
+it stays unused, as after a large deletion, or when the node is near the end of its memory.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dkv.runtime.clock import NEVER
+
+FREED_BYTES_MIN: Final = 32 * 1024 * 1024
+"""Less than this is within the error of the parts' estimates."""
+
+UNUSED_S: Final = 10.0
+"""A busy node with few keys has used its freed memory again within this time."""
+
+SHORT_SHARE: Final = 0.75
+"""Beyond this share of its memory a node does not wait, since Python cannot put small objects into freed blocks."""
+
+
+class FreedMemory:
+    """Follows the *excess*: the resident memory that no part accounts for. Its growth is taken for freed memory."""
+
+    def __init__(self, memory_bytes: int) -> None:
+        self._short_bytes = SHORT_SHARE * memory_bytes
+        self._least_excess_bytes: int | None = None
+        self._due = NEVER
+
+    def should_return(self, now: float, resident_bytes: int, used_bytes: int, keys_bytes: int) -> bool:
+        """Note a measurement. After True, the next one is expected when the memory has been returned."""
+        excess_bytes = resident_bytes - used_bytes
+        if self._least_excess_bytes is None or excess_bytes < self._least_excess_bytes:
+            self._least_excess_bytes = excess_bytes
+        freed_bytes = excess_bytes - self._least_excess_bytes
+        is_short = resident_bytes > self._short_bytes
+        if freed_bytes < max(FREED_BYTES_MIN, 0 if is_short else keys_bytes):
+            self._due = NEVER
+            return False
+        self._due = min(self._due, now if is_short else now + UNUSED_S)
+        if now < self._due:
+            return False
+        self._least_excess_bytes = None
+        return True
