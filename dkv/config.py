@@ -1,4 +1,4 @@
-"""A node's configuration as one frozen value. Precedence: flags > ``DKV_*`` > ``--config dkv.toml`` > defaults.
+"""Reads a node's settings into a ``Config``. Precedence: flags > ``DKV_*`` > ``--config dkv.toml`` > defaults.
 
 Every setting has one name: ``data_dir`` is ``--data-dir``, ``DKV_DATA_DIR`` and ``data_dir = "…"``. An unknown or
 invalid setting raises a ``StartupError`` that says where it was given and what to write: a node never guesses. Files
@@ -7,18 +7,16 @@ are read as editors save them, on Windows too: with a byte order mark, ``\\r\\n`
 
 from __future__ import annotations
 
-import codecs
 import dataclasses
 import math
 import os
 import re
 import tomllib
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
-from itertools import combinations
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, TypeVar
 
 from dkv.config_addresses import address_setting, advertised_address, advertised_host, rpc_address
 from dkv.config_files import (
@@ -30,17 +28,24 @@ from dkv.config_files import (
     read_token,
     typography_hint,
 )
+from dkv.config_values import CONNECTIONS_MAX as CONNECTIONS_MAX
+from dkv.config_values import GOSSIP_DEFAULT as GOSSIP_DEFAULT
+from dkv.config_values import RAFT_DEFAULT as RAFT_DEFAULT
+from dkv.config_values import REMOVE_FAILED_AFTER_S as REMOVE_FAILED_AFTER_S
+from dkv.config_values import REST_DEFAULT as REST_DEFAULT
+from dkv.config_values import STABILIZATION_S as STABILIZATION_S
+from dkv.config_values import STATE_SHARE as STATE_SHARE
+from dkv.config_values import AutopilotOptions as AutopilotOptions
+from dkv.config_values import Config as Config
+from dkv.config_values import Endpoint as Endpoint
+from dkv.config_values import IntegrityOptions as IntegrityOptions
 from dkv.errors import StartupError
 from dkv.gossip.memberlist.profiles import PROFILES
-from dkv.gossip.wire.encryption import Keyring
 from dkv.kv.commands import VALUE_BYTES_MAX, VALUE_BYTES_MOST
 from dkv.notation import TIMES, quoted, seconds_in
 from dkv.placement.table import AUTO, GROUPS_MAX, PER_NODE, REPLICAS_MAX, Groups
 from dkv.protocol.addresses import (
     Address,
-    host_in,
-    is_loopback,
-    is_wildcard,
     parse_host,
     parse_origin,
 )
@@ -55,19 +60,11 @@ NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 LABEL_BYTES_MAX = 255
 """The limit of memberlist's wire format, which stores the label's length in one byte."""
 
-STATE_SHARE: Final = 1 / 3
-"""The default of ``state_bytes_max``, as a fraction of the machine's memory. Keys and values take twice as much memory
-if all of them change while a checkpoint is written, and the log needs memory too.
-"""
-
 STATE_BYTES_LEAST: Final = 1024 * 1024
 """The smallest ``state_bytes_max``. Below it, not even one value of the default maximum size would fit."""
 
 SECONDS_MAX = 100.0 * 365 * 86_400
 """The largest duration in a setting: a hundred years, the longest that the event loop can wait."""
-
-CONNECTIONS_MAX = 10_000
-"""The default limit of clients' connections, mostly idle, at about 20 KB each."""
 
 SHUTDOWN_DELAY_S_MAX: Final = 600
 """Longer than load balancers take to notice a failed check. A greater number is probably meant as milliseconds."""
@@ -77,309 +74,6 @@ COUNT_MAX = 2**63 - 1
 
 APPEND_BYTES_MIN, APPEND_BYTES_MAX = PROPOSAL_BYTES_MAX + 1024, 5 * 1024 * 1024
 """The range of ``append_bytes``: the largest proposal must fit, and an overshooting append must fit a 9 MiB frame."""
-
-REST_DEFAULT = Address("127.0.0.1", 30000)
-GOSSIP_DEFAULT = Address("127.0.0.1", 40000)
-RAFT_DEFAULT = Address("127.0.0.1", 50000)
-
-
-STABILIZATION_S: Final = {"local": 0.3, "lan": 2.0, "wan": 10.0}
-"""The default ``stabilization_s`` by profile: about two probes, to notice flapping (locally the links show it)."""
-REMOVE_FAILED_AFTER_S: Final = 86_400.0
-"""A day, which is longer than repairs and reboots take. Removal within seconds would break a partitioned cluster."""
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class AutopilotOptions:
-    """The delays after which the leader's autopilot gives a node a vote, and removes or replaces a failed node.
-
-    ``stabilization_s``: how long a node must be alive without a break to get a vote. None: by gossip profile.
-    ``remove_failed_after_s``: how long a node must be silent, under one leader, to lose its vote.
-    ``replace_failed_after_s``: the same, until its replicas are rebuilt elsewhere. None: 5 minutes (local: 30 s).
-    """
-
-    stabilization_s: float | None = None
-    remove_failed_after_s: float = REMOVE_FAILED_AFTER_S
-    replace_failed_after_s: float | None = None
-
-    def __post_init__(self) -> None:
-        assert self.stabilization_s is None or self.stabilization_s >= 0, "stabilization_s must be 0 or more"
-        assert self.replace_failed_after_s != 0, "replace_failed_after_s must be more than 0"
-        assert self.remove_failed_after_s > 0, "remove_failed_after_s must be more than 0"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class IntegrityOptions:
-    """How often and how fast a running node checks its files and its state for damage."""
-
-    scrub_interval_s: float = 3600.0
-    """The pause between two scrubs (passes that reread and verify all files). Disks take months to go bad."""
-    scrub_bytes_per_s: int = 4 * 1024 * 1024
-    """The scrub's reading rate: a few per cent of the slowest disk, and a gigabyte in four minutes."""
-    compare_interval_s: float = 30.0
-    """The pause between two comparisons of state hashes with the other members. Each costs one request per member."""
-
-    def __post_init__(self) -> None:
-        for each in dataclasses.fields(self):
-            assert getattr(self, each.name) > 0, f"{each.name} must be more than 0"
-
-
-class Endpoint(NamedTuple):
-    """The listening and the advertised address of one service. An advertised port of 0 stands for the bound port."""
-
-    listen: Address
-    advertise: Address
-
-    def told(self, bound_port: int) -> Address:
-        """Return the address to advertise, given the port that was bound."""
-        return Address(self.advertise.host, self.advertise.port or bound_port)
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Config:
-    """One node's settings.
-
-    ``join`` holds gossip addresses of members. A node with an empty data directory joins their cluster; a node with
-    data only looks for its peers there. ``secret``, ``gossip_keyring`` and ``gossip_rpc_token`` are the contents of the
-    files ``secret_file``, ``gossip_key`` and ``gossip_rpc_auth``.
-    """
-
-    id: str
-    data_dir: Path
-    rest: Address = REST_DEFAULT
-    gossip: Address = GOSSIP_DEFAULT
-    raft: Address = RAFT_DEFAULT
-    advertise: str | None = None
-    advertise_rest: Address | None = None
-    advertise_gossip: Address | None = None
-    advertise_raft: Address | None = None
-    """The three advertised addresses. None: the host ``advertise`` if that is set, or else the listening address."""
-    join: tuple[Address, ...] = ()
-    initial_members: tuple[str, ...] = ()
-    """The first of these nodes founds the cluster, once all of them run and none belongs to a cluster."""
-    gossip_key: Path | None = None
-    gossip_keyring: Keyring | None = None
-    gossip_profile: str = "lan"
-    gossip_label: str = ""
-    gossip_rpc: Address | None = None
-    """The address that serves ``serf ... -rpc-addr``. None disables it."""
-    gossip_rpc_auth: Path | None = None
-    gossip_rpc_token: str = field(default="", repr=False)
-    secret_file: Path | None = None
-    secret: bytes | None = field(default=None, repr=False)
-    on_follower: str = "redirect"
-    shutdown_delay: float = 0.0
-    """For how many seconds a node that is to stop or leave fails ``/readyz``, and still serves."""
-    connections_max: int = CONNECTIONS_MAX
-    on_damage: str = "mend"
-    """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
-    on_slow_leader: str = "transfer"
-    """What a leader that is much slower than its followers does: "transfer" its leadership, or "stay"."""
-    value_bytes_max: int | None = None
-    """The cluster-wide size limit of a value. It can only raise the cluster's limit; None leaves that unchanged."""
-    cors_origin: tuple[str, ...] = ()
-    """The origins whose web pages may use this node from a browser. ``*`` allows all."""
-    allowed_hosts: tuple[str, ...] = ()
-    """The names allowed in a request's ``Host``, besides the advertised one and IP addresses. Empty allows all."""
-    tls_cert: Path | None = None
-    tls_key: Path | None = None
-    tls_ca: Path | None = None
-    plain_http: str = "allow"
-    """Whether clients may speak HTTP without TLS to a node that has a certificate."""
-    plain_peers: str = "refuse"
-    """Whether a node that has a certificate accepts Raft links with nodes that have none."""
-    token_file: Path | None = None
-    anonymous: str = "refuse"
-    """Whether requests without a token are served although tokens are configured."""
-    probes: str = "open"
-    """Whether ``/livez``, ``/readyz`` and ``/metrics`` need a token when other requests do."""
-    state_bytes_max: int = field(default_factory=lambda: share_of_memory(STATE_SHARE))
-    groups: Groups | None = None
-    """The number of Raft groups. 0: chosen by the cluster's size. "per-node": one per node. None: unchanged."""
-    replicas: int | None = None
-    zone: str = ""
-    log_level: str = "info"
-    fault_port: int | None = None
-    """The port at which tests inject faults into this node. None disables it."""
-    raft_options: Options = field(default_factory=Options)
-    autopilot: AutopilotOptions = field(default_factory=AutopilotOptions)
-    integrity: IntegrityOptions = field(default_factory=IntegrityOptions)
-
-    @property
-    def replace_failed_after_s(self) -> float:
-        """The configured delay, or its default. On real hosts that outlasts a reboot, so a reboot copies no data."""
-        return self.autopilot.replace_failed_after_s or (30.0 if self.gossip_profile == "local" else 300.0)
-
-    @property
-    def stabilization_s(self) -> float:
-        """The autopilot's stabilization time: as configured, or else the default of the gossip profile."""
-        configured_s = self.autopilot.stabilization_s
-        return STABILIZATION_S[self.gossip_profile] if configured_s is None else configured_s
-
-    @property
-    def endpoints(self) -> dict[str, Endpoint]:
-        """The endpoints of ``rest``, ``gossip`` and ``raft``, by those names."""
-        given = {
-            "rest": (self.rest, self.advertise_rest),
-            "gossip": (self.gossip, self.advertise_gossip),
-            "raft": (self.raft, self.advertise_raft),
-        }
-        return {
-            service: Endpoint(listen, advertised or Address(self.advertise or listen.host, 0))
-            for service, (listen, advertised) in given.items()
-        }
-
-    @property
-    def host_names(self) -> tuple[str, ...]:
-        """The names allowed in ``Host``: ``allowed_hosts`` and the advertised REST host, or empty to allow all."""
-        return (*self.allowed_hosts, host_in(str(self.endpoints["rest"].advertise))) if self.allowed_hosts else ()
-
-    def validate(self) -> None:
-        """Check the constraints between settings. Raises ``StartupError``."""
-        self._validate_addresses()
-        if self.initial_members and not self.join:
-            raise StartupError("--initial-members takes --join as well, which says where to look for them.")
-        if self.token_file is None and self.probes == "token":
-            raise StartupError("--probes token takes --token-file: without it there are no tokens to ask for.")
-        if self.token_file is None and self.anonymous != "allow" and is_wildcard(self.rest.host):
-            raise StartupError(
-                f"--rest {self.rest} lets every network of this machine read and change all keys. Give --token-file "
-                "(`dkv token generate` prints a token), or --anonymous allow if that is what you want."
-            )
-        if self.gossip_rpc_auth is not None and self.gossip_rpc is None:
-            raise StartupError("--gossip-rpc-auth is for --gossip-rpc, which is not given.")
-        tls = {"--tls-cert": self.tls_cert, "--tls-key": self.tls_key, "--tls-ca": self.tls_ca}
-        missing = [flag for flag, path in tls.items() if path is None]
-        if 0 < len(missing) < len(tls):
-            raise StartupError(f"{missing[0]} is needed as well: TLS takes {', '.join(tls)}; `dkv certs` makes them.")
-        if missing and self.plain_http == "refuse":
-            raise StartupError(f"--plain-http refuse takes a certificate: {', '.join(tls)}.")
-
-    def _validate_addresses(self) -> None:
-        _check_apart(self._listening())
-        for service, (listen, advertised) in self.endpoints.items():
-            if is_wildcard(advertised.host):
-                raise StartupError(
-                    f"--{service} {listen} listens everywhere, but what others dial must name one host: add "
-                    f"--advertise HOST, or --advertise-{service} HOST:PORT."
-                )
-            if listen.host == "0.0.0.0" and ":" in advertised.host:
-                raise StartupError(
-                    f"--{service} {listen} listens for IPv4 only, and others are told {advertised.host}: write "
-                    f"--{service} [::]:{listen.port}."
-                )
-        _check_apart([(f"--advertise-{name}", each.told(each.listen.port)) for name, each in self.endpoints.items()])
-
-    def remarks(self) -> list[str]:
-        """Return warnings about valid but suspicious settings. They are not corrected, since all nodes must match."""
-        found = []
-        if self.secret and self.secret.startswith((codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-            found.append(
-                f"--secret-file {self.secret_file} begins with a byte order mark, which is part of the secret: the "
-                "other nodes must have the same file, byte for byte"
-            )
-        if "~" in self.data_dir.parts:
-            found.append(
-                f"the data are in {self.data_dir}, in a folder that is really called '~'. Give that full path as "
-                "--data-dir: a start from another working directory may not find them"
-            )
-        if self.gossip_label != self.gossip_label.strip():
-            found.append(f"--gossip-label {self.gossip_label!r} begins or ends with white space, which is part of it")
-        if "*" in self.cors_origin:
-            found.append(
-                "--cors-origin * lets every web page read and change all keys, if its browser can reach this node; "
-                "name the allowed origins instead"
-            )
-        found += [
-            f"--{service} {listen} is reached from this machine only, and others are told {advertised.host}: "
-            f"unless a proxy stands there, write --{service} 0.0.0.0:{listen.port}"
-            for service, (listen, advertised) in self.endpoints.items()
-            if is_loopback(listen.host) and not is_loopback(advertised.host)
-        ]
-        return [*found, *self._exposures()]
-
-    def _exposures(self) -> Iterator[str]:
-        """Yield warnings about exposure to the network. They are not errors, as existing clusters must keep running."""
-        has_tokens, has_tls = self.token_file is not None, self.tls_cert is not None
-        if not is_loopback(self.rest.host):
-            if not has_tokens or self.anonymous == "allow":
-                remedy = (
-                    "leave --anonymous allow out once all clients have tokens" if has_tokens else "give --token-file"
-                )
-                yield f"whoever reaches --rest {self.rest} may read and change everything: {remedy}"
-            if has_tokens and not has_tls:
-                yield f"tokens travel to --rest {self.rest} in the clear: give --tls-cert, --tls-key and --tls-ca"
-        if has_tokens and not (has_tls or self.secret or is_loopback(self.raft.host)):
-            yield f"whoever reaches --raft {self.raft} can act as a node, without a token: give --secret-file or TLS"
-        if has_tokens and not (self.gossip_keyring or is_loopback(self.gossip.host)):
-            yield f"whoever reaches --gossip {self.gossip} can mislead the nodes, without a token: give --gossip-key"
-        if self.plain_peers == "allow":
-            yield "--plain-peers allow lets nodes in without a certificate: leave it out once all nodes have one"
-
-    def _listening(self) -> list[tuple[str, Address]]:
-        flags = [("--rest", self.rest), ("--gossip", self.gossip), ("--raft", self.raft)]
-        return flags if self.gossip_rpc is None else [*flags, ("--gossip-rpc", self.gossip_rpc)]
-
-    def effective(self) -> dict[str, Any]:
-        """Return the settings for ``/status`` and the log, as JSON values. Secrets show only whether they are set."""
-        return {
-            "id": self.id,
-            "rest": str(self.rest),
-            "gossip": str(self.gossip),
-            "raft": str(self.raft),
-            "advertise": self.advertise,
-            "advertise_rest": _shown(self.advertise_rest),
-            "advertise_gossip": _shown(self.advertise_gossip),
-            "advertise_raft": _shown(self.advertise_raft),
-            "initial_members": list(self.initial_members),
-            "data_dir": str(self.data_dir),
-            "join": [str(address) for address in self.join],
-            "gossip_key": "***" if self.gossip_keyring else None,
-            "gossip_profile": self.gossip_profile,
-            "gossip_label": self.gossip_label,
-            "gossip_rpc": None if self.gossip_rpc is None else str(self.gossip_rpc),
-            "gossip_rpc_auth": "***" if self.gossip_rpc_token else None,
-            "secret": "***" if self.secret else None,
-            "on_follower": self.on_follower,
-            "shutdown_delay": self.shutdown_delay,
-            "connections_max": self.connections_max,
-            "on_damage": self.on_damage,
-            "on_slow_leader": self.on_slow_leader,
-            "value_bytes_max": self.value_bytes_max,
-            "cors_origin": list(self.cors_origin),
-            "allowed_hosts": list(self.allowed_hosts),
-            "tls_cert": _shown(self.tls_cert),
-            "tls_ca": _shown(self.tls_ca),
-            "plain_http": self.plain_http,
-            "plain_peers": self.plain_peers,
-            "token_file": _shown(self.token_file),
-            "anonymous": self.anonymous,
-            "probes": self.probes,
-            "state_bytes_max": self.state_bytes_max,
-            "groups": "auto" if self.groups == AUTO else self.groups,
-            "replicas": self.replicas,
-            "zone": self.zone,
-            "log_level": self.log_level,
-            "fault_port": self.fault_port,
-            "raft_options": dataclasses.asdict(self.raft_options),
-            "integrity": dataclasses.asdict(self.integrity),
-            "autopilot": {
-                **dataclasses.asdict(self.autopilot),
-                "stabilization_s": self.stabilization_s,
-                "replace_failed_after_s": self.replace_failed_after_s,
-            },
-        }
-
-
-def _shown(setting: Path | Address | None) -> str | None:
-    return None if setting is None else str(setting)
-
-
-def _check_apart(flags: Sequence[tuple[str, Address]]) -> None:
-    for (flag, one), (other_flag, other) in combinations(flags, 2):
-        overlap = one.host == other.host or is_wildcard(one.host) or is_wildcard(other.host)
-        if overlap and one.port == other.port != 0:
-            raise StartupError(f"{flag} and {other_flag} are both {other}: each needs a port of its own.")
 
 
 def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:
