@@ -27,7 +27,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
@@ -39,6 +39,7 @@ from dkv.raft.flush_times import FlushTimes
 from dkv.raft.messages import OF_READS, AppendEntries, BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
 from dkv.raft.pacing import Pacing
 from dkv.raft.storage.space import Disk, Room, Space, no_space
+from dkv.raft.threads import Threads
 from dkv.raft.turn_timer import TurnTimer
 from dkv.raft.waiters import Waiter, Waiters
 from dkv.runtime.clock import NEVER, Clock, thread_ran_s
@@ -60,9 +61,6 @@ behind, and Raft resends what is dropped.
 
 STALL_RETRY_S = 0.1
 """How often a commit that found the disk full is tried again."""
-
-BACKGROUND_THREADS: Final = 2
-"""One thread to flush a checkpoint and one to verify a snapshot. More would only compete for the disk."""
 
 ALL_GROUPS: GroupId = -1
 TIMER_COALESCE_S: Final = 0.03
@@ -196,8 +194,6 @@ class Host:
         self._active: list[_HostedGroup] = []
         """The groups that take part in the current turn."""
         self._up: dict[NodeId, None] = {}
-        self._background_jobs: dict[GroupId, int] = {}
-        """The number of unfinished jobs of ``background``, by group."""
         self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[_Inbound | _Call] = []
         self._inbox_bytes = 0
@@ -210,8 +206,7 @@ class Host:
         self._phase = _IDLE
         self._turn_handle: asyncio.Handle | None = None
         self._timer = TurnTimer(clock, self._on_timer)
-        self._threads = ThreadPoolExecutor(BACKGROUND_THREADS, thread_name_prefix="dkv-background")
-        self._writer = ThreadPoolExecutor(1, thread_name_prefix="dkv-writer")
+        self._threads = Threads(partial(self._call, ALL_GROUPS), self._end_fatally)
         self.space = Space(storage, clock)
         self.pacing = Pacing()
         self.turns = 0
@@ -260,7 +255,7 @@ class Host:
 
     async def remove(self, group: GroupId, error: DkvError) -> None:
         """Remove a group and fail its waiting operations with ``error``. On return nothing touches its files."""
-        while self._phase is not _IDLE or self._background_jobs.get(group):
+        while self._phase is not _IDLE or self._threads.has_work(group):
             await self._end_of_turn()
         hosted = self._groups.pop(group)
         self._reading = [each for each in self._reading if each is not hosted]
@@ -362,28 +357,7 @@ class Host:
 
         ``remove`` waits for the background work of its ``group``.
         """
-        self._background_jobs[group] = self._background_jobs.get(group, 0) + 1
-        future = self._threads.submit(work)
-        future.add_done_callback(partial(self._on_work_finished, partial(self._done, group, done)))
-
-    def _done(self, group: GroupId, done: Callable[[Any], None], outcome: Any) -> None:
-        self._background_jobs[group] -= 1
-        done(outcome)
-
-    def _on_work_finished(self, done: Callable[[Any], None], future: Future[Any]) -> None:
-        # Runs in the worker's thread.
-        if future.cancelled():
-            return  # the node stops
-        error = future.exception()
-        if isinstance(error, Exception) or error is None:
-            outcome = error if error is not None else future.result()
-            self._threadsafe(self._call, ALL_GROUPS, partial(done, outcome))
-        else:
-            self._threadsafe(self._end_fatally, error)
-
-    def _threadsafe(self, function: Callable[..., None], *arguments: Any) -> None:
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(function, *arguments)
+        self._threads.run(work, done, group)
 
     def _call(self, group: GroupId, call: Callable[[], None], waiter: Waiter | None = None) -> None:
         self._inbox.append(_Call(group, call, waiter))
@@ -533,8 +507,7 @@ class Host:
         self.space.room()
         if self.flush_times.is_slow(started) and not self.flush_times.is_check_due(started):
             self._phase = Phase.WRITING
-            future = self._writer.submit(self._storage.commit)
-            future.add_done_callback(partial(self._threadsafe, self._written, started, thread_ran_s()))
+            self._threads.commit(self._storage.commit, partial(self._written, started, thread_ran_s()))
             if self._is_flushing:
                 self.hit("answer.before")
                 for hosted in self._active:
@@ -705,5 +678,4 @@ class Host:
     async def stop(self) -> None:
         """Call ``halt``, and wait for the background work that is running."""
         self.halt()
-        for threads in (self._threads, self._writer):
-            await asyncio.to_thread(threads.shutdown, cancel_futures=True)
+        await self._threads.stop()

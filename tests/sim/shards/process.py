@@ -106,7 +106,7 @@ class Process:
         world = self.world
         metrics = SimpleNamespace(fsync_duration=_UNSEEN, eventloop_lag=_UNSEEN)
         self.host = host = Host(storage=self, send=self.send, clock=self.loop, metrics=metrics, die=self.die)
-        host._threads = self
+        host._threads._background = self
         self._directory = Directory(MEMBERS[self.me], MEMBERS.values())
         self.home, self.store = self._open(HOME, world.founders)
         around = Dependencies(
