@@ -17,16 +17,14 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 import gc
-import json
 import logging
 import os
 import random
 import signal
 import socket
 import time
-from collections.abc import Coroutine, Iterable, Mapping
+from collections.abc import Coroutine
 from contextlib import closing, suppress
-from datetime import UTC, datetime
 from functools import partial
 from typing import Any
 
@@ -47,29 +45,30 @@ from dkv.cluster.gossip_repair import repair_gossip
 from dkv.cluster.identity import Identity
 from dkv.cluster.precedence import Ours
 from dkv.cluster.readmission import Step
-from dkv.cluster.set_aside import SetAside
 from dkv.config import Config
-from dkv.directory import Directory, MemberInfo, load_hints, name_in, recall_targets
+from dkv.directory import Directory, MemberInfo, load_hints, name_in
 from dkv.errors import DkvError, FatalError, ForeignFiles, NodeExit, StartupError, die
 from dkv.faults.links import LinkFaults
 from dkv.faults.state import Faults, files_of
 from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
+from dkv.node import announcements
 from dkv.node.credentials import Credentials
 from dkv.node.founding import OlderClusterFinder
 from dkv.node.group_flags import apply_flags
-from dkv.node.join import REMOVED, RETRY_S, Joiner
+from dkv.node.join import REMOVED, Joiner
 from dkv.node.listeners import Listeners, listen
 from dkv.node.memory_budget import bodies_bytes_max, waiting_share
 from dkv.node.mending import Mending, former_self
+from dkv.node.rejoining import Rejoining
 from dkv.node.replacement import ReplacementNotifier, SuccessorDetector
 from dkv.node.status import DAMAGED, Components, NodeOperations
 from dkv.node.systemd import ServiceManager
 from dkv.node.unhandled import handle_unhandled
 from dkv.node.wiring import Wiring
 from dkv.protocol import cluster_header
-from dkv.protocol.addresses import Address, loopback_source, parse_address
+from dkv.protocol.addresses import loopback_source
 from dkv.raft import messages
 from dkv.raft.contracts import Damaged, DiskFull
 from dkv.raft.status import Role
@@ -91,19 +90,11 @@ without a leader, because its peers may start later.
 TRANSFER_S = 2.0
 """The timeout for the leadership transfer when a leader stops. An election takes at most 1.2 s."""
 
-DRAIN_S = 1.0
-"""How long to wait for accepted writes to commit before the node abandons its own cluster for an older one. Most writes
-take milliseconds.
-"""
-
 DEPART_S = 10.0
 """The timeout for leaving the cluster after an operator has told this node to leave gossip."""
 
 CLOSE_S = 3.0
 """The timeout for closing the peer links. They take a second at most, and a stop must not hang on the network."""
-
-DISK_RETRY_S = 5.0
-"""The pause between two attempts to record on disk that this node is to set its data aside and rejoin."""
 
 DIRECTORY_POLL_S = 1.0
 """How often an idle node checks that the data directory is still its own. Each write checks as well."""
@@ -262,13 +253,13 @@ class Node:
         # Opened first and announced at once, so that a test can inject faults before the node is ready.
         if self._fault_port is not None:
             self._faults_at = await self._fault_port.start(self._config.fault_port or 0)
-            _tell({"event": "fault_port", "port": self._faults_at})
+            announcements.fault_port(self._faults_at)
 
     async def _start_and_serve(self, storage: Storage) -> None:
         config, stored = self._config, storage.identity
         identity = None if stored is None else identities.decode(stored, config.id, config.data_dir)
         if identity is None:
-            config = self._config = dataclasses.replace(config, join=self._targets(map(str, config.join)))
+            config = self._config = dataclasses.replace(config, join=self._rejoining().targets(map(str, config.join)))
         hints = load_hints(self._hints)
         listeners = await self._listen()
         me_identity = identity.identity if identity else identities.draw(config.id)
@@ -325,11 +316,6 @@ class Node:
         self._raft_socket = listeners.raft_socket
         return listeners
 
-    def _targets(self, given: Iterable[str]) -> tuple[Address, ...]:
-        """Return the gossip addresses to join: ``given``, or if it is empty, those that an earlier call has saved."""
-        targets = recall_targets(self._config.data_dir / "join.json", list(given), self._files)
-        return tuple(map(parse_address, targets))
-
     async def _may_found(self, finder: OlderClusterFinder, me: MemberInfo, listener: socket.socket) -> bool:
         """Return whether this node may found a cluster.
 
@@ -339,7 +325,7 @@ class Node:
         older = await finder.before_founding(Ours(me), partial(callers, listener, me.identity, self._certificates))
         if older is not None:
             log.warning("this node lost its data: it joins cluster %s again, and founds nothing", older.cluster)
-            self._config = dataclasses.replace(self._config, join=self._targets(older.gossip))
+            self._config = dataclasses.replace(self._config, join=self._rejoining().targets(older.gossip))
         return older is None
 
     def _found(self, me: MemberInfo) -> Identity:
@@ -349,9 +335,6 @@ class Node:
 
     def _wall_ms(self) -> int:
         return time.time_ns() // 1_000_000 if self._faults is None else self._faults.clock.wall_ms()
-
-    def _wall_text(self) -> str:
-        return datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="seconds")
 
     async def _prove(self, me: MemberInfo, raft: str, cluster: str, identity: str) -> None:
         source = loopback_source(self._config.raft.host)
@@ -416,23 +399,9 @@ class Node:
 
     def _announce(self, components: Components, gossip_agent: GossipAgent) -> None:
         me, leader = components.directory.me, self._operations.leader()
-        event = {
-            "event": "ready",
-            "id": me.name,
-            "identity": me.identity,
-            "cluster": components.cluster,
-            "rest": me.rest,
-            "gossip": gossip_agent.address,
-            "raft": me.raft,
-            "pid": os.getpid(),
-            "leader": None if leader is None else leader.id,
-        }
-        if self._faults_at is not None:
-            event["fault_port"] = self._faults_at
-        if gossip_agent.rpc_address is not None:
-            event["gossip_rpc"] = gossip_agent.rpc_address
-        _tell(event)
-        log.info("ready", extra={"leader": event["leader"], "config": self._config.effective()})
+        leader_name = None if leader is None else leader.id
+        announcements.ready(me, components.cluster, gossip_agent, leader_name, self._faults_at)
+        log.info("ready", extra={"leader": leader_name, "config": self._config.effective()})
 
     # ---- Running
 
@@ -455,39 +424,13 @@ class Node:
 
         ``new``: whether this node's own cluster was founded in this run.
         """
-        me, membership = components.directory.me, components.membership
-        older = await finder.watch(lambda: Ours(me, components.cluster, membership.is_alone, new))
+        older = await self._rejoining().give_way(finder, components, self._store, new=new)
         if older is None:
             return
-        while not membership.give_way():  # A joiner is being admitted.
-            if not membership.is_alone:
-                return
-            await asyncio.sleep(RETRY_S)
-        self._store.close("This node is a member of an older cluster, and joins it now.")
-        await self._drain(components)
-        plan = SetAside(
-            node=me.name,
-            cluster=components.cluster,
-            elder=older.cluster,
-            keys=sum(local.replica.machine.count for local in components.sharding.groups()),
-            at=self._wall_text(),
-        )
-        await self._plan(plan, older.gossip)
-        self._start_anew(
-            f"cluster {components.cluster} gives way to the older {older.cluster}, of which this node is a member"
-        )
+        self._start_anew(f"cluster {components.cluster} gives way to the older {older}, of which this node is a member")
 
-    async def _plan(self, plan: SetAside, targets: Iterable[str]) -> None:
-        """Record that the next ``Node`` is to set the data aside and join ``targets``. Retries until it is written."""
-        while True:
-            try:
-                self._targets(targets)
-                set_aside.begin(self._config.data_dir, plan, self._files)
-                return
-            except (StartupError, OSError) as error:
-                why = set_aside.with_room_advice(str(error), self._config.data_dir)
-                log.warning("this node cannot join cluster %s yet, and takes no writes: %s", plan.elder, why)
-                await asyncio.sleep(DISK_RETRY_S)
+    def _rejoining(self) -> Rejoining:
+        return Rejoining(self._config, self._files, self._clock, self._wall_ms)
 
     def _start_anew(self, why: str) -> None:
         self._starts_anew = not self._stopped.done()  # A stop that was requested earlier takes precedence.
@@ -587,7 +530,7 @@ class Node:
         me = MemberInfo(identities.draw(config.id), config.id, str(listeners.rest), str(listeners.raft))
         gossip_agent = await self._gossip(me, None, listeners, hints)
         self._manager.ready()
-        _tell({"event": "damaged", "id": me.name, "rest": me.rest, "pid": os.getpid(), "what": found.what})
+        announcements.damaged(me, found.what)
         permit = await mending.wait_permit(gossip_agent)
         if permit is Step.GO_ON and found.group is not None:
             ClosedReplicas(config.data_dir, files).add(found.group)
@@ -597,16 +540,7 @@ class Node:
         if isinstance(permit, Step):
             self.stop_for_good(REMOVED)
             return
-        plan = SetAside(
-            node=config.id,
-            cluster=permit.cluster,
-            elder=permit.cluster,
-            keys=None,
-            at=self._wall_text(),
-            identity=permit.identity,
-            damage=found.what,
-        )
-        await self._plan(plan, permit.gossip)
+        await self._rejoining().after_damage(permit, found)
         self.damage = None
         self._start_anew("healthy majorities answer, so its damaged data are set aside")
 
@@ -657,12 +591,6 @@ class Node:
                     await components.peers.close()
             await components.host.stop()
 
-    async def _drain(self, components: Components) -> None:
-        give_up = self._clock.now() + DRAIN_S
-        stores = [local.store for local in components.sharding.groups()]
-        while any(store.pending for store in stores) and self._clock.now() < give_up:  # noqa: ASYNC110 - once
-            await asyncio.sleep(0.005)
-
     async def _hand_over(self, components: Components) -> None:
         components.slow_leader.is_stopping = True
         await components.sharding.reconciler.resign(self._clock.now() + TRANSFER_S)
@@ -678,14 +606,3 @@ async def _watch_directory(lock: DirectoryLock) -> None:
     while True:
         await asyncio.sleep(DIRECTORY_POLL_S)
         lock.check()
-
-
-def _tell(event: Mapping[str, Any]) -> None:
-    """Write ``event`` to standard output as one line of JSON, for the program that started this node.
-
-    A failure is only logged. The write bypasses Python's buffer, which would try again when the process ends.
-    """
-    try:
-        os.write(1, f"{json.dumps(event)}\n".encode())
-    except OSError as error:
-        log.warning("the event %r could not be written to standard output: %s", event["event"], error.strerror)
