@@ -47,14 +47,35 @@ class Envelope:
 
     def __init__(self, store: Store) -> None:
         self._store = store
+
+        self._shared = ""
+        """The lines that all replies have, up to the value of ``X-DKV-Index``. The three parts below make it up."""
+        self._seen: View | None = None
+        """The view from which ``_shared`` was made. None has it made anew for the next reply."""
+        self._composed = 0.0
+        """When ``_shared`` was made. All times here are of the wall clock, which may also go back."""
+        self._kept_s = 0.0
+        """How long ``_shared`` is valid from then on."""
+        self._index = 0
+        self._index_text = ""
+        """That view's applied index, and the same as text. Most replies name this index."""
+
+        self._date = ""
+        self._second = 0.0
+        """The value of ``Date``, and the whole second that it names."""
+
+        self._node_headers = ""
+        """The lines on node, cluster, leader and term, which seldom change."""
+        self._cluster = ""
         self._leader: LeaderHint | None = None
         self._term = -1
         self._shards = 0
-        self._cluster = self._node_headers = ""
-        self._second = self._composed = self._kept_s = self._marked = 0.0
-        self._date = self._mark = self._shared = self._index_text = ""
-        self._seen: View | None = None
-        self._index = 0
+        """The four values from which ``_node_headers`` was made. No view has the term -1, so the first makes it."""
+
+        self._mark = ""
+        """The line of ``X-DKV-Mark``, or "" while the store gives no mark."""
+        self._marked = 0.0
+        """When the store was asked for that mark. With 0, it is asked again as soon as ``_shared`` is made."""
 
     def reply(
         self,
