@@ -10,8 +10,9 @@ A share only lowers a part's own limit, so a node with much memory to spare keep
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from dkv.api.admission.limits import Limits
 from dkv.config import STATE_SHARE
@@ -46,8 +47,7 @@ wait, in proportion, down to a quarter of them.
 """
 
 
-@dataclass(frozen=True, slots=True)
-class Budget:
+class Budget(msgspec.Struct, frozen=True):
     """The shares of the parts that can shrink."""
 
     log_bytes: int

@@ -51,6 +51,14 @@ def test_another_flow_waits_for_one_job_and_has_room_in_a_full_queue(other):
     assert job in serve_one(queue, 0.1) + serve_one(queue, 0.2)
 
 
+def test_senders_that_find_the_queue_full_return_one_by_one_within_a_further_timeout():
+    queue = FairQueue(1000, 2)
+    times_s = [offer(queue, 1000).retry_after_s for _ in range(200)][3:]
+    assert times_s[:3] == pytest.approx([0.1, 0.15, 0.2])
+    assert max(times_s) == pytest.approx(5.1)
+    assert offer(queue, 1000, now=6.0).retry_after_s == pytest.approx(0.1)
+
+
 @pytest.mark.parametrize(("burst", "is_refused"), [(49, False), (80, True)])
 def test_only_a_burst_beyond_its_deadline_is_refused_and_early(burst, is_refused):
     queue = FairQueue(1000, 1000)

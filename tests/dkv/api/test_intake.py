@@ -83,3 +83,15 @@ async def test_a_released_connection_is_read_only_if_its_protocol_wants(meanwhil
     await asyncio.sleep(0)
     assert not gate.holds(transport)
     assert transport.resume_reading.called == (meanwhile == "nothing")
+
+
+async def test_begun_requests_and_the_newest_do_not_wait_for_a_whole_burst(monkeypatch):
+    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: intake.LARGE_BYTES)
+    transports = [mock.Mock(is_closing=lambda: False) for _ in range(9)]
+    for number, transport in enumerate(transports):
+        transport.get_protocol().has_begun = number == 5
+    gate = intake.Intake(MonotonicClock(), lambda: transports)
+    for _ in range(2):
+        gate.note_large_read()
+    await asyncio.sleep(0)
+    assert [number for number, transport in enumerate(transports) if not gate.holds(transport)] == [0, 5, 8]

@@ -1,16 +1,18 @@
 """How a node divides its memory, and what its parts do at their shares."""
 
-from dataclasses import astuple
 from itertools import count
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
+from msgspec.structs import astuple
 
 from dkv.api.admission.limits import Limits
 from dkv.kv.commands import VALUE_BYTES_MOST, Batch, Command, Op, encode_batch
 from dkv.kv.history import HISTORY_BYTES_MAX, Place
 from dkv.kv.state_machine import KeyValue
 from dkv.node import memory_budget
+from dkv.node.freed_memory import FreedMemory
 from dkv.node.memory_budget import LOG_SHARE_MIN, MIB, PROCESS_BYTES, divide, history_bytes_max
 from dkv.node.memory_parts import MemoryParts
 from dkv.raft.options import LOG_SHARE
@@ -22,13 +24,18 @@ GIB = 1024 * MIB
 @pytest.mark.parametrize("fullness", [0, 0.5, 1])
 def test_the_shares_fit_beside_two_copies_of_the_keys(memory_bytes, fullness):
     keys_bytes = int(memory_bytes // 3 * fullness)
-    budget = divide(memory_bytes // 3, keys_bytes, 60 * MIB)
-    assert sum(astuple(budget)) + 2 * keys_bytes + 60 * MIB + PROCESS_BYTES <= memory_bytes
+    budget = divide(memory_bytes // 3, keys_bytes, 10 * MIB)
+    at_leader_bytes = sum(astuple(budget)) + keys_bytes + 10 * MIB + PROCESS_BYTES
+    assert at_leader_bytes + keys_bytes // 3 <= memory_bytes
+    at_follower_bytes = at_leader_bytes - budget.catch_up_bytes + keys_bytes + 10 * MIB
+    assert at_follower_bytes <= memory_bytes
 
 
 def test_a_node_with_much_memory_keeps_the_usual_amounts():
-    budget = divide(8 * GIB, 7 * GIB, 60 * MIB)
-    assert budget.log_share(7 * GIB) == LOG_SHARE
+    budget = divide(8 * GIB, 6 * GIB, 60 * MIB)
+    assert budget.log_share(6 * GIB) == LOG_SHARE
+    assert budget.catch_up_bytes >= 6 * GIB
+    assert memory_budget.waiting_share(8 * GIB) == 1
     assert budget.history_bytes >= 16 * HISTORY_BYTES_MAX
     assert budget.bodies_bytes == Limits().in_flight_body_bytes_max
 
@@ -50,8 +57,11 @@ def write(machine, keys, size_bytes=MIB):
         machine.apply(index, encode_batch(Batch(1, [Command(Op.SET, key, "v" * size_bytes, id=f"id {index}")])))
 
 
-def parts_of(machines, mirrors=()):
-    replicas = [SimpleNamespace(machine=machine, limit_log=lambda share: None) for machine in machines]
+def replica_of(machine, catch_up_bytes=0):
+    return mock.Mock(machine=machine, log_bytes=1, log_memory_bytes=1, catch_up_bytes=catch_up_bytes)
+
+
+def parts_of(replicas, mirrors=()):
     local = {group: SimpleNamespace(replica=replica) for group, replica in enumerate(replicas)}
     return MemoryParts(SimpleNamespace(local=local, mirrors=mirrors), MIB, int, SimpleNamespace(now=count().__next__))
 
@@ -61,7 +71,7 @@ def test_trimmed_histories_keep_the_largest_change_and_change_no_digest(monkeypa
     trimmed, mirror, whole = machines = [KeyValue() for _ in range(3)]
     for machine in machines:
         write(machine, "aaa", VALUE_BYTES_MOST)
-    parts = parts_of([trimmed], [mirror])
+    parts = parts_of([replica_of(trimmed)], [mirror])
     parts.follow()
     assert trimmed.history.reaches(Place(0)), "no watch has had the time to read these changes"
     parts.follow()  # A second later.
@@ -81,5 +91,33 @@ def test_the_largest_snapshot_of_all_groups_scans_is_given_up(monkeypatch):
         write(machine, keys, 1000)
         views.append(machine.open_view())
         write(machine, keys, 1000)
-    parts_of(machines).follow()
+    parts_of(map(replica_of, machines)).follow()
     assert [view.is_lost for view in views] == [False, True, False]
+
+
+def test_a_group_may_keep_for_a_catch_up_what_the_others_leave():
+    replicas = [replica_of(KeyValue(), size * MIB) for size in (40, 10, 0)]
+    parts_of(replicas).follow()
+    assert [replica.limit_log.call_args.args[1] / MIB for replica in replicas] == [54, 24, 14]
+
+
+def test_a_log_of_small_entries_gets_fewer_bytes():
+    budget = divide(GIB // 3, GIB // 3, 0)
+    assert budget.log_share(150 * MIB, overhead=2) < budget.log_share(150 * MIB) == LOG_SHARE
+
+
+@pytest.mark.parametrize(
+    ("measured", "returns_at"),
+    [
+        pytest.param([(600, 500, 300), *[(600, 50, 0)] * 8], [3], id="all is deleted, and once is enough"),
+        pytest.param([(600, 500, 300), *[(600, 350, 300)] * 8], [], id="a large store will use it again"),
+        pytest.param([(200, 100, 1), (200, 40, 1)] * 4, [], id="a busy log uses it again"),
+        pytest.param([(900, 800, 300), (900, 700, 300)], [1], id="memory is short"),
+        pytest.param([(900, 400, 300)] * 8, [], id="the estimates are too low"),
+    ],
+)
+def test_when_freed_memory_is_returned(measured, returns_at):
+    """Every 5 s: the resident memory, that of all parts, and that of the keys, in MiB."""
+    freed = FreedMemory(GIB)
+    answers = [freed.should_return(5.0 * at, *(size * MIB for size in sizes)) for at, sizes in enumerate(measured)]
+    assert [at for at, answer in enumerate(answers) if answer] == returns_at

@@ -9,6 +9,7 @@ from dkv.config import _raft_options
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.configuration import encode_change
 from dkv.raft.contracts import CheckpointHeader, DiskFull, Entry
+from dkv.raft.messages import SnapshotChunk
 from dkv.raft.options import CHECKPOINT_LAG_MAX, Options, shared, staggered
 from dkv.raft.state import Checkpointing, State, spare_entries
 from dkv.raft.storage.recovery import recovery_point
@@ -126,6 +127,29 @@ def test_a_smaller_share_of_memory_brings_a_checkpoint_forward_but_not_below_the
     stand.checkpointing.log_share = share
     stand.step(applied=5)
     assert stand.checkpointing.is_writing is due
+
+
+@pytest.mark.parametrize(
+    ("share_bytes", "given", "is_kept"), [(2000, {}, True), (500, {}, False), (500, {"catch_up_bytes": 2000}, True)]
+)
+def test_the_log_for_a_catch_up_ends_at_its_share_of_memory_unless_a_setting_asks_for_more(share_bytes, given, is_kept):
+    stand = Stand(catch_up_bytes_min=_raft_options("file", given).catch_up_bytes_min)
+    stand.checkpointing.catch_up_bytes_max = share_bytes
+    stand.checkpointing.catch_up.sent(B, SnapshotChunk(1, 3, 0, 9, b"x"), 0, 0.0)
+    stand.checkpoint()
+    assert stand.log.first_index == (3 if is_kept else LAST - 1)
+    assert bool(stand.checkpointing.catch_up_bytes) is is_kept
+
+
+@pytest.mark.parametrize(("share", "blocks"), [(0.5, 2), (0.25, 4)])
+def test_a_checkpoint_hurries_while_memory_is_short(share, blocks):
+    stand = Stand()
+    stand.machine.blocks = left = iter([bytes(100)] * 10)
+    stand.checkpointing.log_share = share
+    stand.step()
+    stand.log.append(Entry(bytes(100), LAST + 1, 1))
+    stand.step()
+    assert len(list(left)) == 10 - blocks
 
 
 def test_keys_that_came_and_went_since_the_last_checkpoint_cause_one_more():
