@@ -40,6 +40,14 @@ CATCH_UP_SHARE: Final = 2 / 3
 is sent (``catch_up.LEAD_FACTOR``), which leaves time to load it.
 """
 
+BORROWED_SHARE: Final = 0.9
+"""The log may take this much of the catch-up's share in place of its own. It can then still be kept for a follower."""
+
+AMPLE_FACTOR: Final = 2.5
+"""At the end of an unhurried checkpoint, the log and the replaced values take up to 1.75 times the state. That fits
+into the log's share if this many times the state are spare.
+"""
+
 WAITING_QUOTA_BYTES: Final = 1536 * MIB
 WAITING_SHARE_MIN: Final = 0.25
 """The buffers of large requests that wait take up to 460 MB (``dkv.api.admission.bulk``). Below this quota, fewer may
@@ -56,12 +64,13 @@ class Budget(msgspec.Struct, frozen=True):
     scans_bytes: int
     bodies_bytes: int
 
-    def log_share(self, state_bytes: int, overhead: float = 1.0) -> float:
+    def log_share(self, state_bytes: int, overhead: float = 1.0, *, may_borrow: bool = False) -> float:
         """The share of a state's size to which its log may grow, even at the node whose checkpoints come last.
 
-        ``overhead`` is the memory that a byte of the log takes.
+        ``overhead`` is the memory of a byte of the log. The log ``may_borrow`` while nothing is kept for peers.
         """
-        fitting = self.log_bytes / overhead / (1 + CHECKPOINT_LAG_MAX) / max(1, state_bytes)
+        log_bytes = max(self.log_bytes, BORROWED_SHARE * self.catch_up_bytes if may_borrow else 0)
+        fitting = log_bytes / overhead / (1 + CHECKPOINT_LAG_MAX) / max(1, state_bytes)
         return max(LOG_SHARE_MIN, min(LOG_SHARE, fitting))
 
 
@@ -78,6 +87,11 @@ def divide(quota_bytes: int, keys_bytes: int, ids_bytes: int) -> Budget:
     log_bytes = min(left_bytes, keys_bytes + USUAL_LOG_BYTES)
     catch_up_bytes = max(USUAL_LOG_BYTES, int(CATCH_UP_SHARE * keys_bytes) + left_bytes - log_bytes)
     return Budget(log_bytes, catch_up_bytes, history_bytes, scans_bytes, bodies_bytes)
+
+
+def is_short(quota_bytes: int, state_bytes: int) -> bool:
+    """Whether the longest log might not fit beside two states of this size, keys and ids together."""
+    return _spare_bytes(quota_bytes, state_bytes) < AMPLE_FACTOR * state_bytes
 
 
 def bodies_bytes_max(quota_bytes: int) -> int:

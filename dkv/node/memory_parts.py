@@ -14,7 +14,7 @@ from dkv.kv.history import History
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.node.freed_memory import FreedMemory
-from dkv.node.memory_budget import Budget, divide, history_bytes_max, memory_bytes
+from dkv.node.memory_budget import Budget, divide, history_bytes_max, is_short, memory_bytes
 from dkv.raft.replica import Replica
 from dkv.runtime import linux
 from dkv.runtime.clock import NEVER, Clock
@@ -68,10 +68,10 @@ class MemoryParts:
         self._due = now + PERIOD_S
         budget = self.budget()
         machines = self._machines()
-        _limit_logs(self._replicas(), budget)
+        used = self.used_bytes()
+        _limit_logs(self._replicas(), budget, is_short=is_short(self._quota_bytes, used["keys"] + used["ids"]))
         self._trim_longest(self._histories(machines), budget.history_bytes)
         _end_largest(_views(machines), budget.scans_bytes)
-        used = self.used_bytes()
         if self._freed.should_return(now, linux.resident_bytes(), sum(used.values()), used["keys"]):
             linux.return_freed_memory()  # A thread would not help: the event loop's next allocation would wait for it.
             log.info("returned freed memory to the system", extra={"duration_s": round(self._clock.now() - now, 3)})
@@ -94,13 +94,14 @@ class MemoryParts:
         return [machine.history for machine in machines] + [mirror.history for mirror in self._routing.mirrors]
 
 
-def _limit_logs(replicas: list[Replica[KeyValue]], budget: Budget) -> None:
+def _limit_logs(replicas: list[Replica[KeyValue]], budget: Budget, *, is_short: bool) -> None:
     """Logs get their share in proportion to their states. For a catch-up, a group may take what the others leave."""
     overhead = sum(each.log_memory_bytes for each in replicas) / max(1, sum(each.log_bytes for each in replicas))
-    share = budget.log_share(sum(each.machine.size_bytes for each in replicas), overhead)
-    left_bytes = budget.catch_up_bytes - sum(each.catch_up_bytes for each in replicas)
+    held_bytes = sum(each.catch_up_bytes for each in replicas)
+    share = budget.log_share(sum(each.machine.size_bytes for each in replicas), overhead, may_borrow=not held_bytes)
+    left_bytes = budget.catch_up_bytes - held_bytes
     for replica in replicas:
-        replica.limit_log(share, left_bytes + replica.catch_up_bytes)
+        replica.limit_log(share, left_bytes + replica.catch_up_bytes, is_short=is_short)
 
 
 def _views(machines: list[KeyValue]) -> list[ReadView]:

@@ -423,11 +423,13 @@ class Replica(Generic[M]):
         """Request a checkpoint that covers ``index``, unless there is one already."""
         self._state.want_checkpoint(index)
 
-    def limit_log(self, share: float, catch_up_bytes: int) -> None:
+    def limit_log(self, share: float, catch_up_bytes: int, *, is_short: bool) -> None:
         """Set the share of the state's size at which a log beyond ``Options.checkpoint_bytes`` causes a checkpoint, and
         the most memory that the next trim may keep for peers that are catching up.
+
+        While memory ``is_short``, checkpoints are written faster, and one trims the log before a snapshot is loaded.
         """
-        self._state.limit_log(share, catch_up_bytes)
+        self._state.limit_log(share, catch_up_bytes, is_short=is_short)
 
     @property
     def log_bytes(self) -> int:

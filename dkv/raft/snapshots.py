@@ -95,6 +95,7 @@ class _Transfer:
     offset: int = 0
     size_bytes: int = 0
     sink: SnapshotSink | None = None
+    is_whole: bool = False
     verifying: bool = False
 
 
@@ -107,7 +108,10 @@ class ReadySnapshot(Generic[M]):
 
 
 class SnapshotReceiver(Generic[M]):
-    """Pulls one snapshot at a time from the leader, stores it, and verifies and loads it in the background."""
+    """Pulls one snapshot at a time from the leader, stores it, and verifies and loads it in the background.
+
+    A whole snapshot is not loaded as long as ``must_wait()``.
+    """
 
     def __init__(
         self,
@@ -115,7 +119,9 @@ class SnapshotReceiver(Generic[M]):
         load_machine: Callable[[Iterator[bytes]], M],
         background: Background,
         options: Options,
+        must_wait: Callable[[], bool] = bool,
     ) -> None:
+        self._must_wait = must_wait
         self._store, self._load, self._background, self._options = store, load_machine, background, options
         self._transfer: _Transfer | None = None
         self._ready: ReadySnapshot[M] | None = None
@@ -127,7 +133,7 @@ class SnapshotReceiver(Generic[M]):
         if self._ready is not None:
             return None
         if self._transfer is not None:
-            if self._transfer.leader == leader or self._transfer.verifying:
+            if self._transfer.leader == leader or self._transfer.is_whole:
                 return None
             self.abort()
         self._transfer = _Transfer(leader, now)
@@ -136,7 +142,7 @@ class SnapshotReceiver(Generic[M]):
     def chunk(self, sender: NodeId, chunk: SnapshotChunk, term: int, now: float) -> SnapshotPull | None:
         """Store a chunk and return the pull for the next one. After the last chunk, start the verification."""
         transfer = self._transfer
-        if transfer is None or sender != transfer.leader or transfer.verifying:
+        if transfer is None or sender != transfer.leader or transfer.is_whole:
             return None
         try:
             if not self._stored(transfer, chunk):
@@ -149,13 +155,21 @@ class SnapshotReceiver(Generic[M]):
         transfer.asked_at = now
         if transfer.offset < transfer.size_bytes:
             return SnapshotPull(term, transfer.index, transfer.offset)
-        self._verify(transfer, transfer.sink)
+        transfer.is_whole = True
+        self.load_if_due()
         return None
+
+    def load_if_due(self) -> None:
+        """Start to verify and load a whole snapshot, unless that has begun or must wait."""
+        transfer = self._transfer
+        if transfer is not None and transfer.is_whole and not transfer.verifying and not self._must_wait():
+            assert transfer.sink is not None, "a whole snapshot has no file"
+            self._verify(transfer, transfer.sink)
 
     def resend(self, term: int, now: float) -> tuple[NodeId, SnapshotPull] | None:
         """Return the last pull and its addressee again, if it has had no answer for ``snapshot_retry_s``."""
         transfer = self._transfer
-        if transfer is None or transfer.verifying or now - transfer.asked_at < self._options.snapshot_retry_s:
+        if transfer is None or transfer.is_whole or now - transfer.asked_at < self._options.snapshot_retry_s:
             return None
         transfer.asked_at = now
         return transfer.leader, SnapshotPull(term, transfer.index, transfer.offset)
@@ -176,7 +190,7 @@ class SnapshotReceiver(Generic[M]):
         return (0, 0) if self._transfer is None else (self._transfer.offset, self._transfer.size_bytes)
 
     def make_room(self) -> None:
-        """Abort an incomplete transfer to free disk space. A complete snapshot is kept: installing it frees space."""
+        """Abort a transfer to free disk space. A snapshot that is being loaded is kept: installing it frees space."""
         if self._transfer is not None and not self._transfer.verifying:
             self.abort()
 

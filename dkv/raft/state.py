@@ -56,8 +56,10 @@ flooded node has few turns: at one block each, its log would grow to several tim
 """
 
 SHORT_PACE_FACTOR: Final = 4
-"""The same while memory is short, or log is kept for a peer. What is written during a checkpoint takes memory twice: in
-the log, and beside the old value that the checkpoint still needs.
+"""The same while memory is short. What is written during a checkpoint takes memory twice: in the log, and
+beside the old value that the checkpoint still needs.
+
+The limit for a turn is then this many windows. A follower that catches up appends a whole window in each turn.
 """
 
 KEYS_PER_ENTRY: Final = 3
@@ -99,9 +101,10 @@ class Checkpointing:
         self.index = index
         self.log_share: float = LOG_SHARE
         self.catch_up_bytes_max = sys.maxsize
+        self.is_short_of_memory = False
         """What the node's budget of memory allows: see ``Replica.limit_log``."""
         self.wanted_index = 0
-        """The index that a backup needs a checkpoint to cover."""
+        """The index that a checkpoint is to cover, for a backup or to free memory."""
         self.is_bad = False
         """Whether the newest checkpoint was found damaged. Another is then due at once, even at the same index."""
         self._state_bytes = self._appended_before_bytes = 0
@@ -132,6 +135,15 @@ class Checkpointing:
         """Whether a checkpoint is being prepared or has blocks left to write, so that a turn should follow soon."""
         return self._preparing or self._blocks is not None
 
+    def free_memory(self) -> None:
+        """Have a long log trimmed by a checkpoint, if memory is short. Call when a snapshot is coming."""
+        if self.is_short_of_memory and self._log.size_bytes > self._least_bytes + self._kept_bytes():
+            self.wanted_index = max(self.wanted_index, self._log.commit_index)
+
+    def is_freeing_memory(self) -> bool:
+        """Whether memory is short and a checkpoint is under way. One that has found no room is not waited for."""
+        return self.is_short_of_memory and (self.is_writing or self._flushing)
+
     def step(self, applied_index: int, machine: StateMachine, *, short_of_room: bool = False) -> None:
         """Write the next blocks, or begin a checkpoint if one is due. Call after a turn's commit."""
         if self._was_short and not short_of_room:
@@ -139,9 +151,7 @@ class Checkpointing:
         self._was_short = short_of_room
         self._peak_bytes = max(self._peak_bytes, machine.size_bytes)
         if self._blocks is not None:
-            factor = SHORT_PACE_FACTOR if self._held_bytes or self.log_share < LOG_SHARE else PACE_FACTOR
-            due_bytes = factor * (self._log.appended_bytes - self._appended_before_bytes)
-            due_bytes = min(due_bytes, self._state_bytes + self._options.append_bytes)
+            due_bytes = self._due_bytes()
             self._take_block()
             while self.is_writing and self._state_bytes < due_bytes:
                 self._take_block()
@@ -149,6 +159,14 @@ class Checkpointing:
             self._preparing = not machine.prepare()
             if not self._preparing:
                 self._begin(applied_index, machine)
+
+    def _due_bytes(self) -> int:
+        """How much of the checkpoint should be written at the end of this turn."""
+        grown_bytes = self._log.appended_bytes - self._appended_before_bytes
+        if self.is_short_of_memory:
+            turn_bytes = SHORT_PACE_FACTOR * self._options.window_bytes
+            return min(SHORT_PACE_FACTOR * grown_bytes, self._state_bytes + turn_bytes)
+        return min(PACE_FACTOR * grown_bytes, self._state_bytes + self._options.append_bytes)
 
     def installed(self, index: int) -> None:
         """Take an installed snapshot's file as the newest checkpoint. Call after the turn's commit."""
@@ -386,11 +404,14 @@ class State(Generic[M]):
         self._retiring: list[Iterator[None]] = []
         self._is_tidy = self._has_just_started = True
         self._installed: int | None = None
+        self._awaits_snapshot = False
         self._sender = SnapshotSender(checkpoints, options)
-        self._receiver: SnapshotReceiver[M] = SnapshotReceiver(checkpoints, load_machine, background, options)
         newest = start.applied_index if start.checkpoint is not None else 0
         self._checkpointing = Checkpointing(log, checkpoints, options, background, newest, cluster, group)
         self._checkpointing.written_bytes = self.machine.size_bytes
+        self._receiver: SnapshotReceiver[M] = SnapshotReceiver(
+            checkpoints, load_machine, background, options, self._checkpointing.is_freeing_memory
+        )
         self._log, self.catch_up = log, self._checkpointing.catch_up
 
     @property
@@ -421,11 +442,15 @@ class State(Generic[M]):
             self._checkpointing.written_bytes = self.machine.size_bytes
             self._installed = None
         self._checkpointing.step(applied_index, self.machine, short_of_room=short_of_room)
+        if self._awaits_snapshot:
+            self._receiver.load_if_due()
+            self._awaits_snapshot = self._receiver.is_busy
         if self._retiring and next(self._retiring[0], self) is self:
             self._retiring.pop(0)
         self._is_tidy = self.machine.tidy()
 
-    def limit_log(self, share: float, catch_up_bytes: int) -> None:
+    def limit_log(self, share: float, catch_up_bytes: int, *, is_short: bool) -> None:
+        self._checkpointing.is_short_of_memory = is_short
         self._checkpointing.log_share = share
         self._checkpointing.catch_up_bytes_max = catch_up_bytes
 
@@ -508,6 +533,8 @@ class State(Generic[M]):
 
     def need(self, leader: NodeId, term: int, now: float) -> None:
         """Start pulling a snapshot from ``leader``, whose log begins after the end of ours."""
+        self._awaits_snapshot = True
+        self._checkpointing.free_memory()
         self._send_if(leader, self._receiver.needed(leader, term, now))
 
     def take(self, sender: NodeId, chunk: SnapshotChunk, term: int, now: float) -> None:

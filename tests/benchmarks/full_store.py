@@ -79,7 +79,13 @@ class Run:
         yield
         peaks = self.memory_mib("VmHWM")
         self.cells[name] = f"{max(peaks)} ({time.monotonic() - began:.0f} s)"
-        print(f"{name}: {self.cells[name]}, of {peaks} MiB after {self.written} requests", file=sys.stderr)
+        print(
+            f"{name}: {self.cells[name]}, of {peaks}; {self.written} requests, {self.snapshots()} snapshots",
+            file=sys.stderr,
+        )
+
+    def snapshots(self):
+        return sum(node.output().count("installed a snapshot") for node in self.nodes)
 
     def memory_mib(self, field):
         return [callers.memory_mib(node.child.pid, field) for node in self.nodes]
@@ -130,13 +136,11 @@ class Run:
                 self.wait(lambda: sizes.append(status(away)["memory"]["parts"]["log_bytes"]) or self.is_long(sizes))
             with self.step("a follower is away"):
                 away.child.send_signal(signal.SIGSTOP)
-                until = self.written + self.batches
+                until = self.written + 0.75 * self.batches  # More than any log holds.
                 self.wait(lambda: self.written >= until)
             with self.step("it returns"):
-                before = away.output().count("installed a snapshot")
                 away.child.send_signal(signal.SIGCONT)
                 self.catch_up(away, leader)
-            self.cells["its snapshots"] = away.output().count("installed a snapshot") - before
             with self.step("a node joins"):
                 self.nodes.append(self.start("n4", "--join", leader.ready["gossip"], *self.flags))
                 self.catch_up(self.nodes[-1], leader)
@@ -144,6 +148,7 @@ class Run:
                 command = ["dkv", "backup", "--nodes", ",".join(self.rests), str(leader.directory / "backup")]
                 subprocess.run([sys.executable, "-m", *command], check=True, capture_output=True, timeout=STEP_S_MAX)
         self.writers = []
+        self.cells["snapshots"] = self.snapshots()
         self.cells["keys, MiB"] = status(leader)["memory"]["used_bytes"] >> 20
         client.delete_prefix("k/")
         began = time.monotonic()
@@ -151,9 +156,9 @@ class Run:
         self.cells["all is deleted"] = f"{max(self.memory_mib('VmRSS'))} ({time.monotonic() - began:.0f} s)"
 
     def is_long(self, sizes):
-        """Whether the follower's log is near its longest, or all keys were rewritten without that."""
+        """Whether the follower's log is near its longest, or most keys were rewritten without that."""
         rewritten = self.written / self.batches - 1
-        return rewritten > 1 or (rewritten > 0.5 and sizes[-1] > 0.8 * max(sizes))
+        return rewritten > 0.75 or (rewritten > 0.25 and sizes[-1] > 0.8 * max(sizes))
 
 
 def has_reached(found, wanted):
@@ -168,7 +173,7 @@ def measure(folder, quota_bytes, groups, value_bytes, singles):
     with ExitStack() as stack:
 
         def start(name, *flags, wait=True):
-            node = stack.enter_context(closing(Process(folder, name, *flags, profile="lan")))
+            node = stack.enter_context(closing(Process(folder, name, *flags, profile="lan", own_session=True)))
             return node.wait_ready() if wait else node
 
         run = Run(start, quota_bytes, groups, value_bytes)

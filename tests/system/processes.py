@@ -31,7 +31,13 @@ class Process:
     """One ``dkv serve``. ``ready`` is its ready line."""
 
     def __init__(
-        self, directory: Path, name: str, *flags: str, rest: str = "127.0.0.1:0", profile: str = "local"
+        self,
+        directory: Path,
+        name: str,
+        *flags: str,
+        rest: str = "127.0.0.1:0",
+        profile: str = "local",
+        own_session: bool = False,
     ) -> None:
         self.directory = directory
         self.name = name
@@ -39,7 +45,9 @@ class Process:
         command = [sys.executable, "-m", "dkv", "serve", "--id", name, "--rest", rest, "--raft", "127.0.0.1:0"]
         command += ["--gossip", "127.0.0.1:0", "--gossip-profile", profile]
         command += ["--data-dir", str(directory / name), *flags]
-        self.child = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=self.log, text=True)
+        self.child = subprocess.Popen(
+            command, stdout=subprocess.PIPE, stderr=self.log, text=True, start_new_session=own_session
+        )
         self.ready: dict[str, Any] = {}
 
     def wait_ready(self) -> Process:

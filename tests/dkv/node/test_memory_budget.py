@@ -35,6 +35,8 @@ def test_a_node_with_much_memory_keeps_the_usual_amounts():
     budget = divide(8 * GIB, 6 * GIB, 60 * MIB)
     assert budget.log_share(6 * GIB) == LOG_SHARE
     assert budget.catch_up_bytes >= 6 * GIB
+    assert not memory_budget.is_short(8 * GIB, 5 * GIB)
+    assert memory_budget.is_short(GIB // 3, 200 * MIB)
     assert memory_budget.waiting_share(8 * GIB) == 1
     assert budget.history_bytes >= 16 * HISTORY_BYTES_MAX
     assert budget.bodies_bytes == Limits().in_flight_body_bytes_max
@@ -99,6 +101,12 @@ def test_a_group_may_keep_for_a_catch_up_what_the_others_leave():
     replicas = [replica_of(KeyValue(), size * MIB) for size in (40, 10, 0)]
     parts_of(replicas).follow()
     assert [replica.limit_log.call_args.args[1] / MIB for replica in replicas] == [54, 24, 14]
+
+
+def test_a_log_that_borrows_the_share_of_the_catch_up_can_be_kept_for_a_follower():
+    budget = divide(GIB // 3, GIB // 3, 0)
+    share = budget.log_share(GIB // 3, may_borrow=True)
+    assert budget.log_share(GIB // 3) < share < budget.catch_up_bytes / 1.5 / (GIB // 3)
 
 
 def test_a_log_of_small_entries_gets_fewer_bytes():

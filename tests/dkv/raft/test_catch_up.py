@@ -51,6 +51,30 @@ def test_the_entries_for_a_follower_that_dies_meanwhile_are_let_go_without_furth
     assert entries_kept(stage) < 30
 
 
+@pytest.mark.parametrize("is_short", [False, True])
+def test_a_follower_that_is_short_of_memory_trims_its_log_before_it_loads_a_snapshot(is_short):
+    options = replace(OPTIONS, checkpoint_entries=1000, checkpoint_bytes=40_000, keep_entries=0)
+    stage = Stage(A, B, C, options=replace(options, snapshot_chunk_bytes=1_000_000))
+    stage.elect(A, B, C)
+    flood(stage, 40)
+    stage.run(0.5)
+    stage.crash(C)
+    flood(stage, 5)
+    for node in (A, B):
+        stage[node].want_checkpoint(stage[node].applied_index)
+    stage.run(0.5)
+    stage.enter(C)
+    stage[C].limit_log(0.5, 0, is_short=is_short)
+    receiver = stage[C]._state._receiver
+    load = receiver._load
+    logs_bytes = []
+    receiver._load = lambda blocks: logs_bytes.append(stage[C].log_bytes) or load(blocks)
+    stage.run(2)
+    assert [size_bytes < 1000 for size_bytes in logs_bytes] == [is_short]
+    assert stage[C].applied_index == stage[A].applied_index
+    stage.reckon()
+
+
 def test_a_learner_whose_window_fills_gets_each_entry_once():
     stage = Stage(A, B, C, options=replace(OPTIONS, window_bytes=800))
     stage.elect(A, B, C)

@@ -141,11 +141,11 @@ def test_the_log_for_a_catch_up_ends_at_its_share_of_memory_unless_a_setting_ask
     assert bool(stand.checkpointing.catch_up_bytes) is is_kept
 
 
-@pytest.mark.parametrize(("share", "blocks"), [(0.5, 2), (0.25, 4)])
-def test_a_checkpoint_hurries_while_memory_is_short(share, blocks):
-    stand = Stand()
+@pytest.mark.parametrize(("is_short", "blocks"), [(False, 2), (True, 4)])
+def test_a_checkpoint_hurries_while_memory_is_short(is_short, blocks):
+    stand = Stand(append_bytes=200, window_bytes=200)
     stand.machine.blocks = left = iter([bytes(100)] * 10)
-    stand.checkpointing.log_share = share
+    stand.checkpointing.is_short_of_memory = is_short
     stand.step()
     stand.log.append(Entry(bytes(100), LAST + 1, 1))
     stand.step()
