@@ -38,6 +38,8 @@ class Outflow:
     term: int = -1
     sent_index: int = -1
     """The last index that was sent on this link in ``term``."""
+    sent_term: int = -1
+    """The term of that entry."""
     in_flight_bytes: int = 0
     told_commit_index: int = -1
     """The commit index that was last sent on this link."""
@@ -57,7 +59,12 @@ class Outflow:
 
         A message without entries is marked ``quiet`` if it carries a new commit index, or if the peer has just replied.
         Any other heartbeat asks for a reply.
+
+        While the window is full, only a heartbeat goes out, whose reply opens it. Otherwise a slow follower would get
+        another append after each pause, and each of its turns would take more time and memory than the last.
         """
+        if message.term == self.term and self.is_full:
+            return AppendEntries(message.term, self.sent_index, self.sent_term, message.commit_index, [])
         end = message.previous_index + len(message.entries)
         if message.term == self.term and message.entries and message.previous_index < self.sent_index:
             known = min(self.sent_index - message.previous_index, len(message.entries))
@@ -65,7 +72,9 @@ class Outflow:
             message = AppendEntries(
                 message.term, anchor.index, anchor.term, message.commit_index, message.entries[known:]
             )
-        self.sent_index = max(end, self.sent_index) if message.term == self.term else end
+        if message.term != self.term or end > self.sent_index:
+            self.sent_index = end
+            self.sent_term = message.entries[-1].term if message.entries else message.previous_term
         is_news = message.term == self.term and message.commit_index > self.told_commit_index
         self.term, self.told_commit_index = message.term, message.commit_index
         if not message.entries:

@@ -164,7 +164,7 @@ class Checkpointing:
         """How much of the checkpoint should be written at the end of this turn."""
         grown_bytes = self._log.appended_bytes - self._appended_before_bytes
         if self.is_short_of_memory:
-            turn_bytes = SHORT_PACE_FACTOR * self._options.window_bytes
+            turn_bytes = SHORT_PACE_FACTOR * (self._options.window_bytes + self._options.append_bytes)
             return min(SHORT_PACE_FACTOR * grown_bytes, self._state_bytes + turn_bytes)
         return min(PACE_FACTOR * grown_bytes, self._state_bytes + self._options.append_bytes)
 

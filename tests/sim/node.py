@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any
 
@@ -12,7 +13,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.flush_times import FlushTimes
 from dkv.raft.messages import OF_READS, Message, decode
-from dkv.raft.options import Options
+from dkv.raft.options import LOG_SHARE, Options
 from dkv.raft.replica import Replica
 from dkv.store.scans import HeldStates
 from dkv.store.timekeeper import Timekeeper
@@ -66,6 +67,7 @@ class Node:
             options=world.options,
             background=self._background,
         )
+        self.replica.limit_log(LOG_SHARE, sys.maxsize, is_short=world.seed % 4 == 3)
 
     # ---- what a host does
 

@@ -5,8 +5,10 @@ from dataclasses import replace
 import pytest
 
 from dkv.raft.catch_up import CatchUp
-from dkv.raft.messages import SnapshotChunk
+from dkv.raft.contracts import Entry
+from dkv.raft.messages import AppendEntries, SnapshotChunk
 from dkv.raft.options import Options
+from dkv.raft.outbox import Outflow
 from tests.sim.stage import OPTIONS, STEP_S, A, Ask, B, C, D, Stage, with_checkpoints
 
 
@@ -85,6 +87,16 @@ def test_a_learner_whose_window_fills_gets_each_entry_once():
     assert added.succeeded
     assert any(0 < each < 100 for each in matches)
     assert stage.bytes_sent[A, D] < 1.5 * stage.bytes_sent[A, B]
+
+
+def test_a_follower_that_does_not_answer_gets_one_window_and_then_only_heartbeats():
+    flow = Outflow(window_bytes=10)
+    entries = [Entry(bytes(20), index, index) for index in (2, 3, 4)]
+    appends = [AppendEntries(9, each.index - 1, each.term - 1, 1, [each]) for each in entries]
+    heartbeat = AppendEntries(9, 2, 2, 1, [])
+    assert [flow.admit(each, 0.0) for each in appends] == [appends[0], heartbeat, heartbeat]
+    flow.acknowledged()
+    assert flow.admit(appends[1], 0.0) == appends[1]
 
 
 def test_a_learner_is_not_given_up_while_it_pulls_a_snapshot():
