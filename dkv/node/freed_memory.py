@@ -30,7 +30,7 @@ class FreedMemory:
         self._due = NEVER
 
     def should_return(self, now: float, resident_bytes: int, used_bytes: int, keys_bytes: int) -> bool:
-        """Note a measurement. After True, the next one is expected when the memory has been returned."""
+        """Note a measurement. After True, ``returned`` must follow."""
         excess_bytes = resident_bytes - used_bytes
         if self._least_excess_bytes is None or excess_bytes < self._least_excess_bytes:
             self._least_excess_bytes = excess_bytes
@@ -40,7 +40,9 @@ class FreedMemory:
             self._due = NEVER
             return False
         self._due = min(self._due, now if is_short else now + UNUSED_S)
-        if now < self._due:
-            return False
-        self._least_excess_bytes = None
-        return True
+        return now >= self._due
+
+    def returned(self, resident_bytes: int, used_bytes: int) -> None:
+        """Note the excess that could not be returned, and is not tried again."""
+        self._least_excess_bytes = resident_bytes - used_bytes
+        self._due = NEVER

@@ -74,6 +74,7 @@ class MemoryParts:
         _end_largest(_views(machines), budget.scans_bytes)
         if self._freed.should_return(now, linux.resident_bytes(), sum(used.values()), used["keys"]):
             linux.return_freed_memory()  # A thread would not help: the event loop's next allocation would wait for it.
+            self._freed.returned(linux.resident_bytes(), sum(used.values()))
             log.info("returned freed memory to the system", extra={"duration_s": round(self._clock.now() - now, 3)})
 
     def _trim_longest(self, histories: list[History], share_bytes: int) -> None:

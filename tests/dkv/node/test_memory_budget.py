@@ -121,11 +121,14 @@ def test_a_log_of_small_entries_gets_fewer_bytes():
         pytest.param([(600, 500, 300), *[(600, 350, 300)] * 8], [], id="a large store will use it again"),
         pytest.param([(200, 100, 1), (200, 40, 1)] * 4, [], id="a busy log uses it again"),
         pytest.param([(900, 800, 300), (900, 700, 300)], [1], id="memory is short"),
+        pytest.param([(900, 800, 300), (900, 700, 300), *[(700, 50, 0)] * 3], [1, 4], id="deleted just afterwards"),
         pytest.param([(900, 400, 300)] * 8, [], id="the estimates are too low"),
     ],
 )
 def test_when_freed_memory_is_returned(measured, returns_at):
     """Every 5 s: the resident memory, that of all parts, and that of the keys, in MiB."""
     freed = FreedMemory(GIB)
-    answers = [freed.should_return(5.0 * at, *(size * MIB for size in sizes)) for at, sizes in enumerate(measured)]
-    assert [at for at, answer in enumerate(answers) if answer] == returns_at
+    for at, (resident, used, keys) in enumerate(measured):
+        assert freed.should_return(5.0 * at, resident * MIB, used * MIB, keys * MIB) == (at in returns_at)
+        if at in returns_at:
+            freed.returned(resident * MIB, used * MIB)
