@@ -7,6 +7,7 @@ seconds. A method that is given one answers or raises ``Timeout`` by then.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgspec
@@ -87,7 +88,8 @@ class HeldElsewhere(Compacted):
         self.holder = holder
 
 
-class ScanReply(msgspec.Struct, frozen=True):
+@dataclass(slots=True)
+class ScanReply:
     """One page of a scan, with its tokens.
 
     - ``next``: the token of the next page, or None on the last page.
