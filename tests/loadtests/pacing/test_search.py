@@ -6,9 +6,13 @@ from types import SimpleNamespace
 import pytest
 from dkv_harness.load.measurements.ledger import Ledger, Users, Wait
 from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
+from dkv_harness.load.verdict import failures
 
 from tests.benchmarks.known_capacity import CAPACITY_PER_S, Queue
+
+TERMS = parse_requirement(limit.USUAL_REQUIREMENT)
 
 
 class World:
@@ -57,15 +61,33 @@ class World:
         self.collect()
         return self.ledger.cut()
 
+    def end_step(self):
+        self.collect()
+        window, _ = failures.with_open(self.ledger, failures.Disturbances(), Plan(100, TERMS, finds_limit=True))
+        self.cut()
+        return window
 
-@pytest.mark.parametrize("paused", [0, 20, 170, 240, 400, 700, 1_800, 2_200])
-def test_one_pause_does_not_decide(monkeypatch, paused):
+
+def steps_in(world, monkeypatch):
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.pacing import search
 
-    world = World(paused)
     monkeypatch.setattr(search, "time", world)
     monkeypatch.setattr(search, "sleep", world.sleep)
-    steps = [*search.Search(world, world, parse_requirement(limit.USUAL_REQUIREMENT), world.cut).steps(100)]
+    return search.Search(world, world, TERMS, world.end_step).steps(100)
+
+
+@pytest.mark.parametrize("paused", [0, 20, 170, 240, 400, 700, 1_800, 2_200])
+def test_one_pause_does_not_decide(monkeypatch, paused):
+    steps = [*steps_in(World(paused), monkeypatch)]
     assert limit.best(steps).rate_per_s == CAPACITY_PER_S
     assert [step.rate_per_s for step in steps].count(400) == 1, "a clear overload was repeated"
+
+
+def test_the_last_report_of_a_dead_worker_neither_fails_nor_delays_later_steps(monkeypatch):
+    world = World(0)
+    search = steps_in(world, monkeypatch)
+    first = next(search)
+    world.ledger.users["dead"] = Users([Wait(world.now_s - 0.5, 0.5, "POST", "kv:get")] * 20, starting=1)
+    assert limit.best([first, *search]).rate_per_s == CAPACITY_PER_S
+    assert world.now_s < 30

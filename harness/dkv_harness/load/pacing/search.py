@@ -97,6 +97,7 @@ class Search:
         """``is_busy`` gets the time that has passed."""
         began_s = time.monotonic()
         while (waited_s := time.monotonic() - began_s) < timeout_s:
+            self._run.ledger.users.clear()  # Only live processes report again. A dead worker's requests never end.
             self._run.collect()
             if not is_busy(waited_s):
                 return
