@@ -49,8 +49,11 @@ from locust.env import Environment
 from dkv_harness.load.dkv_users import KvUser, MixedUser
 
 class Own(KvUser):
+    def on_start(self):
+        self._pool = ["own"]  # A usual name in locustfiles, which KvUser must leave to them.
+
     def context(self):
-        return {"who": "own"}
+        return {"who": self._pool[0]}
 
     @task
     def both(self):

@@ -70,7 +70,7 @@ class KvUser(FastHttpUser):
         self.rng = random.Random(f"{SEED} {worker} {next(_numbers)}")  # each process numbers its users from 0
         access = run.access
         self._headers = {"Content-Type": "application/json", **credentials(access.token)}
-        self._pool: Pool | None = None
+        self._connections: Pool | None = None
         self._intended_s: float | None = None
         self._rmw_began_s: float | None = None
         """When the current read-modify-write began; None outside of one."""
@@ -98,8 +98,8 @@ class KvUser(FastHttpUser):
         return greenlet
 
     def _close_connections(self, _: object) -> None:
-        if self._pool:
-            self._pool.leave()
+        if self._connections:
+            self._connections.leave()
 
     def on_start(self) -> None:
         """Stop this user if no cluster was found. ``Run`` has already reported why."""
@@ -133,7 +133,7 @@ class KvUser(FastHttpUser):
     def _connect_ahead(self) -> None:
         """Open this user's share of the connections. All users may wait for the leader, but seldom for one follower."""
         nodes = self.run_of.nodes
-        pool = self._pool or self._join_pool()
+        pool = self._connections or self._join_pool()
         for node in nodes.known:
             if not nodes.is_excluded(node, time.monotonic()):
                 pool.open_ahead(node, 1 if nodes.leader in (node, None) else 1 / len(nodes))
@@ -303,16 +303,17 @@ class KvUser(FastHttpUser):
         if self.proxy_host:
             response = self._send_by_client(node, method, path, body)
         else:
-            response = (self._pool or self._join_pool()).exchange(node, method, path, body)
+            response = (self._connections or self._join_pool()).exchange(node, method, path, body)
         if response.shards:
             self.run_of.nodes.routes.heard(node, response.shards)
         return response
 
     def _join_pool(self) -> Pool:
         """Join a pool at the first request, since ``on_start`` may still change the headers."""
-        self._pool = self.run_of.pool_for({**(self.default_headers or {}), **self._headers}, self.network_timeout)
-        self._pool.join()
-        return self._pool
+        headers = {**(self.default_headers or {}), **self._headers}
+        self._connections = self.run_of.pool_for(headers, self.network_timeout)
+        self._connections.join()
+        return self._connections
 
     def _send_by_client(self, node: str, method: str, path: str, body: bytes) -> Response:
         """Send through Locust's client, which supports proxies.
