@@ -100,6 +100,48 @@ def test_it_names_what_limited_it(running: float, waiting: float, machine: float
 
 
 @pytest.mark.parametrize(
+    ("usual_ms", "in_flight", "can_add", "cause"),
+    [
+        pytest.param(1, 1, False, "the users' number", id="a fixed count"),
+        pytest.param(900, 1_000, False, "the users' number", id="all users wait for a distant cluster"),
+        pytest.param(1, 1_000, False, "the cluster", id="all users wait for a full cluster"),
+        pytest.param(1, 300, True, "the cluster", id="a full cluster takes users faster than they are added"),
+        pytest.param(1, 20, True, "the load generator", id="late at a quick cluster"),
+    ],
+)
+def test_requests_that_wait_for_a_user(usual_ms: int, in_flight: int, can_add: bool, cause: str) -> None:
+    window = second(1_000, 2_000_000)
+    for _ in range(in_flight):
+        window.latencies.waiting("kv:get", 2)
+    if can_add:
+        window.sent(1.5)
+    else:
+        window.counts["queued"] = 1_000
+    terms = parse_requirement("p99<1s")
+    steps = [limit.judged(1_000, second(1_000, usual_ms * 1_000), terms), limit.judged(1_125, window, terms)]
+    assert [*limit.conclusion(steps)][1].startswith(f"limited by {cause}")
+
+
+@pytest.mark.parametrize(
+    ("required", "failed", "cause"),
+    [
+        ("p99<20ms", 1, "the cluster: too many requests failed"),
+        ("scan.p99<20ms", 1, "the cluster: too many requests failed"),
+        ("scan.p99<20ms", 0, "the requirement: scan.p99<20ms (nothing to measure)"),
+        ("scan.failures<1%", 0, "the requirement"),
+        ("/failures.p50<1ms", 0, "the cluster: Locust was idle"),
+    ],
+)
+def test_failures_are_named_only_if_requests_failed(required: str, failed: int, cause: str) -> None:
+    window = second(1, 1_000)
+    window.latencies.succeeded("/failures", 0.002)
+    for _ in range(failed):
+        window.latencies.failed("kv:scan", "FORBIDDEN")
+    step = limit.judged(1, window, parse_requirement(required))
+    assert [*limit.conclusion([step])][1].startswith(f"limited by {cause}")
+
+
+@pytest.mark.parametrize(
     ("required", "failed", "held"),
     [
         ("p99<20ms", 1, True),

@@ -21,6 +21,11 @@ CORE_WAIT_SHARE_MIN = 0.1
 """A machine is full if its cores are busier than MACHINE_SHARE_MAX, and the generator feels it by waiting for one. The
 share stays below 1 even then, since processes that wait for each other leave gaps.
 """
+BACKLOG_S_MIN = 0.05
+SLOWDOWN_MIN = 2
+"""A cluster has a backlog if it needs this long for the requests in flight, and so many times its usual latency. A step
+begins with users for BACKLOG_S_MIN, so a late generator's burst is no larger.
+"""
 
 
 class Cores(NamedTuple):
@@ -58,8 +63,11 @@ class Cores(NamedTuple):
         return f"the load generator, which {took}"
 
 
-def of_step(window: Window) -> str:
-    """Return the line for the step of a search that was too slow."""
+def of_step(window: Window, usual_s: float) -> str:
+    """Return the line for the step of a search that was too slow. ``usual_s`` is the latency at a low rate, or 0.
+
+    A cluster with a backlog holds all users. Requests are then late or queued through no fault of the generator.
+    """
     cores = Cores.of(window)
     p99_ms = window.latencies.percentile_ms(99) or 0
     if cores.is_machine_full:
@@ -67,9 +75,17 @@ def of_step(window: Window) -> str:
     advice = "use --processes, on cores that the nodes do not need"
     if cores.is_generator_busy:
         return f"limited by {cores.cause()}; {advice}"
-    if window.late_p99_ms > p99_ms / 2 > 0:
-        return f"limited by the load generator, whose lateness was over half of the p99; {advice}"
+    if not _has_backlog(window, usual_s):
+        if window.counts["queued"] > window.late_micros.total():
+            return "limited by the users' number: most requests waited for a user; raise fixed_count or use --processes"
+        if window.late_p99_ms > p99_ms / 2 > 0:
+            return f"limited by the load generator, whose lateness was over half of the p99; {advice}"
     return f"limited by the cluster: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
+
+
+def _has_backlog(window: Window, usual_s: float) -> bool:
+    backlog_s = max(BACKLOG_S_MIN, SLOWDOWN_MIN * usual_s)
+    return window.latencies.open_count() >= max(IN_FLIGHT_MIN, window.rate_per_s * backlog_s)
 
 
 def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, may_pause: bool = True) -> str:

@@ -136,6 +136,9 @@ class Latencies:
     def failure_count(self, name: Which = None) -> int:
         return self._sum(name, *FAILURES).total()
 
+    def open_count(self) -> int:
+        return self._sum(None, Part.OPEN).total()
+
     def failed_per_cent(self, name: Which = None) -> float | None:
         """Return the share of failures in the interval, or of all requests if that is greater; None if none ended."""
         failed = self.failure_count(name)

@@ -52,6 +52,8 @@ class Step(NamedTuple):
     missed: tuple[str, ...]
     is_doubtful: bool = False
     """Whether it missed narrowly or briefly, as by a hiccup. Then only a second miss at this rate counts."""
+    unmet: tuple[Finding, ...] = ()
+    """The findings among ``missed``."""
 
 
 def judged(rate_per_s: int, window: Window, terms: Sequence[Term], peak_per_s: float = 0.0) -> Step:
@@ -63,10 +65,11 @@ def judged(rate_per_s: int, window: Window, terms: Sequence[Term], peak_per_s: f
     uncounted = [route for route in window.latencies.routes() if not counts_failures(terms, route)]
     if per_cent := window.latencies.failed_per_cent(uncounted):
         findings += [Finding(term, per_cent) for term in parse_requirement(USUAL_FAILURES)]
-    missed = [str(finding) for finding in findings if not finding.held]
+    unmet = tuple(finding for finding in findings if not finding.held)
+    missed = [*map(str, unmet)]
     if _is_behind(rate_per_s, window):
         missed.append(f"only {wording.number(window.rate_per_s)} a second were answered")
-    return Step(rate_per_s, window, tuple(missed), bool(missed) and peak_per_s >= PEAK_SHARE_MIN * rate_per_s)
+    return Step(rate_per_s, window, tuple(missed), bool(missed) and peak_per_s >= PEAK_SHARE_MIN * rate_per_s, unmet)
 
 
 def _ended(window: Window) -> int:
@@ -146,7 +149,16 @@ def conclusion(steps: Sequence[Step]) -> Iterator[str]:
     yield f"limit: {', '.join(parts)}"
     if next_rate(steps) is not None:
         yield "WARNING: the test ended before the search did, so the limit may be higher."
-    elif failed and all(FAILURES in reason for reason in failed.missed):
-        yield "limited by the cluster: too many requests failed"
     elif failed:
-        yield bottleneck.of_step(failed.window)
+        yield _cause(failed, steps)
+
+
+def _cause(failed: Step, steps: Sequence[Step]) -> str:
+    """Return the line on what made one of the steps miss."""
+    measures = {finding.term.measure for finding in failed.unmet if finding.value is not None}
+    if measures - {FAILURES} or _is_behind(failed.rate_per_s, failed.window):
+        usual_ms = min((step.window.latencies.mean_ms() or 0 for step in steps if not step.missed), default=0)
+        return bottleneck.of_step(failed.window, usual_ms / 1e3)
+    if measures:
+        return "limited by the cluster: too many requests failed"
+    return f"limited by the requirement: {', '.join(failed.missed)}"
