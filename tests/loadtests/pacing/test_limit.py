@@ -122,6 +122,17 @@ def test_requests_that_wait_for_a_user(usual_ms: int, in_flight: int, can_add: b
     assert [*limit.conclusion(steps)][1].startswith(f"limited by {cause}")
 
 
+@pytest.mark.parametrize(("running", "cause"), [(0.13, "the users' number"), (0.7, "the machine")])
+def test_a_full_machine_does_not_hide_a_lack_of_users(running: float, cause: str) -> None:
+    steps = searched(2_600)
+    window = steps[-1].window
+    window.counts["queued"] = 2_000
+    window.cpu_s[""] = running
+    window.core_wait_s[""] = 0.24
+    window.machine_busy_s[""] = 0.96
+    assert [*limit.conclusion(steps)][1].startswith(f"limited by {cause}")
+
+
 @pytest.mark.parametrize(
     ("required", "failed", "cause"),
     [

@@ -70,16 +70,16 @@ def of_step(window: Window, usual_s: float) -> str:
     """
     cores = Cores.of(window)
     p99_ms = window.latencies.percentile_ms(99) or 0
+    has_backlog = _has_backlog(window, usual_s)
+    if window.counts["queued"] > window.late_micros.total() and not (has_backlog or cores.is_generator_busy):
+        return "limited by the users' number: most requests waited for a user; raise fixed_count or use --processes"
     if cores.is_machine_full:
         return f"limited by {cores.cause()}"
     advice = "use --processes, on cores that the nodes do not need"
     if cores.is_generator_busy:
         return f"limited by {cores.cause()}; {advice}"
-    if not _has_backlog(window, usual_s):
-        if window.counts["queued"] > window.late_micros.total():
-            return "limited by the users' number: most requests waited for a user; raise fixed_count or use --processes"
-        if window.late_p99_ms > p99_ms / 2 > 0:
-            return f"limited by the load generator, whose lateness was over half of the p99; {advice}"
+    if window.late_p99_ms > p99_ms / 2 > 0 and not has_backlog:
+        return f"limited by the load generator, whose lateness was over half of the p99; {advice}"
     return f"limited by the cluster: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
 
 
