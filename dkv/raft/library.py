@@ -208,6 +208,14 @@ class Library:
         self._send_appends(connected, list(connected - {only}))
         self._engine._SyncObj__newAppendEntriesTime = heartbeat_due
 
+    def continue_after(self, node: NodeId, index: int) -> None:
+        """Begin the next append to ``node`` after ``index``.
+
+        The library takes all that it has offered for sent. If a full window has withheld entries, the next append would
+        leave a gap, and the peer would refuse it and all that follow.
+        """
+        self._engine._SyncObj__raftNextIndex[Peer(node)] = index + 1
+
     def _send_appends(self, connected: set[object], hidden: list[object]) -> None:
         connected.difference_update(hidden)
         self._engine._SyncObj__sendAppendEntries()

@@ -169,6 +169,10 @@ class Outbox:
         """Note that ``node`` has the log up to ``index`` on its disk."""
         self._acknowledged[node] = index
 
+    def sent_index(self, node: NodeId) -> int:
+        """The last index that the link to ``node`` has carried, or -1 if that is forgotten."""
+        return self._flow(node).sent_index
+
     def has_told(self, node: NodeId, index: int) -> bool:
         """Whether the link to ``node`` has carried the entries up to ``index``, and that they are committed."""
         flow = self._flow(node)

@@ -521,6 +521,8 @@ class Replica(Generic[M]):
                 if not self._candidacy.is_deaf and self._outbox.append(node, message, self._clock.now()):
                     # The peer's window is full. Reporting it as disconnected makes the library stop sending.
                     self._library.disconnected(node)  # Never as a learner, whose progress the library would forget.
+                    if isinstance(message, m.AppendEntries):
+                        self._library.continue_after(node, max(message.previous_index, self._outbox.sent_index(node)))
             case m.AppendReply():
                 reply = self._following.judge(message)
                 if reply is not None:

@@ -6,7 +6,7 @@ import pytest
 
 from dkv.raft.catch_up import CatchUp
 from dkv.raft.contracts import Entry
-from dkv.raft.messages import AppendEntries, SnapshotChunk
+from dkv.raft.messages import AppendEntries, SnapshotChunk, decode
 from dkv.raft.options import Options
 from dkv.raft.outbox import Outflow
 from tests.sim.stage import OPTIONS, STEP_S, A, Ask, B, C, D, Stage, with_checkpoints
@@ -97,6 +97,20 @@ def test_a_follower_that_does_not_answer_gets_one_window_and_then_only_heartbeat
     assert [flow.admit(each, 0.0) for each in appends] == [appends[0], heartbeat, heartbeat]
     flow.acknowledged()
     assert flow.admit(appends[1], 0.0) == appends[1]
+
+
+def test_entries_that_a_full_window_has_withheld_are_the_next_to_be_sent():
+    """Replies arrive one at a time. Those to heartbeats open the window, but confirm nothing new."""
+    stage = Stage(A, B, C, options=replace(OPTIONS, window_bytes=800))
+    stage.elect(A, B, C)
+    stage.run(0.2)
+    stage.stall((C, A))
+    flood(stage, 30)
+    for _ in range(15):
+        stage.deliver(C, A, 1)
+        stage.run(0.25)
+        assert not any(decode(reply).reset for reply in stage.wires[C, A])
+    stage.reckon(2)
 
 
 def test_a_learner_is_not_given_up_while_it_pulls_a_snapshot():
