@@ -67,7 +67,7 @@ class Handling:
         cors: Cors,
         value_bytes_max: Callable[[], int],
     ) -> None:
-        bulk = Bulk(limits.in_flight_body_bytes_max * 3 // 4, clock, metrics.queue, limits.waiting_share)
+        bulk = Bulk(limits.queued_body_bytes(), clock, metrics.queue, limits.waiting_share)
         self.admission = Admission(limits, bulk)
         self.drained = asyncio.Event()
         self._envelope = envelope

@@ -57,9 +57,7 @@ class Limits:
     accepts.
     """
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
-    """The total size of the large bodies in memory. From three quarters of it on, further ones wait unread. The rest
-    is for chunked bodies, whose size is not known beforehand.
-    """
+    """The total size of the large bodies in memory."""
     waiting_share: float = 1.0
     """The share of ``bulk.UNREAD_MAX`` and ``bulk.READ_MAX`` for which the node has memory."""
     connections_max: int = CONNECTIONS_MAX
@@ -87,6 +85,15 @@ class Limits:
     """How long a stopping node waits for requests in flight."""
     slow_request_s: float = 1.0
     """A request that takes longer than this is logged."""
+
+    def queued_body_bytes(self) -> int:
+        """The size of the bodies in memory from which on further ones wait unread.
+
+        The rest is for bodies that do not wait: chunked ones, whose size is not known beforehand, and the first of each
+        class (``fair_queue``). So the rest fits the largest body, unless that would take more than half.
+        """
+        total_bytes = self.in_flight_body_bytes_max
+        return total_bytes - max(total_bytes // 4, min(total_bytes // 2, self.body_bytes_max))
 
 
 class Admission:

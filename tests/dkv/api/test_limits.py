@@ -16,8 +16,11 @@ from dkv.api.admission.limits import Admission, Limits
 from dkv.api.connection import RESERVE_DESCRIPTORS_MAX, Places
 from dkv.api.lane import protocol
 from dkv.errors import Busy, ShuttingDown
+from dkv.node.memory_budget import bodies_bytes_max
 from dkv.runtime.clock import MonotonicClock
 from dkv.runtime.counters import QueueMeter
+from tests.dkv.api.followers import standing_clock
+from tests.dkv.api.watching import eventually
 
 
 def test_the_places_are_counted() -> None:
@@ -73,6 +76,25 @@ async def test_large_bodies_share_a_bound_and_give_it_back(start_edge: Any) -> N
             edge.store.gate.set()
         assert (busy.status, busy.body["code"]) == (429, "BUSY")
         assert waiting.result().status == 200
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("quota_bytes", [2**20, 450 * 2**20])
+async def test_the_largest_body_fits_beside_a_flood_of_uploads(start_edge: Any, quota_bytes: int) -> None:
+    limits = Limits(in_flight_body_bytes_max=bodies_bytes_max(quota_bytes))
+    async with start_edge(limits=limits, clock=standing_clock()) as edge:
+        admission = edge.server._admission
+        with ExitStack() as stack:
+            for _ in range(40):
+                _, writer = await asyncio.open_connection(*edge.rest.split(":"))
+                stack.enter_context(closing(writer))
+                writer.write(b"PUT /v1/kv/a HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n")
+            await eventually(lambda: admission.in_flight == 40)
+            reader, writer = await asyncio.open_connection(*edge.rest.split(":"))
+            stack.enter_context(closing(writer))
+            head = b"POST / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: %d\r\n\r\n"
+            writer.write(head % limits.body_bytes_max)
+            assert await reader.readline() == b"HTTP/1.1 100 Continue\r\n"
 
 
 @pytest.mark.asyncio
