@@ -30,7 +30,9 @@ class FreedMemory:
         self._due = NEVER
 
     def should_return(self, now: float, resident_bytes: int, used_bytes: int, keys_bytes: int) -> bool:
-        """Note a measurement. After True, ``returned`` must follow."""
+        """Note a measurement, unless ``resident_bytes`` is 0 for unknown. After True, ``returned`` must follow."""
+        if not resident_bytes:
+            return False
         excess_bytes = resident_bytes - used_bytes
         if self._least_excess_bytes is None or excess_bytes < self._least_excess_bytes:
             self._least_excess_bytes = excess_bytes

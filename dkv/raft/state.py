@@ -173,6 +173,7 @@ class Checkpointing:
         self.abort()
         self.index, self.found_no_room, self.is_bad, self._peak_bytes = index, False, False, 0
         self._header_bytes = self._base_bytes(index)
+        self._held_bytes = self.catch_up_bytes = 0
         self._background(lambda: self._discard_older(index), _raise_unless_full)
 
     def make_room(self) -> None:

@@ -122,6 +122,7 @@ def test_a_log_of_small_entries_gets_fewer_bytes():
         pytest.param([(200, 100, 1), (200, 40, 1)] * 4, [], id="a busy log uses it again"),
         pytest.param([(900, 800, 300), (900, 700, 300)], [1], id="memory is short"),
         pytest.param([(900, 800, 300), (900, 700, 300), *[(700, 50, 0)] * 3], [1, 4], id="deleted just afterwards"),
+        pytest.param([(0, 500, 300), *[(0, 50, 0)] * 8], [], id="the system does not tell the resident memory"),
         pytest.param([(900, 400, 300)] * 8, [], id="the estimates are too low"),
     ],
 )

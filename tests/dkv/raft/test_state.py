@@ -141,6 +141,15 @@ def test_the_log_for_a_catch_up_ends_at_its_share_of_memory_unless_a_setting_ask
     assert bool(stand.checkpointing.catch_up_bytes) is is_kept
 
 
+def test_a_former_leader_that_installs_a_snapshot_keeps_nothing_for_a_catch_up():
+    stand = Stand()
+    stand.checkpointing.catch_up.sent(B, SnapshotChunk(1, 3, 0, 9, b"x"), 0, 0.0)
+    stand.checkpoint()
+    assert stand.checkpointing.catch_up_bytes
+    stand.checkpointing.installed(LAST + 10)
+    assert not stand.checkpointing.catch_up_bytes
+
+
 @pytest.mark.parametrize(("is_short", "blocks"), [(False, 2), (True, 4)])
 def test_a_checkpoint_hurries_while_memory_is_short(is_short, blocks):
     stand = Stand(append_bytes=200, window_bytes=200)
