@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -16,6 +17,7 @@ from dkv.api.admission.limits import Limits
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import IDEMPOTENCY_KEY, Exchange
 from dkv.api.guard import Guard
+from dkv.api.item_cache import ItemCache
 from dkv.api.replies import BASE64, check_id
 from dkv.api.response import Response
 from dkv.api.routing import Need, Resource
@@ -24,6 +26,7 @@ from dkv.errors import BadRequest, Busy
 from dkv.kv.commands import Code, Command, Op, Row, validate
 from dkv.kv.deletions import DELETIONS_MAX
 from dkv.kv.pages import PAGE_KEYS_MAX
+from dkv.kv.stored_page import StoredPage
 from dkv.store.contract import Scan
 from dkv.store.store import Store
 
@@ -89,6 +92,7 @@ class ScanRoutes:
     ) -> None:
         self._ids = ids
         self._bulk = bulk
+        self._cache = ItemCache()
         self._store, self._guard = store, guard
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
@@ -117,15 +121,10 @@ class ScanRoutes:
         await exchange.wait_for_share(self._bulk, job, self._timeout_s)
         reply = await self._store.keys.scan(scan, deadline=exchange.deadline(self._timeout_s))
         self._guard.check_read(exchange, (reply.prefix,))
-        rows = reply.page.rows
-        items = [
-            _item(key, row, reply.time_ms, keys_only=scan.keys_only)
-            if row.expires_ms or scan.keys_only or type(row.value) is not str
-            else Item(key, row.value, row.revision)  # Most rows are spared the call.
-            for key, row in rows
-            if row.revision
-        ]
-        folders = [key for key, row in rows if not row.revision] if reply.delimiter else msgspec.UNSET
+        page = reply.page
+        items_of = partial(_items, time_ms=reply.time_ms, keys_only=scan.keys_only)
+        items = self._cache.items(page, items_of) if isinstance(page, StoredPage) else items_of(page.rows)
+        folders = [key for key, row in page.rows if not row.revision] if reply.delimiter else msgspec.UNSET
         body = _encode(PageBody(items, None if scan.closes else reply.next, reply.token, folders))
         return self._envelope.reply(exchange, body, index=reply.index, level=reply.level)
 
@@ -187,6 +186,16 @@ def plan_scan(exchange: Exchange) -> Scan:
         closes=exchange.flag("last"),
         delimiter=delimiter,
     )
+
+
+def _items(rows: list[tuple[str, Row]], *, time_ms: int, keys_only: bool) -> list[Item]:
+    return [
+        _item(key, row, time_ms, keys_only=keys_only)
+        if row.expires_ms or keys_only or type(row.value) is not str
+        else Item(key, row.value, row.revision)  # Most rows are spared the call.
+        for key, row in rows
+        if row.revision
+    ]
 
 
 def _item(key: str, row: Row, time_ms: int, *, keys_only: bool) -> Item:

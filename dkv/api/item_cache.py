@@ -1,0 +1,72 @@
+"""``ItemCache`` keeps the JSON of rows that scans have read, since programs list the same prefixes again and again.
+
+Invariant: an item is used only for the key and the record from which it was made. The page comes from the state as
+always, so the cache cannot make a read stale, and no write has to tell it anything.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import msgspec
+
+from dkv.kv.commands import Row
+from dkv.kv.stored_page import StoredPage
+
+SIZE_BYTES_MAX = 8 * 1024 * 1024
+"""The cache takes no more rows at this size, about a tenth of an empty node's memory. Records count too, because the
+cache keeps those of rows that were overwritten.
+"""
+ENTRY_BYTES: Final = 300
+"""About what Python needs for the objects of an entry."""
+MISSES_MAX = 200_000
+"""A full cache is emptied once so many rows were not in it. That is several times what it holds, so a scan of a large
+store seldom pays for filling it.
+"""
+
+_encode: Final = msgspec.json.Encoder().encode
+
+
+class ItemCache:
+    """The encoded items of one node. Rows that expire are left out, since their items show the time that is left."""
+
+    def __init__(self) -> None:
+        self._clear()
+
+    def _clear(self) -> None:
+        self._records: dict[str, bytes] = {}
+        self._items: dict[str, msgspec.Raw] = {}
+        self._size_bytes = 0
+        self._misses = 0
+
+    def items(self, page: StoredPage, items_of: Callable[[list[tuple[str, Row]]], list[Any]]) -> list[Any]:
+        """Return what encodes to the same JSON as ``items_of(page.rows)``."""
+        items = list(map(self._items.get, page.keys))
+        known = list(map(self._records.get, page.keys))
+        if known == page.records:
+            return items
+        if not any(known):
+            return self._made(page, items_of)
+        places = [place for place, record in enumerate(page.records) if record != known[place]]
+        missing = StoredPage([page.keys[at] for at in places], [page.records[at] for at in places], None, page.clock_ms)
+        for place, item in zip(places, self._made(missing, items_of), strict=True):
+            items[place] = item
+        return items
+
+    def _made(self, page: StoredPage, items_of: Callable[[list[tuple[str, Row]]], list[Any]]) -> list[Any]:
+        """Make the items of rows that are not in the cache, and keep those that there is room for."""
+        if self._misses >= MISSES_MAX:
+            self._clear()
+        rows = page.rows
+        items = items_of(rows)
+        for place, (key, row) in enumerate(rows):
+            if self._size_bytes >= SIZE_BYTES_MAX:
+                self._misses += len(rows) - place
+                break
+            if not row.expires_ms:
+                encoded = bytes(memoryview(_encode(items[place])))  # A copy, without the encoder's spare room.
+                items[place] = self._items[key] = msgspec.Raw(encoded)
+                self._records[key] = page.records[place]
+                self._size_bytes += len(key) + len(encoded) + len(page.records[place]) + ENTRY_BYTES
+        return items
