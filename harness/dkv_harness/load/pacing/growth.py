@@ -26,6 +26,8 @@ class Growth:
         self._awake_before_s = awake_s()
         self._is_busy = False
         self._next_add_s = now_s
+        self.returned_s = now_s
+        """When a user last came back from a request. If none has for a period, the cluster stalls."""
 
     def follow(self, now_s: float) -> None:
         """Begin the next period if it is due."""
@@ -37,7 +39,7 @@ class Growth:
 
     def take(self, wanted: int, now_s: float) -> int:
         """Return how many of the wanted users may be added now."""
-        if not self._is_busy:
+        if not self._is_busy or now_s - self.returned_s > PERIOD_S:
             return min(wanted, ADDS_PER_TICK)
         if now_s < self._next_add_s:
             return 0

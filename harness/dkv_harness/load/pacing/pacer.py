@@ -133,9 +133,10 @@ class Pacer:
         """Wait until the calling user may send. Return the request's scheduled time, by ``perf_counter``."""
         if self._is_stopped:
             return perf_counter()  # Do not delay requests that a user sends while it stops.
-        if self._starting:
-            self._starting.pop(gevent.getcurrent(), None)
-        intended_s = self._schedule.take(perf_counter()) if self._schedule else None
+        now_s = perf_counter()
+        if self._starting.pop(gevent.getcurrent(), None) is None:
+            self._growth.returned_s = now_s
+        intended_s = self._schedule.take(now_s) if self._schedule else None
         if intended_s is None:
             intended_s = self._wait(self._idle[user_class])
         self._mix.sent(user_class)
