@@ -1,4 +1,4 @@
-"""The process of a flood (``dkv_harness.cluster.flood``): a ``RoutedLoad`` of costly requests, at the lowest priority.
+"""The process of a flood (see ``flood``): a ``RoutedLoad`` of costly requests, at the lowest priority.
 
 It stands for a plain HTTP program without manners. It follows redirects and leaves a node that cannot serve, but
 ignores ``Retry-After``, so the nodes have to protect themselves.
