@@ -87,7 +87,8 @@ class Compile(BuildHookInterface):
             shutil.copytree(package, scratch / package.name, ignore=shutil.ignore_patterns("__pycache__"))
         files = [f"{module.replace('.', '/')}.py" for module in self.config["modules"]]
         self.app.display_waiting(f"Compiling {len(files)} modules, which takes some minutes.")
-        flags, cores = [*FLAGS, QUICK_PARSE_FLAG], os.cpu_count() or 1
+        flags = [*FLAGS, QUICK_PARSE_FLAG]
+        cores = os.cpu_count() or 1
         options = {"flags": flags, "parallel_flags": _parallel_flags(scratch), "cores": cores}
         compilers = [
             subprocess.Popen(

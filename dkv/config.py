@@ -72,7 +72,8 @@ SHUTDOWN_DELAY_S_MAX: Final = 600
 COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
-APPEND_BYTES_MIN, APPEND_BYTES_MAX = PROPOSAL_BYTES_MAX + 1024, 5 * 1024 * 1024
+APPEND_BYTES_MIN = PROPOSAL_BYTES_MAX + 1024
+APPEND_BYTES_MAX = 5 * 1024 * 1024
 """The range of ``append_bytes``: the largest proposal must fit, and an overshooting append must fit a 9 MiB frame."""
 
 
@@ -324,7 +325,8 @@ def _autopilot(where: str, value: Any) -> AutopilotOptions:
 
 def _read(path: Path) -> dict[str, tuple[str, Any]]:
     """Read the TOML file, and return setting → (its location for error messages, its value)."""
-    data, text = read_bytes("--config", path), ""
+    data = read_bytes("--config", path)
+    text = ""
     try:
         text = decode_text(data)
         settings = tomllib.loads(text)

@@ -25,7 +25,8 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
     """
     if not text.startswith("~"):
         return expand_home(text)
-    meant, literal = Path(os.path.expanduser(text)).absolute(), Path(text).absolute()
+    meant = Path(os.path.expanduser(text)).absolute()
+    literal = Path(text).absolute()
     if _holds_files(literal):
         if _holds_files(meant) and os.path.realpath(meant) != os.path.realpath(literal):
             raise StartupError(

@@ -252,7 +252,8 @@ class Config:
 
     def _exposures(self) -> Iterator[str]:
         """Yield warnings about exposure to the network. They are not errors, as existing clusters must keep running."""
-        has_tokens, has_tls = self.token_file is not None, self.tls_cert is not None
+        has_tokens = self.token_file is not None
+        has_tls = self.tls_cert is not None
         if not is_loopback(self.rest.host):
             if not has_tokens or self.anonymous == "allow":
                 remedy = (

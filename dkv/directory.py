@@ -209,7 +209,9 @@ class HintsFile:
         files: Files = OS_FILES,
     ) -> None:
         """``background(work, done)`` runs ``work`` in a thread, then calls ``done`` with its result or exception."""
-        self._path, self._background, self._files = path, background, files
+        self._path = path
+        self._background = background
+        self._files = files
         self._next: list[MemberInfo] | None = None
         self._writing = False
 
@@ -221,7 +223,8 @@ class HintsFile:
             self._write()
 
     def _write(self) -> None:
-        members, self._next = self._next or [], None
+        members = self._next or []
+        self._next = None
         self._writing = True
         self._background(lambda: save_hints(self._path, members, self._files), self._written)
 

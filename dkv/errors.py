@@ -89,7 +89,8 @@ class InternalError(DkvError):
 class BadRequest(DkvError):
     """The request cannot be understood; sending it again as it is will fail again."""
 
-    code, status = "BAD_REQUEST", 400
+    code = "BAD_REQUEST"
+    status = 400
     fields: ClassVar = {"encoding": str}
 
 
@@ -103,25 +104,30 @@ class BadArgument(BadRequest, TypeError, ValueError):
 class Unauthorized(DkvError):
     """The request has no token, or one that the cluster does not know."""
 
-    code, status = "UNAUTHORIZED", 401
+    code = "UNAUTHORIZED"
+    status = 401
 
 
 class Forbidden(DkvError):
     """The token is known, and does not allow this."""
 
-    code, status = "FORBIDDEN", 403
+    code = "FORBIDDEN"
+    status = 403
 
 
 class TlsRequired(DkvError):
     """The request came without TLS to a node that serves HTTPS only."""
 
-    code, status = "TLS_REQUIRED", 400
+    code = "TLS_REQUIRED"
+    status = 400
 
 
 class WrongCluster(DkvError):
     """The node belongs to another cluster than the one that this client has used so far."""
 
-    code, status, retryable = "WRONG_CLUSTER", 421, True
+    code = "WRONG_CLUSTER"
+    status = 421
+    retryable = True
 
 
 class ClusterReplaced(WrongCluster, BadRequest):
@@ -136,32 +142,38 @@ class ClusterReplaced(WrongCluster, BadRequest):
 class RouteNotFound(DkvError):
     """No resource has this path."""
 
-    code, status = "ROUTE_NOT_FOUND", 404
+    code = "ROUTE_NOT_FOUND"
+    status = 404
 
 
 class KeyNotFound(DkvError):
     """The key has no value. Not a failure of the store."""
 
-    code, status = "KEY_NOT_FOUND", 404
+    code = "KEY_NOT_FOUND"
+    status = 404
     is_final = True
 
 
 class MethodNotAllowed(DkvError):
     """The resource exists but does not have this method."""
 
-    code, status = "METHOD_NOT_ALLOWED", 405
+    code = "METHOD_NOT_ALLOWED"
+    status = 405
 
 
 class SlowRequest(DkvError):
     """The request's body did not arrive in time, so nothing was done with it."""
 
-    code, status, retryable = "REQUEST_TIMEOUT", 408, True
+    code = "REQUEST_TIMEOUT"
+    status = 408
+    retryable = True
 
 
 class CasMismatch(DkvError):
     """The key's revision differs from the one that the caller named."""
 
-    code, status = "CAS_MISMATCH", 409
+    code = "CAS_MISMATCH"
+    status = 409
     is_final = True
     fields: ClassVar = {"revision": int}
 
@@ -169,7 +181,8 @@ class CasMismatch(DkvError):
 class TxnFailed(DkvError):
     """A comparison of a transaction without an ``else`` does not hold."""
 
-    code, status = "TXN_FAILED", 409
+    code = "TXN_FAILED"
+    status = 409
     is_final = True
     fields: ClassVar = {"failed": int, "key": str, "revision": int}
 
@@ -177,7 +190,8 @@ class TxnFailed(DkvError):
 class NotAnInteger(DkvError):
     """The key to increment has a value that is no signed 64-bit integer in decimal text."""
 
-    code, status = "NOT_AN_INTEGER", 409
+    code = "NOT_AN_INTEGER"
+    status = 409
     is_final = True
     fields: ClassVar = {"revision": int}
 
@@ -185,7 +199,8 @@ class NotAnInteger(DkvError):
 class OutOfRange(DkvError):
     """The sum of an increment would be beyond its ``min`` or ``max``, or beyond 64 bits."""
 
-    code, status = "OUT_OF_RANGE", 409
+    code = "OUT_OF_RANGE"
+    status = 409
     is_final = True
     fields: ClassVar = {"revision": int}
 
@@ -193,14 +208,16 @@ class OutOfRange(DkvError):
 class WaitTimeout(DkvError):
     """The key did not come to the awaited state in time. Not a failure of the store."""
 
-    code, status = "WAIT_TIMEOUT", 409
+    code = "WAIT_TIMEOUT"
+    status = 409
     fields: ClassVar = {"revision": int}
 
 
 class Locked(DkvError):
     """The lock is held by another owner, so the caller did not get it."""
 
-    code, status = "LOCKED", 409
+    code = "LOCKED"
+    status = 409
     is_final = True
     fields: ClassVar = {"holder": dict[str, Any], "waiting": int, "place": int}
 
@@ -208,20 +225,23 @@ class Locked(DkvError):
 class LockLost(DkvError):
     """The caller no longer holds the lock: it expired before it could be renewed, or it was released."""
 
-    code, status = "LOCK_LOST", 409
+    code = "LOCK_LOST"
+    status = 409
     is_final = True
 
 
 class MembershipRefused(DkvError):
     """A change of the cluster's members is refused, because it is unsafe or another change is in progress."""
 
-    code, status = "MEMBERSHIP_REFUSED", 409
+    code = "MEMBERSHIP_REFUSED"
+    status = 409
 
 
 class Compacted(DkvError):
     """What a watch or scan token refers to is no longer kept: the changes since then, or the scan's snapshot."""
 
-    code, status = "COMPACTED", 410
+    code = "COMPACTED"
+    status = 410
     fields: ClassVar = {"oldest": str}
 
 
@@ -229,7 +249,8 @@ class MarkExpired(DkvError):
     """The cluster has forgotten idempotency ids since the call began. This attempt was not applied, and whether an
     earlier one was is unknown. The Python clients raise ``UnknownOutcome`` for it."""
 
-    code, status = "MARK_EXPIRED", 410
+    code = "MARK_EXPIRED"
+    status = 410
     fields: ClassVar = {"mark": int, "reach_s": float}
     default_outcome = Outcome.UNKNOWN
 
@@ -238,7 +259,8 @@ class AnswerLost(DkvError):
     """A get of a repeated batch read a value that has changed since, so its first answer cannot be given again. The
     batch's writes took effect once."""
 
-    code, status = "ANSWER_LOST", 410
+    code = "ANSWER_LOST"
+    status = 410
     is_final = True
     fields: ClassVar = {"revision": int}
 
@@ -246,7 +268,8 @@ class AnswerLost(DkvError):
 class PreconditionFailed(DkvError):
     """The key is not as an ``If-Match`` or ``If-None-Match`` header asks."""
 
-    code, status = "PRECONDITION_FAILED", 412
+    code = "PRECONDITION_FAILED"
+    status = 412
     is_final = True
     fields: ClassVar = {"revision": int}
 
@@ -254,26 +277,32 @@ class PreconditionFailed(DkvError):
 class TooLarge(DkvError):
     """A key, value or body beyond its limit."""
 
-    code, status = "TOO_LARGE", 413
+    code = "TOO_LARGE"
+    status = 413
 
 
 class IdReused(DkvError):
     """An idempotency id that was used before for another command."""
 
-    code, status = "ID_REUSED", 422
+    code = "ID_REUSED"
+    status = 422
 
 
 class Busy(DkvError):
     """This node's queue is full; another node, or this one a little later, may serve."""
 
-    code, status, retryable = "BUSY", 429, True
+    code = "BUSY"
+    status = 429
+    retryable = True
     fields: ClassVar = {"waiting": int}
 
 
 class NotLeader(DkvError):
     """Writes go to the leader; ``leader`` says where it is."""
 
-    code, status, retryable = "NOT_LEADER", 307, True
+    code = "NOT_LEADER"
+    status = 307
+    retryable = True
     is_of_change = True
     group = 1
     """Set by nodes only: the Raft group whose leader is meant."""
@@ -282,52 +311,66 @@ class NotLeader(DkvError):
 class HistoryElsewhere(DkvError):
     """This node no longer has the changes from which a watch is to resume, but the node ``node`` has them."""
 
-    code, status, retryable = "HISTORY_ELSEWHERE", 307, True
+    code = "HISTORY_ELSEWHERE"
+    status = 307
+    retryable = True
     fields: ClassVar = {"node": dict[str, str]}
 
 
 class Unimplemented(DkvError):
     """The request uses a part of HTTP that dkv does not speak."""
 
-    code, status = "NOT_IMPLEMENTED", 501
+    code = "NOT_IMPLEMENTED"
+    status = 501
 
 
 class UpgradePending(DkvError):
     """The request needs a feature that some member's version lacks. Upgrade all members first."""
 
-    code, status = "UPGRADE_PENDING", 501
+    code = "UPGRADE_PENDING"
+    status = 501
 
 
 class NoLeader(DkvError):
     """This node knows of no leader at the moment: an election is running, or there is no quorum."""
 
-    code, status, retryable = "NO_LEADER", 503, True
+    code = "NO_LEADER"
+    status = 503
+    retryable = True
     is_of_change = True
 
 
 class SlotMoved(DkvError):
     """The key is being moved to another Raft group, or is locked by a transaction over several groups."""
 
-    code, status, retryable = "SLOT_MOVED", 503, True
+    code = "SLOT_MOVED"
+    status = 503
+    retryable = True
 
 
 class Misdirected(DkvError):
     """A pipelined request cannot be served at once by the group that it names. Send it on its own connection."""
 
-    code, status, retryable = "MISDIRECTED", 421, True
+    code = "MISDIRECTED"
+    status = 421
+    retryable = True
 
 
 class ShuttingDown(DkvError):
     """This node is about to stop; another one serves."""
 
-    code, status, retryable = "SHUTTING_DOWN", 503, True
+    code = "SHUTTING_DOWN"
+    status = 503
+    retryable = True
     is_of_change = True
 
 
 class NotReady(DkvError):
     """``/readyz`` only: this node is alive but does not serve."""
 
-    code, status, retryable = "NOT_READY", 503, True
+    code = "NOT_READY"
+    status = 503
+    retryable = True
     is_of_change = True
     fields: ClassVar = {"checks": dict[str, str]}
 
@@ -335,7 +378,9 @@ class NotReady(DkvError):
 class LeadershipLost(DkvError):
     """The leader that had accepted the operation was deposed before it knew the outcome."""
 
-    code, status, retryable = "LEADERSHIP_LOST", 503, True
+    code = "LEADERSHIP_LOST"
+    status = 503
+    retryable = True
     is_of_change = True
     default_outcome = Outcome.UNKNOWN
 
@@ -343,33 +388,42 @@ class LeadershipLost(DkvError):
 class Timeout(DkvError):
     """The deadline passed first."""
 
-    code, status, retryable = "TIMEOUT", 504, True
+    code = "TIMEOUT"
+    status = 504
+    retryable = True
     default_outcome = Outcome.UNKNOWN
 
 
 class NoSpace(DkvError):
     """The node's disk or the store's memory is full: reads go on, writes are refused until there is room."""
 
-    code, status, retryable = "NO_SPACE", 507, True
+    code = "NO_SPACE"
+    status = 507
+    retryable = True
 
 
 class UnknownOutcome(DkvError):
     """Raised by clients only: the connection ended, or the deadline passed, after the request had been sent."""
 
-    code, status, retryable = "UNKNOWN_OUTCOME", 0, False
+    code = "UNKNOWN_OUTCOME"
+    status = 0
+    retryable = False
     default_outcome = Outcome.UNKNOWN
 
 
 class Unreachable(DkvError):
     """Raised by clients only: no node took the request, so nothing was sent."""
 
-    code, status, retryable = "UNREACHABLE", 0, True
+    code = "UNREACHABLE"
+    status = 0
+    retryable = True
 
 
 class ClientClosed(DkvError):
     """Raised by clients only: the client was closed while this call waited for a key or a lock."""
 
-    code, status = "CLIENT_CLOSED", 0
+    code = "CLIENT_CLOSED"
+    status = 0
 
 
 class FatalError(Exception):
@@ -413,7 +467,8 @@ class ExitCode(IntEnum):
 
     def __new__(cls, code: int, meaning: str) -> Self:
         member = int.__new__(cls, code)
-        member._value_, member.meaning = code, meaning
+        member._value_ = code
+        member.meaning = meaning
         return member
 
 

@@ -28,7 +28,8 @@ def seconds_in(text: str, *, needs_unit: bool = False) -> float:
     try:
         if text[-1:].isdigit() or not _PARTS.fullmatch(text.strip()):  # Each request of a client has a bare number.
             return math.nan if needs_unit else float(text)
-        total_s, last_unit_s = 0.0, math.inf
+        total_s = 0.0
+        last_unit_s = math.inf
         for number, unit in _PART.findall(text):
             if UNIT_S[unit] >= last_unit_s:
                 return math.nan

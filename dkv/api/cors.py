@@ -97,7 +97,8 @@ class Cors:
         ``Sec-Fetch-Site`` decides if it is present, but browsers send it only to loopback addresses and over TLS.
         Otherwise ``Origin``, which browsers send with every write, is compared with ``Host``.
         """
-        site, origin = exchange.headers.get(FETCH_SITE), exchange.headers.get(ORIGIN, "")
+        site = exchange.headers.get(FETCH_SITE)
+        origin = exchange.headers.get(ORIGIN, "")
         is_own = _is_of_host(origin, exchange.headers.get(HOST, "")) if site is None else site in _OWN
         if not is_own and not self.admits(exchange):
             raise Forbidden(

@@ -101,7 +101,8 @@ class Envelope:
         self, exchange: Exchange, content: str, index: int | None = None, level: Level | None = None, extra: str = ""
     ) -> str:
         """Return the header lines of a reply. ``content`` has those that describe its body, such as a stream."""
-        view, now = self._store.keys.view(), time.time()
+        view = self._store.keys.view()
+        now = time.time()
         if view is not self._seen or not 0.0 <= now - self._composed < self._kept_s:
             self._compose(view, now)
         shown = self._index_text if index is None or index == self._index else str(index)
@@ -133,7 +134,8 @@ class Envelope:
         document = document_of(error, exchange.attempt.outcome_of(error), exchange.request_id, wait_s)
         if error.floor is not None:
             document["mark"] = self._store.keys.mark(error.floor)
-            self._seen, self._marked = None, 0.0
+            self._seen = None
+            self._marked = 0.0
         # The unread rest of a refused body must not be taken for the next request.
         close = error.code in _CLOSING or not exchange.is_read
         return self.reply(exchange, _encode(document), status=error.status, extra=extra, close=close)
@@ -158,11 +160,14 @@ class Envelope:
             mark = self._store.keys.mark()
             self._mark = "" if mark is None else f"{marks.HEADER}: {mark}\r\n"
             self._marked = now if mark else 0.0  # Do not cache mark 0, so the first real mark is sent at once.
-        self._composed, self._kept_s = now, min(_MARK_KEPT_S, self._second + 1.0 - now)
+        self._composed = now
+        self._kept_s = min(_MARK_KEPT_S, self._second + 1.0 - now)
         self._shared = f"Date: {self._date}\r\n{self._node_headers}{self._mark}X-DKV-Index: "
 
     def _compose_node_headers(self, view: View) -> None:
-        self._leader, self._term, self._shards = view.leader, view.term, view.shards
+        self._leader = view.leader
+        self._term = view.term
+        self._shards = view.shards
         leader = f"X-DKV-Leader: {view.leader.id}\r\n" if view.leader is not None else ""
         label = self._cluster = self._store.keys.cluster
         cluster = f"X-DKV-Cluster: {label}\r\n" if label else ""

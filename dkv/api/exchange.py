@@ -235,7 +235,8 @@ class Exchange:
         Raises ``Busy``, or ``ConnectionError`` if no reply can be sent any more.
         """
         if job is not None and self.work is None:
-            deadline, self.work = self.deadline(timeout_s), job
+            deadline = self.deadline(timeout_s)
+            self.work = job
             if not bulk.try_start(job):
                 await bulk.wait(bulk.work, job, self.started, deadline, self.caller())
                 if self.is_disconnected:
@@ -380,7 +381,8 @@ class StreamedExchange(Exchange):
         return charset
 
     async def _arriving_body(self, check: Callable[[], None] | None) -> bytes:
-        declared, is_held_back = int(self.headers.get(_CONTENT_LENGTH, "0")), self._is_held_back()
+        declared = int(self.headers.get(_CONTENT_LENGTH, "0"))
+        is_held_back = self._is_held_back()
         if declared <= self._limits.body_bytes_max:
             if is_held_back and check is not None:
                 check()
@@ -405,7 +407,8 @@ class StreamedExchange(Exchange):
         return bytes(body)
 
     async def _wait_for_memory(self, size_bytes: int) -> None:
-        bulk, deadline = self._admission.bulk, self.deadline(self._limits.request_timeout_s)
+        bulk = self._admission.bulk
+        deadline = self.deadline(self._limits.request_timeout_s)
         self.memory = costs.of_length(size_bytes)
         await bulk.wait(bulk.memory, self.memory, self.started, deadline, self.caller())
 

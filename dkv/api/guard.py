@@ -75,7 +75,10 @@ class Guard:
     """Checks a node's requests against the access tokens."""
 
     def __init__(self, store: Store, policy: Policy, metrics: Metrics, *, has_tls: bool) -> None:
-        self._store, self._policy, self._metrics, self._has_tls = store, policy, metrics, has_tls
+        self._store = store
+        self._policy = policy
+        self._metrics = metrics
+        self._has_tls = has_tls
         self._system: Mapping[str, Row] | None = None
         self._roots: Sequence[str] = ()
         self._by_hash: dict[str, Grant] = {}
@@ -83,11 +86,14 @@ class Guard:
 
     def grants(self) -> Mapping[str, Grant]:
         """The grants by the hashes of their tokens. A new object is returned whenever they may have changed."""
-        system, roots = self._store.keys.system(), self._policy.root_tokens()
+        system = self._store.keys.system()
+        roots = self._policy.root_tokens()
         if system is not self._system or roots is not self._roots:
             self._by_hash = {row.sha256: Grant(name, row.rights) for name, row in token_rows(system).items()}
             self._by_hash |= {hash_of(token): ROOT for token in roots}
-            self._system, self._roots, self._by_header = system, roots, {}
+            self._system = system
+            self._roots = roots
+            self._by_header = {}
         return self._by_hash
 
     def grant_of(self, header: str) -> Grant:

@@ -108,7 +108,9 @@ class Handling:
     def release_share(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
         """Give back a large request's share of the work."""
         if exchange.work is not None:
-            bulk, job, exchange.work = self.admission.bulk, exchange.work, None
+            bulk = self.admission.bulk
+            job = exchange.work
+            exchange.work = None
             bulk.leave(bulk.work, job, has_succeeded=has_succeeded)
 
     def explain(self, exchange: Exchange, error: Exception) -> Response:

@@ -24,13 +24,17 @@ class Https:
     """The TLS state that one node's client connections share."""
 
     def __init__(self, certificates: Certificates, clock: Clock) -> None:
-        self._certificates, self._clock = certificates, clock
-        self._pacer, self._reserve_pacer, self._reminders = Pacer(), Pacer(RESERVE_SHARE), Reminders()
+        self._certificates = certificates
+        self._clock = clock
+        self._pacer = Pacer()
+        self._reserve_pacer = Pacer(RESERVE_SHARE)
+        self._reminders = Reminders()
         self._complaints = Complaints(logging.getLogger("dkv.api"))
 
     def wrap(self, protocol: asyncio.Protocol, *, is_full: bool) -> asyncio.Protocol:
         """Wrap a new connection's protocol in TLS, with the newest certificate."""
-        context, first = self._certificates.contexts.serving, self._reserve_pacer if is_full else None
+        context = self._certificates.contexts.serving
+        first = self._reserve_pacer if is_full else None
         return TlsLayer(
             protocol, context, on_refusal=self._refused, takes_plain=True, pacer=self._pacer, first_pacer=first
         )

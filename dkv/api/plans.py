@@ -108,9 +108,11 @@ def parse_commands(body: bytes) -> CommandBody | list[CommandBody]:
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         raise BadRequest(f"The body is not a command: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
     if isinstance(commands, CommandBody):
-        count, values = 1, (commands.val is not None) + (commands.level is not None) + (commands.id is not None)
+        count = 1
+        values = (commands.val is not None) + (commands.level is not None) + (commands.id is not None)
     else:
-        count, values = len(commands), sum(command.val is not None for command in commands)
+        count = len(commands)
+        values = sum(command.val is not None for command in commands)
         if not 1 <= count <= BATCH_COMMANDS_MAX:
             raise BadRequest(f"The array has {count} commands; it must have 1 to {BATCH_COMMANDS_MAX}.")
     if body.count(b":") != 2 * count + values:  # With only the expected fields' colons, none is repeated.
@@ -493,7 +495,11 @@ def _plain_command(exchange: Exchange, body: CommandBody) -> Plan | None:
     fields = _fields(body)
     if fields[7:] != _NO_RARE_FIELDS:
         return None
-    op, key, level, cas, ttl_s = OPS.get(fields[0]), fields[1], exchange.level(fields[3]), fields[4], fields[5]
+    op = OPS.get(fields[0])
+    key = fields[1]
+    level = exchange.level(fields[3])
+    cas = fields[4]
+    ttl_s = fields[5]
     if op is _SET:
         command_id = one_id(fields[6], exchange.header(IDEMPOTENCY_KEY) or "")
         return WritePlan((set_command(key, fields[2], cas, ttl_s, command_id),), False)
@@ -526,10 +532,13 @@ def _batch(exchange: Exchange, bodies: list[CommandBody], body_bytes: int, is_at
 def _get(exchange: Exchange, body: bytes) -> Plan:
     """``GET /v1/kv/{key}?level=&freshness=&raw&encoding=&meta``."""
     key = get_command(parse_key(exchange.argument)).key
-    headers, condition = exchange.headers, None
+    headers = exchange.headers
+    condition = None
     if IF_NONE_MATCH in headers or IF_MATCH in headers:
         condition = conditions.of_read(headers.get(IF_MATCH), headers.get(IF_NONE_MATCH))
-    raw, level, forms = exchange.flag("raw"), exchange.level(), None
+    raw = exchange.flag("raw")
+    level = exchange.level()
+    forms = None
     if exchange.parameters and ("encoding" in exchange.parameters or exchange.flag("meta")):
         if raw:
             raise BadRequest("raw gives the value alone, as it is; encoding and meta go with JSON.")
@@ -546,7 +555,8 @@ def _put(exchange: Exchange, body: bytes) -> Plan:
     if raw and form.encoding:
         raise BadRequest("raw takes the body as it is; encoding goes with JSON.")
     value = raw_value(body) if raw else parse_value(put.val, form)
-    cas, condition = _one_of("cas", exchange.integer("cas"), put.cas), ""
+    cas = _one_of("cas", exchange.integer("cas"), put.cas)
+    condition = ""
     if IF_MATCH in exchange.headers or IF_NONE_MATCH in exchange.headers:
         cas, condition = _conditional(exchange, cas, deletes=False)
     ttl_text = exchange.parameters.get("ttl")
@@ -563,7 +573,8 @@ def _delete(exchange: Exchange, body: bytes) -> Plan:
     command_id = exchange.header(IDEMPOTENCY_KEY) or ""
     key = parse_key(exchange.argument)
     in_body = parse_delete(body) if body else None
-    cas, condition = _one_of("cas", exchange.integer("cas"), in_body), ""
+    cas = _one_of("cas", exchange.integer("cas"), in_body)
+    condition = ""
     if IF_MATCH in exchange.headers or IF_NONE_MATCH in exchange.headers:
         cas, condition = _conditional(exchange, cas, deletes=True)
     return WritePlan((delete_command(key, cas, command_id),), False, condition)
@@ -576,7 +587,8 @@ def _patch(exchange: Exchange, body: bytes) -> Plan:
             "A renewal has no body: it gives the key another time to live, as ?ttl=SECONDS, and nothing else."
         )
     key = parse_key(exchange.argument)
-    cas, condition = exchange.integer("cas"), ""
+    cas = exchange.integer("cas")
+    condition = ""
     if IF_MATCH in exchange.headers or IF_NONE_MATCH in exchange.headers:
         cas, condition = _conditional(exchange, cas, deletes=False)
     ttl = exchange.parameters.get("ttl")
@@ -586,7 +598,8 @@ def _patch(exchange: Exchange, body: bytes) -> Plan:
 
 def _conditional(exchange: Exchange, cas: int | None, *, deletes: bool) -> tuple[int | None, str]:
     """Combine ``cas`` with the conditional headers. Return the ``cas`` to use, and the header's text for a 412."""
-    if_match, if_none_match = exchange.headers.get(IF_MATCH), exchange.headers.get(IF_NONE_MATCH)
+    if_match = exchange.headers.get(IF_MATCH)
+    if_none_match = exchange.headers.get(IF_NONE_MATCH)
     condition = "If-None-Match: *" if if_match is None else f"If-Match: {if_match[:100]}"
     in_header = conditions.of_write(if_match, if_none_match, deletes=deletes)
     if cas is None and in_header is not None:

@@ -162,7 +162,8 @@ def _refusal_of_id(command: Command, result: Result) -> DkvError:
         f"The cluster does not know {unknown}, and {reason}. This attempt was not applied, and an earlier one may "
         "have been."
     )
-    expired.floor, expired.details["reach_s"] = result.revision, result.value / 1000
+    expired.floor = result.revision
+    expired.details["reach_s"] = result.value / 1000
     return expired
 
 
@@ -227,7 +228,9 @@ class BatchFailure(DkvError):
             f"Of the rest, {others}; see replies.",
             outcome=Outcome.UNKNOWN if applied or doubtful else Outcome.NOT_APPLIED,
         )
-        self.code, self.status, self.retryable = first.code, first.status, first.retryable
+        self.code = first.code
+        self.status = first.status
+        self.retryable = first.retryable
         self.details.update(first.details)
         self.details.update(failed=failed, replies=msgspec.to_builtins(replies))
 
@@ -273,7 +276,9 @@ def _plain_replies(commands: list[Command], results: list[Result | DkvError]) ->
         if result is not last:
             if isinstance(result, DkvError) or result.code is not _OK or not isinstance(result.value, str):
                 return None
-            last, revision, found = result, result.revision, result.found
+            last = result
+            revision = result.revision
+            found = result.found
         value = command.value
         is_usual = command.op is _SET and isinstance(value, str)
         replies.append(

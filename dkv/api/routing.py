@@ -79,7 +79,8 @@ class Routes:
             handlers = dict(resource.methods)
             if "GET" in handlers:
                 handlers["HEAD"] = handlers["GET"]
-            template, allow = resource.template, ", ".join(sorted(handlers))
+            template = resource.template
+            allow = ", ".join(sorted(handlers))
             meter = metrics.route(template)
             route = Route(template, handlers, allow, resource.always, resource.is_conditional, resource.need, meter)
             prefix, brace, _ = template.partition("{")

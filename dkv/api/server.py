@@ -206,7 +206,8 @@ class ApiServer:
         )
         self._admission = self._handling.admission
         long = self._long_requests = LongRequests(self._admission, self._clock)
-        egress, forwards = egress or Egress(), on_follower is OnFollower.FORWARD
+        egress = egress or Egress()
+        forwards = on_follower is OnFollower.FORWARD
         self._forwarder = Forwarder(self._clock, egress, long)
         forwarding = Forwarding(by_default=forwards, is_of_page=self._cors.admits)
         self._failover = Failover(store, self._handling, forwarding, self._forwarder, self._limits, self._clock)
@@ -378,7 +379,8 @@ class ApiServer:
         return await self._serve_admitted(exchange, route, None)
 
     async def _serve_admitted(self, exchange: Exchange, route: Route, failure: DkvError | None) -> Response:
-        handler, response = route.handlers[exchange.method], None
+        handler = route.handlers[exchange.method]
+        response = None
         try:
             if failure is None:
                 await self._guard.admit(exchange, route.need, self._limits.request_timeout_s)
@@ -432,7 +434,8 @@ class ApiServer:
 
     def _exchange(self, request: web.BaseRequest) -> Exchange:
         request_id = self._handling.request_id(request.headers.get(REQUEST_ID))
-        limits, unmatched = self._limits, self._routes.unmatched
+        limits = self._limits
+        unmatched = self._routes.unmatched
         if cast(Connection, request.protocol).is_reserved:
             limits = replace(limits, body_timeout_s=RESERVED_S)
         return StreamedExchange(request, request_id, self._clock.now(), limits, self._admission, unmatched)

@@ -29,7 +29,9 @@ class Stamp:
     __slots__ = ("age_s", "id", "mark")
 
     def __init__(self, id: str, mark: int, age_s: float = 0.0) -> None:
-        self.id, self.mark, self.age_s = id, mark, age_s
+        self.id = id
+        self.mark = mark
+        self.age_s = age_s
 
     def header(self, age_s: float) -> str:
         return f"{self.id} {self.mark} {int(age_s * 1000)}"

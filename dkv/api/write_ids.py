@@ -39,7 +39,8 @@ class WriteIds:
     """Attaches ids for one node. ``is_forwardable`` says whether a request may go on to another node."""
 
     def __init__(self, store: Store, is_forwardable: Callable[[Exchange], bool]) -> None:
-        self._store, self._is_forwardable = store, is_forwardable
+        self._store = store
+        self._is_forwardable = is_forwardable
         self._system: Mapping[str, Row] | None = None
         self._scopes_ids = self._takes_marks = self._takes_stamps = False
         self._last_mark = ("0", marks.EARLIEST)
@@ -127,7 +128,8 @@ class WriteIds:
     def _follow_feature_level(self) -> None:
         system = self._store.keys.system()
         if system is not self._system:
-            self._system, level = system, features.level_in(system)
+            level = features.level_in(system)
+            self._system = system
             self._scopes_ids = level >= features.SCOPED_IDS
             self._takes_marks = level >= features.MARKED_CALLS
             self._takes_stamps = level >= features.TRANSIENT_IDS

@@ -36,7 +36,9 @@ def survey(data: Iterator[bytes]) -> Survey:
     meta = block = blocks.decode(next(data, b""))
     if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
         raise BadBlocks(f"The state begins with {meta!r:.100}, which is of no format that this version reads.")
-    hidden, token, level = 0, 0, features.FIRST
+    hidden = 0
+    token = 0
+    level = features.FIRST
     pending: list[Deletion] = []
     for block in map(blocks.decode, data):
         if isinstance(block, blocks.DeletionsBlock):

@@ -99,7 +99,9 @@ class _Pin:
     """A pinned excerpt with its lease. ``reading`` is the task that reads the chunk at ``offset``."""
 
     def __init__(self, excerpt: Excerpt, chunks: AsyncIterator[bytes], lease: asyncio.TimerHandle) -> None:
-        self.excerpt, self.chunks, self.lease = excerpt, chunks, lease
+        self.excerpt = excerpt
+        self.chunks = chunks
+        self.lease = lease
         self.offset = -1
         self.reading: asyncio.Task[bytes] | None = None
 
@@ -117,7 +119,10 @@ class Excerpts:
     """Serves ``ReadyExcerpt``, ``PinExcerpt``, ``FetchExcerpt`` and ``KeepExcerpts`` for all replicas of this node."""
 
     def __init__(self, routing: Routing, host: Host, tasks: Tasks) -> None:
-        self._routing, self._host, self._tasks, self._name = routing, host, tasks, name_in(routing.me)
+        self._routing = routing
+        self._host = host
+        self._tasks = tasks
+        self._name = name_in(routing.me)
         self._pins: dict[tuple[BackupId, GroupId], _Pin] = {}
         routing.rpc.serve(ReadyExcerpt, self._ready)
         routing.rpc.serve(PinExcerpt, self._pin)
@@ -142,8 +147,11 @@ class Excerpts:
 
     async def _ready(self, request: ReadyExcerpt, deadline: float) -> tuple[NodeId, int]:
         local = await self._current(request.group, deadline)
-        replica, machine, space = local.replica, local.replica.machine, self._host.space
-        index, written = request.index or replica.applied_index, replica.status().checkpoint_index
+        replica = local.replica
+        machine = local.replica.machine
+        space = self._host.space
+        index = request.index or replica.applied_index
+        written = replica.status().checkpoint_index
         # Ask for a checkpoint only if it fits on the disk. Otherwise the node would refuse sets because of a backup.
         has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.lacking_bytes or space.full)
         if (excerpt := self._open(local)) is not None:
@@ -159,8 +167,10 @@ class Excerpts:
         return replica.me, index
 
     async def _pin(self, request: PinExcerpt, deadline: float) -> Pinned:
-        local, key = await self._current(request.group, deadline), (request.backup, request.group)
-        machine, index = local.replica.machine, local.replica.applied_index
+        local = await self._current(request.group, deadline)
+        key = (request.backup, request.group)
+        machine = local.replica.machine
+        index = local.replica.applied_index
         if request.hold not in ((None,) if machine.shard is None else machine.shard.prepared.taken):
             raise elsewhere()
         if len(self._pins) >= PINS_MAX:

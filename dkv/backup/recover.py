@@ -138,7 +138,9 @@ def recover(found: Survivors, *, above: int, wall_ms: int) -> Founded:
     The states in ``found`` are consumed. ``above`` is the lowest revision at which the new cluster may begin.
     """
     node = found.nodes[0]
-    old, machine, directory = node.identity, found.home, node.directory
+    old = node.identity
+    machine = found.home
+    directory = node.directory
     identity = identities.recovering(old.name, old.cluster, wall_ms)
     revision = first_revision(found.greatest, wall_ms - int(found.complete_s * 1000), above)
     header = first_header(identity, revision, found.term + 1)

@@ -90,7 +90,8 @@ def first_revision(greatest: int, age_ms: int, above: int) -> int:
 
 def first_header(identity: Identity, revision: int, term: int) -> CheckpointHeader:
     """Return the header of a new cluster's first checkpoint, in which its founder is the only voter."""
-    previous, last = Entry(NO_OP, revision - 1, term), Entry(NO_OP, revision, term)
+    previous = Entry(NO_OP, revision - 1, term)
+    last = Entry(NO_OP, revision, term)
     return CheckpointHeader(identity.cluster, HOME, previous, last, (identity.identity,))
 
 
@@ -164,7 +165,8 @@ def _checkpoint_in(reader: backup_format.Reader, path: Path | None, progress: Pr
 
     The caller reads the checkpoint twice more, so a backup that comes from a pipe is saved to a temporary file.
     """
-    size_bytes, checking = reader.manifest.checkpoint_bytes, partial(progress, "checking")
+    size_bytes = reader.manifest.checkpoint_bytes
+    checking = partial(progress, "checking")
     if path is not None and path.is_file():
         reader.check(checking)
         with closing(OpenCheckpoint(path, within=(reader.body_at, size_bytes))) as file:

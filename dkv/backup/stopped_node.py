@@ -153,9 +153,11 @@ def _set_aside_hint(directory: Path) -> str:
 
 
 def _read(directory: Path, source: Path, files: Files, progress: Progress, unlock: Callable[[], None]) -> Stopped:
-    stamps, verdict = stamps_of(directory), _verdict_in(source)
+    stamps = stamps_of(directory)
+    verdict = _verdict_in(source)
     members = {member.identity for member in load_hints(source / "members.json")}
-    log, headers = read_log(source, files, members), _checkpoint_headers(source, files)
+    log = read_log(source, files, members)
+    headers = _checkpoint_headers(source, files)
     identity = log.identity or _identity_by_checkpoints(source, list(headers.values()), log, members)
     _require_own_log(source, identity, list(headers.values()), members)
     found = [*log.damage, *([f"its node has recorded that {verdict}"] if verdict else [])]

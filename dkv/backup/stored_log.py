@@ -85,7 +85,8 @@ class _LogFiles:
     """The journal and the segments in a directory, which may belong to different logs."""
 
     def __init__(self, directory: Path, files: Files, journal_name: str) -> None:
-        self._directory, self._damage = directory, list[str]()
+        self._directory = directory
+        self._damage = list[str]()
         self._journal, self._unreadable = read_blocks(files, directory / journal_name)
         self._segments: dict[int, Segment] = {}
         self._lost: dict[int, bytes] = {}

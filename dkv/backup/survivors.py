@@ -96,7 +96,8 @@ class Survivors:
     """
 
     def __init__(self, nodes: list[Stopped], progress: Progress) -> None:
-        self.nodes, self._progress = nodes, progress
+        self.nodes = nodes
+        self._progress = progress
         self.written_s = max(node.written_s for node in nodes)
         self.choices: dict[GroupId, Choice] = {}
         self.newest: dict[GroupId, Stopped] = {}
@@ -177,7 +178,8 @@ class Survivors:
 
     def _load(self, group: GroupId, choice: Choice, node: Stopped) -> Replica:
         """Load the chosen checkpoint, which ``node`` has, and apply the chosen entries."""
-        machine, which = KeyValue(), f"group {group} of {node.identity.name}"
+        machine = KeyValue()
+        which = f"group {group} of {node.identity.name}"
         if choice.checkpoint is not None:
             with closing(OpenCheckpoint(node.source / f"checkpoint-{group}-{choice.checkpoint.last.index}")) as file:
                 machine = bootstrap.load(counted(file.blocks(), f"loading {which}", file.size_bytes, self._progress))
@@ -197,7 +199,8 @@ class Survivors:
         return None if is_end_proven else Loss(group, choice.last.index + 1, choice.last.index, False)
 
     def _may_have(self, node: Stopped, group: GroupId) -> bool:
-        placement, me = self.table.groups.get(group), node.identity.identity
+        placement = self.table.groups.get(group)
+        me = node.identity.identity
         return group == HOME or group in node.copies or placement is None or not me or me in placement.hosts
 
     def _seen_beyond(self, group: GroupId) -> int:
@@ -240,7 +243,8 @@ class Survivors:
         return holder if holder is not None and holder.machine.applied_index else None
 
     def _gaps(self) -> Gaps:
-        gaps, here = Gaps([], []), {node.identity.identity for node in self.nodes}
+        gaps = Gaps([], [])
+        here = {node.identity.identity for node in self.nodes}
         for slot, holder in enumerate(self._holders):
             if holder is None:
                 gaps.missing.append(slot)

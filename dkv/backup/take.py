@@ -76,9 +76,13 @@ class Backups:
 
     def __init__(self, sharding: Sharding, cluster: str) -> None:
         """``cluster`` is the cluster's id."""
-        self._cluster, self._wall_ms = cluster, sharding.wall_ms
-        self._routing, self._coordinator, self._tasks = sharding.routing, sharding.coordinator, sharding.tasks
-        self._rpc, self._clock = sharding.rpc, sharding.routing.clock
+        self._cluster = cluster
+        self._wall_ms = sharding.wall_ms
+        self._routing = sharding.routing
+        self._coordinator = sharding.coordinator
+        self._tasks = sharding.tasks
+        self._rpc = sharding.rpc
+        self._clock = sharding.routing.clock
         self._numbers = count()
         Excerpts(self._routing, sharding.host, self._tasks).replace_seed()
 
@@ -102,7 +106,8 @@ class Backups:
     async def _attempt(self, step_s: float) -> Backup:
         # Wait for all groups before locking any, so that a group without a leader does not stall writes to the others.
         nodes = {group: await self._ready(group, step_s) for group in sorted(self._routing.table.groups)}
-        backup, keepers = (self._rpc.life, next(self._numbers)), set(nodes.values())
+        backup = (self._rpc.life, next(self._numbers))
+        keepers = set(nodes.values())
         with ExitStack() as stack:
             stack.callback(lambda: self._tasks.spawn(self._broadcast(keepers, KeepExcerpts(backup, is_needed=False))))
             stack.callback(self._tasks.spawn(self._renew(backup, keepers)).cancel)
@@ -172,7 +177,8 @@ class Backups:
         self, backup: BackupId, nodes: Mapping[GroupId, NodeId], pins: Mapping[GroupId, Pinned]
     ) -> AsyncIterator[bytes]:
         for group, pinned in pins.items():
-            offset, size_bytes = 0, pinned.checkpoint_bytes + pinned.log_bytes
+            offset = 0
+            size_bytes = pinned.checkpoint_bytes + pinned.log_bytes
             while offset < size_bytes and (
                 chunk := await self._fetch(nodes[group], FetchExcerpt(group, backup, offset))
             ):

@@ -167,7 +167,8 @@ class Merge:
 
     def __init__(self, replicas: Sequence[Replica]) -> None:
         assert replicas[0].group == HOME, f"the first replica is of group {replicas[0].group}, not of the home group"
-        self._replicas, self._home = replicas, replicas[0].machine
+        self._replicas = replicas
+        self._home = replicas[0].machine
         self._sources = [
             _partial_holders(replicas, slot) if (whole := holder(replicas, slot)) is None else [whole]
             for slot in range(SLOTS)
@@ -189,11 +190,13 @@ class Merge:
 
         To save memory, this consumes the replicas' states.
         """
-        home, ids = self._home, list[list[bytes]]()
+        home = self._home
+        ids = list[list[bytes]]()
         tables = [(each.machine.ids, each.machine.clock_ms) for each in self._replicas]
         reach_ms = min(table.reach_ms(clock_ms) for table, clock_ms in tables)
         horizon = HorizonBlock(max(table.floor for table, _ in tables), home.clock_ms - reach_ms)
-        digest, rows = hash_part(blocks.encode(home.clock_ms)) + home.locks.digest, 0
+        digest = hash_part(blocks.encode(home.clock_ms)) + home.locks.digest
+        rows = 0
         yield blocks.encode(blocks.Meta(blocks.FORMAT, index, home.clock_ms))
         yield from blocks.locks_blocks(home.locks)
         for records in filter(None, self._rows(system, ids)):
@@ -225,7 +228,9 @@ class Merge:
 
         Their expiry times are converted to the home group's clock.
         """
-        machine, taken, expiring = replica.machine, {}, {}
+        machine = replica.machine
+        taken = {}
+        expiring = {}
         for key, record in records.items():
             for source in () if key.startswith(SYSTEM_PREFIX) else self._sources[slot_of(key)]:
                 if (row := source.machine.get(key)) is None:
@@ -271,7 +276,8 @@ class Merge:
         An id belongs there if its slot is taken from this replica. All ids of the home group are kept, because it also
         serves locks and prefix deletions, whatever their slots.
         """
-        is_home, shift_ms = replica.machine is self._home, self._home.clock_ms - replica.machine.clock_ms
+        is_home = replica.machine is self._home
+        shift_ms = self._home.clock_ms - replica.machine.clock_ms
         slots = {slot for slot, sources in enumerate(self._sources) if is_home or replica in sources}
         for group in map(_decode_ids, reversed(groups)):
             if has_transient_ids(group):  # No node of the restored cluster has made them.

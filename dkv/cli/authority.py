@@ -62,7 +62,8 @@ class Authority:
         own = next((each for each in known if _has_key(each, signer.public_key())), None)
         if own is None:
             raise ValueError("the key is not the certificate's")
-        self._chain, self._key = _chain_from(own, known), signer
+        self._chain = _chain_from(own, known)
+        self._key = signer
 
     def issue(self, node: str, hosts: Iterable[str], now: datetime, days: float) -> Pair:
         """Issue a certificate for ``node``, valid for ``hosts`` and loopback. Raises ``ValueError``.

@@ -67,7 +67,8 @@ class StatusLine:
 @contextmanager
 def working() -> Iterator[StatusLine]:
     """Provide a status line for long work. SIGTERM then acts like Ctrl-C, so that half-written files are removed."""
-    line, before = StatusLine(), signal.signal(signal.SIGTERM, signal.default_int_handler)
+    line = StatusLine()
+    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
         yield line
     finally:
@@ -97,7 +98,8 @@ def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
     """
     path = path_or_pipe(file)
     checked = _check(path) if check else _save(options, path, direct)
-    manifest, name = checked.manifest, path or ("standard input" if check else "standard output")
+    manifest = checked.manifest
+    name = path or ("standard input" if check else "standard output")
     with redirect_stdout(sys.stdout if path or check else sys.stderr):
         options.say(
             f"ok, {name} holds {counted(manifest.keys, 'key')} at revision {manifest.revision} "

@@ -175,7 +175,9 @@ def _exported(item: Item) -> bytes:
 
 def _write_lines(lines: Iterable[bytes], progress: Progress) -> None:
     """Write the lines to standard output, each one whole. Ctrl-C ends the command with exit code 130."""
-    waiting, waiting_bytes, count = [], 0, 0
+    waiting = []
+    waiting_bytes = 0
+    count = 0
     with _interrupted_between_writes() as interrupted:
         for line in lines:
             waiting.append(line)
@@ -183,7 +185,8 @@ def _write_lines(lines: Iterable[bytes], progress: Progress) -> None:
             if waiting_bytes >= WRITTEN_BYTES or interrupted:
                 write_bytes(b"".join(waiting))
                 count += len(waiting)
-                waiting, waiting_bytes = [], 0
+                waiting = []
+                waiting_bytes = 0
                 progress.show(count)
             if interrupted:
                 raise click.exceptions.Exit(ClientExit.INTERRUPTED)

@@ -99,7 +99,8 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
 def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict[str, Pair]:
     from dkv.cli.authority import Authority, new_authority  # Imported late, because it is slow to import.
 
-    now, files = datetime.now(UTC), (directory / "ca.pem", directory / "ca-key.pem")
+    now = datetime.now(UTC)
+    files = (directory / "ca.pem", directory / "ca-key.pem")
     directory.mkdir(parents=True, exist_ok=True)
     if not any(path.exists() for path in files):
         write_pair(directory, "ca", new_authority(now))
@@ -121,7 +122,8 @@ def _try_out(pairs: Mapping[str, Pair], ca: Path) -> None:
     An authority from another tool may have constraints that make the certificate invalid.
     """
     with tempfile.TemporaryDirectory(dir=ca.parent, prefix=".trial.") as folder:
-        cert, key = Path(folder, "certificate.pem"), Path(folder, "key.pem")
+        cert = Path(folder, "certificate.pem")
+        key = Path(folder, "key.pem")
         for name, pair in pairs.items():
             cert.write_bytes(pair.certificate)
             key.write_bytes(pair.key)

@@ -417,7 +417,8 @@ def client_command(
             local = find_local_cluster() if is_default else None
             if local is not None and DEFAULT_NODES in local.addresses:
                 addresses = ",".join(dict.fromkeys((DEFAULT_NODES, *local.addresses)))
-                access_token, tls_ca = access_token or _read_token(local.token_file), tls_ca or local.tls_ca
+                access_token = access_token or _read_token(local.token_file)
+                tls_ca = tls_ca or local.tls_ca
             try:
                 tls = tls_for([addresses], tls_ca)
             except ValueError as error:
@@ -448,7 +449,8 @@ def client_command(
         if timeout_help:
             timeout = made.params[names.index("timeout")]
             assert isinstance(timeout, click.Option), "--timeout is no option"
-            timeout.help, timeout.show_default = timeout_help, False
+            timeout.help = timeout_help
+            timeout.show_default = False
         return made
 
     return decorate

@@ -91,7 +91,10 @@ class Download:
         ``waiting(node)`` is called before a node is asked, ``progress(done, total)`` with the bytes received, and
         ``failed(error)`` for each failed attempt that is followed by another.
         """
-        self._options, self._waiting, self._progress, self._failed = options, waiting, progress, failed
+        self._options = options
+        self._waiting = waiting
+        self._progress = progress
+        self._failed = failed
         self._deadline = time.monotonic() + (options.timeout or float("inf"))
         self._cluster = ""
         self._has_piped = False
@@ -116,7 +119,8 @@ class Download:
                 except (Unauthorized, Forbidden):
                     raise
                 except DkvError as error:
-                    error.node, error.outcome = node, Outcome.NOT_APPLIED
+                    error.node = node
+                    error.outcome = Outcome.NOT_APPLIED
                     if self._has_piped:  # Output cannot be undone, and another node's backup would differ.
                         error.message += " What went to standard output is cut short: discard it, and begin again."
                         raise

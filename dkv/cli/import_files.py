@@ -56,7 +56,8 @@ def lines_of(file: BinaryIO) -> Iterator[bytes]:
     Undecodable input becomes invalid UTF-8, so that its line is refused instead of being stored altered.
     """
     head = file.read(4)
-    encoding, whole = json.detect_encoding(head), io.BufferedReader(_Rejoined(head, file), SAMPLE_BYTES)
+    encoding = json.detect_encoding(head)
+    whole = io.BufferedReader(_Rejoined(head, file), SAMPLE_BYTES)
     if encoding.startswith("utf-8") or not any(head):  # Four NUL bytes mean a binary file, not UTF-32.
         return iter(partial(whole.readline, LINE_BYTES_MAX + 1), b"")
     text = io.TextIOWrapper(whole, encoding, errors=_AS_SURROGATE)
@@ -71,12 +72,14 @@ class _Rejoined(io.RawIOBase):
     """A stream that yields ``head`` and then ``rest``. It undoes the reading of ``head``, since a pipe cannot seek."""
 
     def __init__(self, head: bytes, rest: BinaryIO) -> None:
-        self._head, self._read = head, getattr(rest, "read1", rest.read)
+        self._head = head
+        self._read = getattr(rest, "read1", rest.read)
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        data, self._head = self._head or self._read(len(buffer)), b""
+        data = self._head or self._read(len(buffer))
+        self._head = b""
         buffer[: len(data)] = data
         return len(data)

@@ -289,7 +289,9 @@ def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:
         size_bytes += len(raw)
         if raws and (size_bytes > BATCH_BYTES_MAX or len(raws) == BATCH_LINES_MAX):
             yield first, raws
-            first, raws, size_bytes = first + len(raws), [], len(raw)
+            first = first + len(raws)
+            raws = []
+            size_bytes = len(raw)
         raws.append(raw)
     if raws:
         yield first, raws

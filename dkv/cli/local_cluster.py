@@ -41,7 +41,8 @@ def find_local_cluster() -> LocalCluster | None:
     """Return the dkv cluster that runs in ``DKV_RUN_DIR``, or else in ``.dkv``, if that is the user's own."""
     try:
         run_dir = Path(os.environ.get("DKV_RUN_DIR") or ".dkv").resolve()
-        roster_file, lock = run_dir / "cluster.json", run_dir / "lock"
+        roster_file = run_dir / "cluster.json"
+        lock = run_dir / "lock"
         if not (all(map(_is_own, (run_dir, roster_file, lock))) and _is_held(lock)):
             return None
         with roster_file.open("rb") as file:

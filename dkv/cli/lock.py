@@ -52,10 +52,13 @@ UPDATE_INTERVAL_SHARE: Final = 0.05
 the TTL if that is shorter.
 """
 
-NOT_EXECUTABLE, NOT_FOUND, BY_SIGNAL = 126, 127, 128
+NOT_EXECUTABLE = 126
+NOT_FOUND = 127
+BY_SIGNAL = 128
 """The exit codes that a shell uses for these cases. The signal's number is added to ``BY_SIGNAL``."""
 
-TOKEN, NAME = "DKV_LOCK_TOKEN", "DKV_LOCK_NAME"
+TOKEN = "DKV_LOCK_TOKEN"
+NAME = "DKV_LOCK_NAME"
 """The variables that are set in the command's environment."""
 
 
@@ -164,7 +167,8 @@ class Run:
     """
 
     def __init__(self, command: Sequence[str], ttl_s: float) -> None:
-        self._command, self._ttl_s = command, ttl_s
+        self._command = command
+        self._ttl_s = ttl_s
         self._watchdog: subprocess.Popen[bytes] | None = None
         self._channel: lock_watchdog.Channel | None = None
         self._stage = Stage.WAITING
@@ -189,7 +193,8 @@ class Run:
 
     def carry_out(self, lock: Lock) -> int:
         """Run the command, and return its exit code. Raises ``LockLost`` if it had to be terminated."""
-        channel, watchdog = self._channel, self._watchdog
+        channel = self._channel
+        watchdog = self._watchdog
         assert channel is not None, "the command would run without a channel to its watchdog"
         assert watchdog is not None, "the command would run without a watchdog"
         self._stage = Stage.RUNNING

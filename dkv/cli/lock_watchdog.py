@@ -92,7 +92,8 @@ class Channel:
     """One end of the socket between ``dkv lock`` and its watchdog, which carries lines of JSON."""
 
     def __init__(self, end: socket.socket) -> None:
-        self.socket, self._pending = end, b""
+        self.socket = end
+        self._pending = b""
         self.is_over = False
 
     def send(self, *message: object) -> None:
@@ -121,7 +122,8 @@ class Watchdog:
     def __init__(self, channel: Channel) -> None:
         self._channel = channel
         self._job: subprocess.Popen[bytes] | None = None
-        self._held_until, self._ttl_s = float("-inf"), 0.0
+        self._held_until = float("-inf")
+        self._ttl_s = 0.0
         self._status: int | None = None
         self._must_terminate = False
 

@@ -202,7 +202,8 @@ def serve(**flags: Any) -> None:
     from dkv.node.process import serve_node
     from dkv.node.variables import misspelt
 
-    config, refusal = None, ""
+    config = None
+    refusal = ""
     try:
         config = load(flags, os.environ)
         serve_node(config)

@@ -109,7 +109,8 @@ def _restore(
                 state = stack.enter_context(restore.from_backup(source, first, line.count))
             else:
                 found = stack.enter_context(survivors_in([Path(file) for file in sources], line.count))
-                state, more = restore.from_survivors(found), _describe_groups(found)
+                state = restore.from_survivors(found)
+                more = _describe_groups(found)
                 line.say("")
                 if output != "json":
                     _warn_of_losses(found)
@@ -195,7 +196,8 @@ def _require_whole(found: Survivors, partial: bool) -> None:
 
 
 def _describe(found: Survivors, signs: Mapping[str, str]) -> dict[str, Any]:
-    first, log = found.nodes[0].identity, found.choices[HOME]
+    first = found.nodes[0].identity
+    log = found.choices[HOME]
     stopped = {node.identity.identity for node in found.nodes}
     return {
         "node": first.name,
@@ -236,7 +238,8 @@ def _describe_groups(found: Survivors) -> dict[str, Any]:
 
 
 def _warn(found: Survivors, node: Mapping[str, Any], kept: str) -> None:
-    last, committed = node["last_index"], node["commit_index"]
+    last = node["last_index"]
+    committed = node["commit_index"]
     _warn_of_losses(found)
     names = ", ".join(each.identity.name for each in found.nodes)
     print_line(f"survivors     {names} of cluster {node['cluster']}, with {counted(node['keys'], 'key')}")

@@ -68,7 +68,8 @@ def parse_action(text: str) -> dict[str, Any]:
 
 def _words(text: str) -> list[str]:
     """Split the text into words. Raises ``click.UsageError`` if a quote or backslash is ambiguous."""
-    words, rest = [], text.lstrip(_BLANKS)
+    words = []
+    rest = text.lstrip(_BLANKS)
     while rest:
         if typed := _json_at_start(rest):
             words.append(typed)
@@ -143,7 +144,8 @@ def _document(command: Mapping[str, Any], answer: Answer) -> dict[str, Any]:
 
 
 def _sentence(command: Mapping[str, Any], answer: Answer) -> str:
-    cmd, key = command["cmd"], command["key"]
+    cmd = command["cmd"]
+    key = command["key"]
     if cmd == "set":
         return f"set {key}: ok, revision {answer.revision}"
     if cmd == "delete":

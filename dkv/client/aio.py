@@ -163,7 +163,8 @@ class AsyncClient(Configured):
 
         Returns the key's row, or None if it is gone. Raises ``WaitTimeout`` after ``timeout`` seconds (None: never).
         """
-        wait, resources = KeyWait(key, until, revision, timeout), await self._resources()
+        wait = KeyWait(key, until, revision, timeout)
+        resources = await self._resources()
         await drive_async(
             wait.waiting(resources.waits, self._clock, self._session.timeout_s), self._ask, resources.sleep
         )
@@ -254,7 +255,8 @@ class AsyncClient(Configured):
         ...     async for event in events:
         ...         print(event.kind, event.key, event.val)
         """
-        session, timeout_s = self._session, math.inf if timeout is None else arguments.timeout("timeout", timeout)
+        session = self._session
+        timeout_s = math.inf if timeout is None else arguments.timeout("timeout", timeout)
         with self._lock:
             watching = session.watching(prefix, token, key, timeout_s)
         return AsyncWatch(watching, self._lock, self._clock, self._resources, self._learn_members, timeout_s)
@@ -492,7 +494,8 @@ class AsyncClient(Configured):
                 session.probes.hear_members(reply)
 
     def _scan(self, paging: Paging[T]) -> AsyncScan[T]:
-        scan, session = AsyncScan(paging, self._page), self._session
+        scan = AsyncScan(paging, self._page)
+        session = self._session
         if paging.snapshot:
             with self._lock:
                 session.scans.add(paging, scan)
@@ -531,7 +534,9 @@ class AsyncClient(Configured):
 
         Building hundreds at once would block the event loop for seconds, in which the calls in flight would time out.
         """
-        session, resources, timeout_s = self._session, await self._resources(), self._session.timeout_s
+        session = self._session
+        resources = await self._resources()
+        timeout_s = self._session.timeout_s
         group = session.group_of(key) if isinstance(key, str) and key.isprintable() else 0
         queue = resources.admission.queue(group, UNBUILT)
         deadline = self._clock() + timeout_s
@@ -553,9 +558,13 @@ class AsyncClient(Configured):
         resources = self._resources_by_loop.get(asyncio.get_running_loop())
         if resources is None or resources.pool.is_closed:
             resources = await self._resources()
-        pool, clock, timeout_s = resources.pool, self._clock, session.timeout_of(timeout_s)
-        began_at, queue = clock(), session.queue(resources.admission, call)
-        deadline, has_waited = began_at + timeout_s, False
+        pool = resources.pool
+        clock = self._clock
+        timeout_s = session.timeout_of(timeout_s)
+        began_at = clock()
+        queue = session.queue(resources.admission, call)
+        deadline = began_at + timeout_s
+        has_waited = False
         if queue is not None and not queue.enter():
             deadline = await resources.wait_for_admission(queue, timeout_s)
             began_at = clock()

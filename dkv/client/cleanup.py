@@ -36,7 +36,8 @@ async def detach_and_wait(work: Callable[[], None]) -> None:
     """Like ``detach``, but wait until ``work`` is done. Another cancellation ends the wait, but not the work."""
     import asyncio  # Imported here to keep the blocking client's import fast.
 
-    loop, done = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    done = asyncio.Event()
 
     def work_and_tell() -> None:
         try:

@@ -28,7 +28,9 @@ class EventType(StrEnum):
     INFO = "info"
 
 
-_INVOKE, _OK = EventType.INVOKE, EventType.OK  # Python 3.11 is slow to look up a member of an enum.
+# Python 3.11 is slow to look up a member of an enum.
+_INVOKE = EventType.INVOKE
+_OK = EventType.OK
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +78,8 @@ class Recording:
 
     def ok(self, done: Done[Any]) -> None:
         """Record that the call has succeeded."""
-        value, revision = self._call.value, 0
+        value = self._call.value
+        revision = 0
         if isinstance(done.value, Answer):
             revision = done.value.revision
             if self._call.f in ("get", "incr"):
@@ -104,5 +107,6 @@ class Recording:
     def _tell(
         self, type: EventType, value: Any, revision: int = 0, node: str | None = None, error: str | None = None
     ) -> None:
-        call, now = self._call, self._clock()
+        call = self._call
+        now = self._clock()
         self._history(Event(self._process, type, call.f, call.key, value, now, call.cas, revision, node, error))

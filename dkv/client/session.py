@@ -121,7 +121,8 @@ class Session:
 
     def reset_after_fork(self, pid: int, rng: random.Random) -> None:
         """Give the forked child ``pid`` its own idempotency ids, and its own process number in the history."""
-        self._rng, self.scans = rng, OpenScans()
+        self.scans = OpenScans()
+        self._rng = rng
         self.nodes.latencies = Latencies()  # Forget the parent's open requests, which never end here.
         self.process = process_in(pid, self.process)
 

@@ -88,7 +88,8 @@ class Configured(Forkable):
 
     def __copy__(self) -> Self:
         """Return a shallow copy, which shares the session. ``copy`` would otherwise use ``__reduce__``."""
-        twin, state = object.__new__(type(self)), object.__getstate__(self)
+        twin = object.__new__(type(self))
+        state = object.__getstate__(self)
         for name, value in (state[1] if isinstance(state, tuple) else {}).items():  # A subclass's slots.
             setattr(twin, name, value)
         vars(twin).update(vars(self))

@@ -102,7 +102,9 @@ class Client(Configured):
         spread_reads: bool = False,
     ) -> None:
         self._clock = clock
-        self._pool, self._admission, self._waits = Pool(), Admission(), Waits()
+        self._pool = Pool()
+        self._admission = Admission()
+        self._waits = Waits()
         super().__init__(
             Session(
                 nodes,
@@ -266,7 +268,8 @@ class Client(Configured):
         ...     for event in events:
         ...         print(event.kind, event.key, event.val)
         """
-        session, timeout_s = self._session, math.inf if timeout is None else arguments.timeout("timeout", timeout)
+        session = self._session
+        timeout_s = math.inf if timeout is None else arguments.timeout("timeout", timeout)
         with self._lock:
             watching = session.watching(prefix, token, key, timeout_s)
         return Watch(watching, self._lock, self._clock, session.tls, self._learn_members, timeout_s, self._pool.permits)
@@ -457,7 +460,8 @@ class Client(Configured):
         return self._run(call, None, timeout_s)
 
     def _scan(self, paging: Paging[T]) -> Scan[T]:
-        scan, session = Scan(paging, self._page), self._session
+        scan = Scan(paging, self._page)
+        session = self._session
         if paging.snapshot:
             with self._lock:
                 session.scans.add(paging, scan)

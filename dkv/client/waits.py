@@ -65,7 +65,9 @@ class Waiting:
     """One wait, which begins now. ``timeout_s`` is None to wait for ever, and 0 to ask once."""
 
     def __init__(self, waits: Waits, timeout_s: float | None, clock: Callable[[], float]) -> None:
-        self._waits, self._clock, self._asks_once = waits, clock, timeout_s == 0
+        self._waits = waits
+        self._clock = clock
+        self._asks_once = timeout_s == 0
         self._until = math.inf if timeout_s is None else clock() + timeout_s
 
     def within(self, seconds: float) -> float:

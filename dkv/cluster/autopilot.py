@@ -90,7 +90,8 @@ class Autopilot:
     """
 
     def __init__(self, stabilization_s: float, remove_failed_after_s: float) -> None:
-        self._stabilization_s, self._remove_failed_after_s = stabilization_s, remove_failed_after_s
+        self._stabilization_s = stabilization_s
+        self._remove_failed_after_s = remove_failed_after_s
         self._missing_since: dict[NodeId, float] = {}
         self._attempts: dict[NodeId, int] = {}
         self._reported: dict[NodeId, Kind] = {}

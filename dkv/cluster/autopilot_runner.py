@@ -58,7 +58,11 @@ class Succession:
         self, host: Host, replica: Replica[KeyValue], directory: Directory, call: Call, *, clock: Clock
     ) -> None:
         """``call`` sends a request to another node's REST API."""
-        self._host, self._replica, self._directory, self._call, self._clock = host, replica, directory, call, clock
+        self._host = host
+        self._replica = replica
+        self._directory = directory
+        self._call = call
+        self._clock = clock
 
     @property
     def trouble(self) -> str | None:
@@ -112,9 +116,12 @@ class AutopilotRunner:
         wall_ms: Callable[[], int],
     ) -> None:
         """``new_autopilot`` is called each time that this node becomes the leader."""
-        self._membership, self._succession = membership, succession
-        self._replica, self._new_autopilot = replica, new_autopilot
-        self._clock, self._wall_ms = clock, wall_ms
+        self._membership = membership
+        self._succession = succession
+        self._replica = replica
+        self._new_autopilot = new_autopilot
+        self._clock = clock
+        self._wall_ms = wall_ms
         self._autopilot: Autopilot | None = None
         self._decisions: deque[dict[str, str]] = deque(maxlen=DECISIONS_MAX)
         self._leads = asyncio.Event()
@@ -146,7 +153,8 @@ class AutopilotRunner:
                 tenure = None
                 await self._until_leader()
             else:
-                tenure, trouble = tenure or Tenure(self._clock.now()), self._succession.trouble
+                tenure = tenure or Tenure(self._clock.now())
+                trouble = self._succession.trouble
                 if tenure.is_over(self._clock.now(), has_room=trouble is None):
                     await self._resign(tenure, f"{trouble}")
             await asyncio.sleep(IDLE_INTERVAL_S)

@@ -81,15 +81,20 @@ class GossipAgent:
         ``address``: the bound address. ``advertise``: the address that others are told, if it differs.
         ``known``: the members of the last run. The callbacks are those of ``Agent``.
         """
-        self._me, self._cluster = me, cluster
+        self._me = me
+        self._cluster = cluster
         self._state_bytes_max = config.state_bytes_max
         self._options = replace(_options(config, address), advertise=advertise, hosts=_hosts(known))
         listen, advertised = config.endpoints["gossip"]
         self._own_name = advertised.host if advertised.host != listen.host and is_name(advertised.host) else None
         self._restarting = asyncio.Lock()
-        self._clock, self._rng = clock, rng
-        self._spawn, self._on_change, self._on_departed = spawn, on_change, on_departed
-        self._faults, self._files = faults, files
+        self._clock = clock
+        self._rng = rng
+        self._spawn = spawn
+        self._on_change = on_change
+        self._on_departed = on_departed
+        self._faults = faults
+        self._files = files
         self._ended = False
         self._agent = self._new_agent()
 

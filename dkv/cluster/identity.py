@@ -24,7 +24,8 @@ from dkv.errors import StartupError
 
 FORMAT = 1
 
-_TIME_DIGITS, _RANDOM_BYTES = 12, 4
+_TIME_DIGITS = 12
+_RANDOM_BYTES = 4
 """The parts of a cluster id: ``_TIME_DIGITS`` hex digits of its founding time in ms, then ``_RANDOM_BYTES`` random
 bytes, as in a version 7 UUID. The ids thus show which of two clusters is older, and all versions of dkv already pass
 them on in gossip, on links and in replies. Ids made by old versions are 16 random digits.
@@ -32,7 +33,8 @@ them on in gossip, on links and in replies. Ids made by old versions are 16 rand
 
 _TIMED = re.compile(rf"[0-9a-f]{{{_TIME_DIGITS + 2 * _RANDOM_BYTES}}}")
 
-_RESTORED, _RECOVERED = "-from-", "-after-"
+_RESTORED = "-from-"
+_RECOVERED = "-after-"
 
 REPLACED_MAX = 4
 """How many successive recoveries an id records. The id is one of gossip's tags, which have 512 bytes in all."""

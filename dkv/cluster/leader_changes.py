@@ -34,7 +34,8 @@ class LeaderChanges:
         loop = asyncio.get_running_loop()
         if not self._waiting:
             loop.call_later(CHECK_S, self._check)
-        waiting, timeout = self._waiting.setdefault((group, leader), {}), asyncio.timeout(None)
+        waiting = self._waiting.setdefault((group, leader), {})
+        timeout = asyncio.timeout(None)
         try:
             async with timeout:
                 waiting[timeout] = loop.time()

@@ -99,10 +99,17 @@ class Membership:
         ``record_not_alone`` is given if this node is alone in the cluster that it founded. It is called before the
         first joiner is admitted, and records on disk that the node is no longer alone.
         """
-        self._host, self._replica, self._store = host, replica, store
-        self._directory, self._links, self._gossip = directory, links, gossip
-        self._cluster, self._founder = cluster, founder
-        self._clock, self._call, self._remember = clock, call, remember
+        self._host = host
+        self._replica = replica
+        self._store = store
+        self._directory = directory
+        self._links = links
+        self._gossip = gossip
+        self._cluster = cluster
+        self._founder = founder
+        self._clock = clock
+        self._call = call
+        self._remember = remember
         self._group = replica.group
         self._change = asyncio.Lock()
         self._sightings: list[Sighting] = []

@@ -70,8 +70,13 @@ class SlowLeader:
         clock: Clock,
         rng: random.Random,
     ) -> None:
-        self._host, self._home, self._peers, self._knows_notices = host, home, peers, knows_notices
-        self._hands_over, self._clock, self._rng = hands_over, clock, rng
+        self._host = host
+        self._home = home
+        self._peers = peers
+        self._knows_notices = knows_notices
+        self._hands_over = hands_over
+        self._clock = clock
+        self._rng = rng
         self._detector = SlownessDetector(home.me, clock.now())
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
@@ -119,7 +124,8 @@ class SlowLeader:
         """Sample and decide until cancelled. ``spawn`` starts a task."""
         while True:
             await self._sample_timer()
-            samples, now = self._samples(), self._clock.now()
+            samples = self._samples()
+            now = self._clock.now()
             self._observe(samples, now)
             if self.slowness is None or not self._hands_over:
                 continue
@@ -129,7 +135,9 @@ class SlowLeader:
 
     async def _sample_timer(self) -> None:
         # This uses the machine's clock, because an injected clock fault delays no timer.
-        interval_s, began, ran_s = self._rng.uniform(*SAMPLE_INTERVAL_S), time.monotonic(), time.thread_time()
+        interval_s = self._rng.uniform(*SAMPLE_INTERVAL_S)
+        began = time.monotonic()
+        ran_s = time.thread_time()
         if self._detector.is_calm and not self._host.leaders():
             interval_s *= CALM_FACTOR
         await asyncio.sleep(interval_s)
@@ -143,7 +151,9 @@ class SlowLeader:
         return Samples(flushes_s, self._cpu_waits_s, self._lags_s, self._peers.round_trips_s())
 
     def _observe(self, samples: Samples, now: float) -> None:
-        voters, before, led = self._home.voters, self.slowness, self._host.leaders()
+        voters = self._home.voters
+        before = self.slowness
+        led = self._host.leaders()
         self._detector.observe(samples, voters, now, is_loaded=self.is_loaded())
         if (inquiry := self._detector.inquiry(samples, voters, now, leads=bool(led))) is not None:
             if inquiry.measures:

@@ -62,7 +62,9 @@ class FileFormat:
         background: Callable[[Callable[[], None], Callable[[object], None]], None],
     ) -> None:
         """``raise_format`` may wait for the disk, so it runs through ``background`` (see ``dkv.raft.host.Host``)."""
-        self._machine, self._raise_format, self._background = machine, raise_format, background
+        self._machine = machine
+        self._raise_format = raise_format
+        self._background = background
         self._level = features.FIRST
         self._pause_turns = 0
         self._writing = False

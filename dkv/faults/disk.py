@@ -118,7 +118,8 @@ class Unflushed:
         base = read_base(offset, max(0, min(size_bytes, self._base_bytes - offset)))
         seen[: len(base)] = base
         for at, data in self._changes:
-            first, last = max(at, offset), min(at + len(data), offset + size_bytes)
+            first = max(at, offset)
+            last = min(at + len(data), offset + size_bytes)
             if first < last:
                 seen[first - offset : last - offset] = data[first - at : last - at]
         return bytes(seen[: end - offset])
@@ -145,7 +146,8 @@ class FaultyFile:
     """
 
     def __init__(self, raw: RawFile, disk: DiskFaults) -> None:
-        self._raw, self._disk = raw, disk
+        self._raw = raw
+        self._disk = disk
         self._unflushed: Unflushed | None = None
         disk.open_files.add(self)
 
@@ -285,7 +287,8 @@ class FaultyFiles:
         OS_FILES.fsync_directory(directory)
 
     def free_bytes(self, directory: Path) -> int:
-        state, free_bytes = self._disk.state, OS_FILES.free_bytes(directory)
+        state = self._disk.state
+        free_bytes = OS_FILES.free_bytes(directory)
         return 0 if state.full else free_bytes if state.free_bytes is None else min(state.free_bytes, free_bytes)
 
     def flush(self) -> None:
@@ -339,8 +342,12 @@ class _WrittenFile:
     """A file that is open for writing on the faulty disk. It implements both ``Writable`` and ``Overwritable``."""
 
     def __init__(self, files: FaultyFiles, path: Path, inode: Inode, raw: OsRawFile, disk: DiskFaults) -> None:
-        self.file, self._path = FaultyFile(raw, disk), path
-        self._files, self._inode, self._fd, self._disk = files, inode, raw.fd, disk
+        self.file = FaultyFile(raw, disk)
+        self._path = path
+        self._files = files
+        self._inode = inode
+        self._fd = raw.fd
+        self._disk = disk
         self._at = 0
         self._closed = False
         self._name_check = NameCheckTimer()
@@ -454,7 +461,8 @@ class DiskFaults:
         self.open_files: set[FaultyFile] = set()
         self.effects = 0
         """How many operations were refused or delayed since the faults were set."""
-        self.points, self._sleep = points, sleep
+        self.points = points
+        self._sleep = sleep
         self._rng = rng if rng is not None else random.Random()
         self._torn: tuple[RawFile, int, bytes] | None = None
 
@@ -468,7 +476,8 @@ class DiskFaults:
             raise ValueError("torn says what a power loss leaves of unflushed writes: set volatile as well")
         with self.lock:
             self.is_sound = False
-            self.state, self.effects = state, 0
+            self.state = state
+            self.effects = 0
             self._torn = self._torn if state.torn else None
             if not state.volatile:
                 self.flush()

@@ -55,7 +55,8 @@ class Sorter(Generic[T]):
     """
 
     def __init__(self, rng: random.Random, course: Course) -> None:
-        self._rng, self.course = rng, course
+        self._rng = rng
+        self.course = course
         self._common: Pipe[T] = Pipe(rng, course.common)
         self._own: dict[str, Pipe[tuple[T, int, Kind]]] = {
             name: Pipe(rng, shape) for name, shape in course.messages.items()
@@ -208,8 +209,10 @@ class LinkFaults:
         name_of: Callable[[bytes], str] = lambda body: "",
     ) -> None:
         """``name_of`` returns the message type of a frame's body: one of ``names``, or "" if it has none."""
-        self.name_of, self._names = name_of, names
-        self._rng, self._clock = rng, clock if clock is not None else MonotonicClock()
+        self.name_of = name_of
+        self._names = names
+        self._rng = rng
+        self._clock = clock if clock is not None else MonotonicClock()
         self._rules: dict[str, _Rules] = {}
         self._shapers: dict[Shaper, tuple[str, Direction]] = {}
         self._effects: dict[str, dict[str, int]] = {}

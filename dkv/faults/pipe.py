@@ -106,15 +106,19 @@ class Pipe(Generic[T]):
         """Change the faults, also for items in transit. Their loss and duplication are not drawn again."""
         if shape == self.shape:
             return
-        under_way, self._under_way = sorted(self._under_way, key=lambda item: item[:2]), []
-        self.shape, self._has_faults, self.waiting_bytes = shape, shape != STRAIGHT, 0
+        under_way = sorted(self._under_way, key=lambda item: item[:2])
+        self._under_way = []
+        self.shape = shape
+        self._has_faults = shape != STRAIGHT
+        self.waiting_bytes = 0
         self._line_free_at = self._last_due = float("-inf")
         for _, _, size_bytes, thing in under_way:
             self._plan(thing, size_bytes, now, overtaken=False)
 
     def clear(self) -> None:
         """Drop everything in transit."""
-        self._under_way, self.waiting_bytes = [], 0
+        self._under_way = []
+        self.waiting_bytes = 0
 
     def _copies(self, kind: Kind) -> int:
         if kind is not Kind.STREAM and self._draw("lost", self.shape.loss):
@@ -131,7 +135,8 @@ class Pipe(Generic[T]):
         self.effects[effect] = self.effects.get(effect, 0) + 1
 
     def _plan(self, thing: T, size_bytes: int, now: float, *, overtaken: bool) -> float:
-        shape, due = self.shape, now
+        shape = self.shape
+        due = now
         if shape.rate_bytes_s is not None:
             due = self._line_free_at = max(now, self._line_free_at) + size_bytes / shape.rate_bytes_s
         due += shape.delay_s + shape.jitter_s * self._rng.random()

@@ -58,11 +58,14 @@ class Payload(msgspec.Struct):
 
 def size_bytes(command: Command) -> int:
     """An upper bound of the command's bytes within a payload."""
-    key, value, id = command.key, command.value, command.id
+    key = command.key
+    value = command.value
+    id = command.id
     overhead_bytes: int = COMMAND_OVERHEAD_BYTES
     if not isinstance(id, str):
         if isinstance(id, MarkedId):
-            id, overhead_bytes = id.id, overhead_bytes + _MARK_BYTES
+            id = id.id
+            overhead_bytes = overhead_bytes + _MARK_BYTES
         if not isinstance(id, str):
             id = f"{id[0]}{id[1]}{_SCOPE_PADDING}"
     if key.isascii() and value.isascii() and (not id or id.isascii()):  # Bytes have ``isascii`` too.

@@ -124,11 +124,14 @@ def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:
         if ends[-1] <= BLOCK_BYTES:
             yield encode(RowsBlock(part))
             continue
-        pairs, first, taken_bytes = iter(part.items()), 0, 0
+        pairs = iter(part.items())
+        first = 0
+        taken_bytes = 0
         while first < len(ends):
             last = max(first + 1, bisect_right(ends, taken_bytes + BLOCK_BYTES))
             yield encode(RowsBlock(dict(islice(pairs, last - first))))
-            first, taken_bytes = last, ends[last - 1]
+            first = last
+            taken_bytes = ends[last - 1]
 
 
 def ids_blocks(groups: Iterable[bytes], horizon: HorizonBlock) -> Iterator[bytes]:
@@ -140,7 +143,8 @@ def ids_blocks(groups: Iterable[bytes], horizon: HorizonBlock) -> Iterator[bytes
     for group in groups:
         if block and (size + len(group) > BLOCK_BYTES or len(block) == BLOCK_ITEMS):
             yield encode(IdsBlock(block))
-            block, size = [], 0
+            block = []
+            size = 0
         block.append(group)
         size += len(group)
     if block:
@@ -149,7 +153,8 @@ def ids_blocks(groups: Iterable[bytes], horizon: HorizonBlock) -> Iterator[bytes
 
 def locks_blocks(locks: Locks) -> Iterator[bytes]:
     """Encode the locks as blocks. The locks are captured now, and the blocks are made lazily."""
-    token, items = locks.token, locks.items()
+    token = locks.token
+    items = locks.items()
     if not token:
         return iter(())
     return (encode(LocksBlock(token, part)) for part in chain(parts(items, BLOCK_ITEMS), () if items else ([],)))

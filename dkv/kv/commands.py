@@ -305,7 +305,8 @@ def _is_plain(command: Command) -> bool:
     """Whether the command is ASCII, within the limits, and has no optional field. Nearly all commands are, so this is
     the fast path of ``validate``.
     """
-    key, value = command.key, command.value
+    key = command.key
+    value = command.value
     return (
         not command.id
         and command.cas == ANY_REVISION

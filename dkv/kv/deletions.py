@@ -44,7 +44,9 @@ class Deletion:
     __slots__ = ("index", "order", "prefix")
 
     def __init__(self, prefix: str, index: int, order: KeyOrder) -> None:
-        self.prefix, self.index, self.order = prefix, index, order
+        self.prefix = prefix
+        self.index = index
+        self.order = order
 
     def hides(self, key: str, revision: int) -> bool:
         """Whether the row was written before this deletion. The deletion is alone in its entry, so no earlier write has

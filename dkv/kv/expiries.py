@@ -62,7 +62,8 @@ class Expiries:
 
     def next_ms(self) -> int | None:
         """The time on the state's clock at which the first slot is wholly past, or None if nothing expires."""
-        heap, slots = self._heap, self._slots
+        heap = self._heap
+        slots = self._slots
         while heap and heap[0] not in slots:
             heappop(heap)
         return (heap[0] // DIVISIONS + 1) * SLOT_MS if heap else None
@@ -90,7 +91,9 @@ class Expiries:
         which they were added.
         """
         end_slot = (clock_ms // SLOT_MS + 1) * DIVISIONS
-        heap, slots, places = self._heap, self._slots, [0]
+        heap = self._heap
+        slots = self._slots
+        places = [0]
         found: dict[int, dict[str, None]] = {}
         count = 0
         while places:

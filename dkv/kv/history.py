@@ -72,14 +72,17 @@ SCANNED_MAX = 64
 sorted.
 """
 
-SAVED_BYTES_MIN, SAVED_BYTES_MAX = 4 * 1024 * 1024, 16 * 1024 * 1024
+SAVED_BYTES_MIN = 4 * 1024 * 1024
+SAVED_BYTES_MAX = 16 * 1024 * 1024
 """A checkpoint includes history of up to a quarter of the state's size, but that limit is kept between
 ``SAVED_BYTES_MIN`` and ``SAVED_BYTES_MAX``. The maximum matters to an operator who deletes keys to make room on a disk:
 the deleted data must not all come back as history in the next checkpoint. The groups of a sharded cluster share both
 limits, in proportion to their slots.
 """
 
-DELETED, EXPIRED, CLEARED = b"deleted", b"expired", b"cleared"
+DELETED = b"deleted"
+EXPIRED = b"expired"
+CLEARED = b"cleared"
 """Markers that take the place of a record, and are shorter than any record (``DIGEST_BYTES``). ``CLEARED`` means that
 the change's key is a prefix, all of whose keys were deleted.
 """
@@ -162,7 +165,9 @@ class Segment:
         batch's time.
         """
         if self.size_bytes <= PACKED_CHANGE_BYTES_MAX * len(self._keys) and len(self._keys) <= PACKED_CHANGES_MAX:
-            self._packed, self._keys, self._records = _pack((self._keys, self._records)), [], []
+            self._packed = _pack((self._keys, self._records))
+            self._keys = []
+            self._records = []
 
     def _unpack(self) -> None:
         self._keys, self._records = _unpack(self._packed)
@@ -179,7 +184,8 @@ class Segment:
 
     def entries_beyond(self, size_bytes: int) -> int:
         """How many of the oldest entries must go, one at least, for the others to fit into ``size_bytes``."""
-        keys, records = self.keys, self.records
+        keys = self.keys
+        records = self.records
         for at in range(len(self.entries) - 1, 0, -1):
             for offset in range(self.ends[at - 1], self.ends[at]):
                 size_bytes -= len(keys[offset]) + len(records[offset]) + CHANGE_OVERHEAD_BYTES
@@ -255,7 +261,8 @@ class History:
 
     def _begin(self) -> None:
         self._open = Segment()
-        self.keys, self.records = self._open.keys, self._open.records
+        self.keys = self._open.keys
+        self.records = self._open.records
 
     def __len__(self) -> int:
         return self._changes + (self._open.ends[-1] if self._open.ends else 0)
@@ -344,7 +351,8 @@ class History:
             oldest = self._closed.popleft()
             self._changes -= count
             self._size_bytes -= oldest.size_bytes
-            self.oldest, self.is_trimmed = oldest.entries[-1], True
+            self.oldest = oldest.entries[-1]
+            self.is_trimmed = True
             for crossings in (self._moves, self._deletions):
                 del crossings[: _count_until(crossings, self.oldest)]
 
@@ -361,13 +369,16 @@ class History:
     def excerpt(self, after: int, until: int) -> Excerpt:
         """Copy the entries after ``after``, up to ``until`` or the end of their segment, whichever comes first."""
         assert after >= self.oldest, f"an excerpt after {after} of a history that begins after {self.oldest}"
-        segment, at = self._open, bisect_right(self._closed, after, key=_last_entry)
+        segment = self._open
+        at = bisect_right(self._closed, after, key=_last_entry)
         if at < len(self._closed):
             segment = self._closed[at]
             until = min(until, segment.entries[-1])
-        first, last = bisect_right(segment.entries, after), bisect_right(segment.entries, until)
+        first = bisect_right(segment.entries, after)
+        last = bisect_right(segment.entries, until)
         start, end = segment.offset(Place(after)), segment.offset(Place(until))
-        entries, ends = list(segment.entries[first:last]), [each - start for each in segment.ends[first:last]]
+        entries = list(segment.entries[first:last])
+        ends = [each - start for each in segment.ends[first:last]]
         return Excerpt(after, until, entries, ends, segment.keys[start:end], segment.records[start:end])
 
     def append(self, excerpt: Excerpt) -> None:
@@ -376,7 +387,8 @@ class History:
         """
         start = 0
         for index, end in zip(excerpt.entries, excerpt.ends, strict=True):
-            keys, records = excerpt.keys[start:end], excerpt.records[start:end]
+            keys = excerpt.keys[start:end]
+            records = excerpt.records[start:end]
             self.keys += keys
             self.records += records
             self.close(index, sum(map(len, keys)) + sum(map(len, records)))
@@ -408,7 +420,8 @@ class History:
         """
         left = int(min(max(state_bytes // 4, SAVED_BYTES_MIN * share), SAVED_BYTES_MAX * share))
         segments: list[Segment] = []
-        oldest, skipped = self.oldest, 0
+        oldest = self.oldest
+        skipped = 0
         for segment in (self._open, *reversed(self._closed)):
             segments.append(segment)
             if segment.entries and segment.size_bytes > left:
@@ -446,7 +459,8 @@ class History:
         """Drop everything in small steps."""
         lists: list[list[Any]] = [part for segment in self._closed for part in (segment._keys, segment._records)]
         lists += [self.keys, self.records, self._deletions]
-        self._deletions, self._moves = [], []
+        self._deletions = []
+        self._moves = []
         self._closed.clear()
         self._changes = self._size_bytes = 0
         self._begin()
@@ -490,7 +504,8 @@ class History:
 
     def next_crossing(self, place: Place, until: int) -> Crossing | None:
         """The first barrier of any kind after ``place``, up to the entry ``until``."""
-        first, deletion = _first_after(self._moves, place), _first_after(self._deletions, place)
+        first = _first_after(self._moves, place)
+        deletion = _first_after(self._deletions, place)
         if first is None or (deletion is not None and deletion.revision < first.revision):
             first = deletion
         return first if first is not None and first.revision <= until else None
@@ -576,7 +591,8 @@ def _blocks(
                     size_bytes += len(key) + (0 if block.records[-1] is None else len(record))
                 block.entries.append(segment.entries[at])
                 block.ends.append(len(block.keys))
-                at, start = at + 1, end
+                at = at + 1
+                start = end
             yield block
 
 

@@ -73,7 +73,8 @@ def _run_of(block: Id, members: dict[int, Answer]) -> Run:
 
 def answer_in(run: Run, id: Id, place: int) -> Answer:
     """The answer to ``id``, which is at ``place`` in the run's block."""
-    position, width = run.places.index(place), _width(run)
+    position = run.places.index(place)
+    width = _width(run)
     return Answer(id, run.fingerprints[position * width : (position + 1) * width], run.results[run.outcomes[position]])
 
 
@@ -102,7 +103,10 @@ def _part(run: Run, positions: list[int]) -> Run | None:
         return run
     if not positions:
         return None
-    width, fingerprints, results, outcomes = _width(run), run.fingerprints, run.results, run.outcomes
+    width = _width(run)
+    fingerprints = run.fingerprints
+    results = run.results
+    outcomes = run.outcomes
     numbers: dict[int, int] = {}
     kept_outcomes = [numbers.setdefault(outcomes[position], len(numbers)) for position in positions]
     return Run(

@@ -151,7 +151,8 @@ class _Queue:
         return self._oldest
 
     def drop_oldest(self) -> bytes:
-        oldest, segment = self.oldest(), self.segments[0]
+        oldest = self.oldest()
+        segment = self.segments[0]
         data = segment[self._first]
         self.weight -= weight_of(len(oldest.answers), data)
         self.floor = max(self.floor, oldest.mark)
@@ -213,7 +214,8 @@ class IdempotencyTable:
         self.newest_mark = 0
         """The greatest mark that the table has ever held."""
         self._inherited_ms = 0
-        self._callers, self._transient = _Queue(), _Queue()
+        self._callers = _Queue()
+        self._transient = _Queue()
         self._fresh: dict[Id, Answer] = {}
         """The answers of the entry that is being applied."""
         self._fresh_runs: list[Run] = []
@@ -375,13 +377,16 @@ class IdempotencyTable:
             for run in self._fresh_runs:
                 self._append(encode_group(Group(index, clock_ms, [], mark, run)), [], run, mark)
             self._fresh_runs = []
-        self._fresh_mark, self._may_pack = 0, False
+        self._fresh_mark = 0
+        self._may_pack = False
         self._forget(self._callers, IDS_MAX, clock_ms - ID_AGE_MS_MAX)
         if self._transient.weight:
             self._forget(self._transient, IDS_MAX // TRANSIENT_SHARE, clock_ms - TRANSIENT_AGE_MS_MAX)
 
     def _store(self, singles: dict[Id, Answer], index: int, clock_ms: int) -> None:
-        ids, answers, mark = list(singles), list(singles.values()), self._fresh_mark
+        ids = list(singles)
+        answers = list(singles.values())
+        mark = self._fresh_mark
         for start in range(0, len(ids), GROUP_IDS_MAX):
             end = start + GROUP_IDS_MAX
             self._append(encode_group(Group(index, clock_ms, answers[start:end], mark)), ids[start:end], None, mark)
@@ -417,7 +422,8 @@ class IdempotencyTable:
             self._forget_oldest(queue)
 
     def _forget_oldest(self, queue: _Queue) -> None:
-        oldest, data = queue.oldest(), queue.drop_oldest()
+        oldest = queue.oldest()
+        data = queue.drop_oldest()
         self.digest -= hash_part(data)
         self.size_bytes -= len(data)
         groups = self._groups
@@ -461,7 +467,8 @@ class IdempotencyTable:
                 self._count(id, 1)
 
     def restore_horizon(self, horizon: HorizonBlock) -> None:
-        self._callers.floor, self._inherited_ms = horizon.floor, horizon.inherited_ms
+        self._callers.floor = horizon.floor
+        self._inherited_ms = horizon.inherited_ms
         self.newest_mark = max(self.newest_mark, horizon.floor)
         if isinstance(horizon, TransientHorizonBlock):
             self.inherit_transient_floor(horizon.transient_floor)

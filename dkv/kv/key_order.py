@@ -33,7 +33,8 @@ milliseconds, with some forty keys for each chunk. With half this limit and half
 measured to cost a third more.
 """
 
-RUN_KEYS, RUNS_MAX = 256, 16
+RUN_KEYS = 256
+RUNS_MAX = 16
 """A *run* (a sorted list of waiting keys) or a sorted part of a chunk takes no more keys once it has ``RUN_KEYS``.
 Beyond ``RUNS_MAX`` of either kind they are merged, because reading a page has to search each of them.
 """
@@ -183,8 +184,14 @@ class KeyOrder:
     def retire(self) -> Iterator[None]:
         """Drop all names, one chunk in each step, and the last chunks more slowly (see ``deferred_free``)."""
         chunks = self._chunks
-        self._bounds, self._chunks, self._ends, self._gone = [""], [[]], [[0]], [0]
-        self._due, self.fresh, self.lost, self.runs = [], [], [], []
+        self._bounds = [""]
+        self._chunks = [[]]
+        self._ends = [[0]]
+        self._gone = [0]
+        self._due = []
+        self.fresh = []
+        self.lost = []
+        self.runs = []
         yield from emptied(chunks)
 
     def _place(self, key: str) -> int:
@@ -240,7 +247,9 @@ class KeyOrder:
     def _by_chunk(self, keys: list[str]) -> Iterator[tuple[int, list[str]]]:
         """Sort the keys and group them by chunk. Looking up the chunk of each key would cost four times as much."""
         keys.sort()
-        bounds, start, place = self._bounds, 0, 0
+        bounds = self._bounds
+        start = 0
+        place = 0
         while start < len(keys):
             place = bisect_right(bounds, keys[start], place)
             stop = bisect_left(keys, bounds[place], start) if place < len(bounds) else len(keys)
@@ -252,7 +261,8 @@ class KeyOrder:
 
         The parts stay separate while the chunk grows, because merging them would cost a cache miss for each name.
         """
-        chunk, ends = self._chunks[place], self._ends[place]
+        chunk = self._chunks[place]
+        ends = self._ends[place]
         if ends[-1] == len(chunk):
             if len(chunk) - ends[0] > CHUNK_KEYS // 32:
                 self._sort(place)
@@ -293,7 +303,8 @@ class KeyOrder:
 
     def _join_if_short(self, place: int) -> None:
         """Join the chunk with the one before it, if both together are short."""
-        chunks, gone = self._chunks, self._gone
+        chunks = self._chunks
+        gone = self._gone
         if 0 < place < len(chunks) and len(chunks[place - 1]) + len(chunks[place]) < CHUNK_KEYS:
             chunks[place - 1] += chunks[place]
             gone[place - 1] += gone[place]
@@ -303,7 +314,9 @@ class KeyOrder:
         """Remove duplicates and names without a row from the chunk."""
         chunk = self._chunks[place]
         left = with_rows(chunk) if self._gone[place] < len(chunk) else ()
-        self._chunks[place], self._ends[place], self._gone[place] = list(set(left)), [0], 0
+        self._chunks[place] = list(set(left))
+        self._ends[place] = [0]
+        self._gone[place] = 0
 
     def _split_at(self, name: str, with_rows: Callable[[list[str]], list[str]]) -> int:
         """Split a chunk so that one begins at ``name``, and return that chunk's position."""

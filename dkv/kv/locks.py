@@ -256,7 +256,8 @@ class Locks:
             request = _decode_request(command.value)  # type: ignore[arg-type]
         except (*UNREADABLE, TypeError) as error:
             raise BadBatch(f"a lock's claim that cannot be read: {error}") from None
-        name, lock = command.key, self._locks.get(command.key)
+        name = command.key
+        lock = self._locks.get(command.key)
         claim = Claim(request.id, request.label, command.ttl_ms, clock_ms + request.wait_ms)
         if lock is None:
             if self.count >= CLAIMS_MAX:
@@ -285,7 +286,8 @@ class Locks:
         return Result(Code.OK, lock.token, True)
 
     def _release(self, command: Command, index: int, clock_ms: int) -> Result:
-        name, lock = command.key, self._locks.get(command.key)
+        name = command.key
+        lock = self._locks.get(command.key)
         if lock is not None and lock.holder.id == command.value:
             self._put(name, self._pass_on(name, lock, index, clock_ms))
             return Result(Code.OK, lock.token, True)
@@ -297,7 +299,8 @@ class Locks:
 
     def _revoke(self, command: Command, index: int, clock_ms: int) -> Result:
         """Revoke a grant. The result has the current grant's token, and ``found`` says whether there was a grant."""
-        name, lock = command.key, self._locks.get(command.key)
+        name = command.key
+        lock = self._locks.get(command.key)
         if lock is None:
             return Result(Code.OK, 0, False)
         if command.cas not in (ANY_REVISION, lock.token):
@@ -447,7 +450,8 @@ def parts(items: list[tuple[str, Lock]], size: int) -> Iterator[list[tuple[str, 
         claims += 1 + len(lock.waiting)
         if part and claims > size:
             yield part
-            part, claims = [], 1 + len(lock.waiting)
+            part = []
+            claims = 1 + len(lock.waiting)
         part.append((name, lock))
     if part:
         yield part

@@ -55,7 +55,8 @@ class LedTime:
     __slots__ = ("_lost_s", "_until")
 
     def __init__(self, now: float) -> None:
-        self._lost_s, self._until = 0.0, now
+        self._lost_s = 0.0
+        self._until = now
 
     def run_until(self, until: float, now: float) -> None:
         """Let the clock run from ``now`` to ``until``. If the previous ``until`` has passed, the time since then does

@@ -59,10 +59,14 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
     In a sharded cluster, ``visible`` says which slots' keys may be shown (see ``Shard.visible``); empty means all.
     """
     if view is not None:
-        clock_ms, visible = view.clock_ms, view.visible
+        clock_ms = view.clock_ms
+        visible = view.visible
     found: list[tuple[str, Row]] = []
-    size_bytes, last = 0, query.after
-    names, examined, delimiter = _names(query, last, rows, view), 0, query.delimiter
+    size_bytes = 0
+    last = query.after
+    names = _names(query, last, rows, view)
+    examined = 0
+    delimiter = query.delimiter
     sorted_max = rows.order.sorted_names + PAGE_SORTED_NAMES_MAX
     while (name := next(names, None)) is not None:
         examined += 1
@@ -83,7 +87,9 @@ def read_page(query: Query, rows: Rows, clock_ms: int, view: ReadView | None = N
             if len(found) == query.limit or (found and is_long):
                 return Page(found, found[-1][0] if delimiter else last, clock_ms)
             if folder is not None:
-                name, row, names = folder, FOLDER, _names(query, folder, rows, view)
+                name = folder
+                row = FOLDER
+                names = _names(query, folder, rows, view)
             found.append((name, row))
         last = name
     return Page(found, None, clock_ms)

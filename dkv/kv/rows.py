@@ -183,7 +183,8 @@ class Rows:
 
     def _count_hashes(self) -> None:
         self._digest += sum_of(self._added_hashes) - sum_of(self._removed_hashes)
-        self._added_hashes, self._removed_hashes = [], []
+        self._added_hashes = []
+        self._removed_hashes = []
 
     def settle(self) -> None:
         """Do the deferred work on digest and order. Called after each entry."""
@@ -296,7 +297,8 @@ class Rows:
         table.
         """
         if key < "\x01":
-            self._system[key], self._system_rows = record, None
+            self._system[key] = record
+            self._system_rows = None
         elif self._shared:
             self._overlay[key] = record
         else:
@@ -424,7 +426,8 @@ class Rows:
 
         None if more than ``EXPIRED_KEYS_MAX`` expired rows wait to be swept, since each would have to be examined.
         """
-        due, next_ms = self.expiries.due(clock_ms, EXPIRED_KEYS_MAX), self.expiries.next_ms()
+        due = self.expiries.due(clock_ms, EXPIRED_KEYS_MAX)
+        next_ms = self.expiries.next_ms()
         if not due and next_ms is not None and next_ms <= clock_ms + SLOT_MS:
             return None
         expired = [
@@ -486,14 +489,16 @@ class Rows:
         them again would make a node's startup 50 % slower. Raises ``commands.UNREADABLE`` for a malformed record of an
         expiring row.
         """
-        tables, fresh = self._tables, self.order.fresh
+        tables = self._tables
+        fresh = self.order.fresh
         before = len(fresh)
         for key, record in records.items():
             if key >= "\x01":
                 tables[hash(key) % TABLES][key] = record
                 fresh.append(key)
             else:
-                self._system[key], self._system_rows = record, None
+                self._system[key] = record
+                self._system_rows = None
             if (expires_ms := _expires_ms(record)) != 0:
                 self.expiries.add(key, expires_ms)
         self.count += len(fresh) - before
@@ -576,7 +581,10 @@ class Rows:
         tables: list[Table | dict[str, Record | None]] = [self._system, self._overlay]
         if not self._shared:
             tables += self._tables
-        self._tables, self._system, self._overlay, self.count = [{} for _ in range(TABLES)], {}, {}, 0
+        self._tables = [{} for _ in range(TABLES)]
+        self._system = {}
+        self._overlay = {}
+        self.count = 0
         self._system_rows = None
         for view in self.views:
             view.is_lost = True

@@ -158,7 +158,9 @@ class KeyValue:
             if self.shard is not None:
                 self.shard.pass_time(self.clock_ms, batch.time_ms)
             self.clock_ms = batch.time_ms
-        rows, clock_ms, shard = self._rows, self.clock_ms, self.shard
+        rows = self._rows
+        clock_ms = self.clock_ms
+        shard = self.shard
         self.revision = index if shard is None else index + shard.migration.ownership.revision_offset
         known = len(rows.history.keys)
         if shard is not None and shard.migration.moving:
@@ -186,7 +188,9 @@ class KeyValue:
         return results
 
     def _run(self, commands: list[Command]) -> list[Result]:
-        rows, revision, clock_ms = self._rows, self.revision, self.clock_ms
+        rows = self._rows
+        revision = self.revision
+        clock_ms = self.clock_ms
         created, replaced = self._set_results
         results = []
         for command in commands:
@@ -240,7 +244,8 @@ class KeyValue:
         op, key, value, cas, ttl_ms, sent_id = _fields(command)
         mark: int = NO_MARK
         if isinstance(sent_id, MarkedId):
-            mark, sent_id = sent_id.mark, sent_id.id
+            mark = sent_id.mark
+            sent_id = sent_id.id
             self._answered.note_mark(mark)
         command_id: Id = sent_id
         what = fingerprint_of(op, key, value, cas, ttl_ms)
@@ -329,12 +334,14 @@ class KeyValue:
         revision, found = (0, False) if row is None else (row.revision, True)
         if command.cas not in (ANY_REVISION, revision):
             return Result(_CAS_MISMATCH, revision, found)
-        value, result = command.value, self._set_results[found]
+        value = command.value
+        result = self._set_results[found]
         if command.op is Op.INCR:
             code, counter = counters.add(row, counters.increment_of(command))
             if code is not _OK:
                 return Result(code, revision, found, counter)
-            value, result = str(counter), Result(_OK, self.revision, found, counter)
+            value = str(counter)
+            result = Result(_OK, self.revision, found, counter)
         if self._rows.deletions:
             self._rows.remove_if_hidden(command.key)
         first_expires_ms = self.clock_ms + command.ttl_ms if command.ttl_ms else 0
@@ -476,7 +483,8 @@ class KeyValue:
         """
         if self._rows.deletions:
             return 0
-        row_ms, lock_ms = self._rows.expiries.next_ms(), self.locks.next_expiry_ms() if self.locks.count else None
+        row_ms = self._rows.expiries.next_ms()
+        lock_ms = self.locks.next_expiry_ms() if self.locks.count else None
         return row_ms if lock_ms is None or (row_ms is not None and row_ms < lock_ms) else lock_ms
 
     def digest(self) -> str:
@@ -526,7 +534,8 @@ class KeyValue:
         meta = blocks.Meta(blocks.format_at(self.feature_level), self.applied_index, self.clock_ms)
         end = blocks.End(rows.count, len(rows.system), len(self._answered), self.digest())
         waiting = deletions.described(rows.deletions)
-        records, groups = rows.share(blocks.BLOCK_ITEMS), self._answered.groups()
+        records = rows.share(blocks.BLOCK_ITEMS)
+        groups = self._answered.groups()
         locks = blocks.locks_blocks(self.locks)
         # A group without slots keeps a little history too: watches need the barrier of its last move.
         share = 1.0 if self.shard is None else max(1, sum(self.shard.migration.ownership.owned)) / SLOTS
@@ -555,7 +564,8 @@ class KeyValue:
         meta = blocks.decode(next(data, b""))
         if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
             raise BadBlocks(f"The state does not begin as format {blocks.FORMAT} does, but with {meta!r:.100}.")
-        machine.applied_index, machine.clock_ms = meta.index, meta.clock_ms
+        machine.applied_index = meta.index
+        machine.clock_ms = meta.clock_ms
         machine._begin_at(meta.index)
         rehash_offset = 0
         for item in data:

@@ -114,12 +114,14 @@ def failure(place: int, row: Row | None) -> Result:
 
 
 def _holds(compare: Compare, row: Row | None) -> bool:
-    relation, theirs = compare.relation, compare.operand
+    relation = compare.relation
+    theirs = compare.operand
     ours: Any
     if compare.target is CompareTarget.VALUE:
         if row is None:
             return relation is Relation.NOT_EQUAL
-        ours, theirs = _bytes(row.value), _bytes(theirs)
+        ours = _bytes(row.value)
+        theirs = _bytes(theirs)
     elif row is None:
         ours = 0
     else:

@@ -80,8 +80,13 @@ class Listener:
         self.inbound: dict[str, Inbound] = {}
         self.refused_connections = 0
         self._new_handshake = new_handshake
-        self._on_frame, self._on_inbound_up, self._on_inbound_lost = on_frame, on_inbound_up, on_inbound_lost
-        self._clock, self._options, self._tls, self._faults = clock, options, tls, faults
+        self._on_frame = on_frame
+        self._on_inbound_up = on_inbound_up
+        self._on_inbound_lost = on_inbound_lost
+        self._clock = clock
+        self._options = options
+        self._tls = tls
+        self._faults = faults
         self._server: asyncio.Server | None = None
         self._links: set[Inbound] = set()
         self._unproven: dict[Inbound, None] = {}
@@ -156,7 +161,8 @@ class Listener:
 
     def _log_refusal(self, link: Inbound) -> None:
         self.refused_connections += 1
-        now, why = self._clock.now(), link.ended
+        now = self._clock.now()
+        why = link.ended
         if link.refusal is Refusal.WRONG_CLUSTER:
             why = f"{why}: {link.wanted}"
         if now - self._logged_at >= REFUSALS_LOGGED_INTERVAL_S and self._reminders.is_due(

@@ -78,7 +78,8 @@ class FrameDecoder:
     def _cut(self, data: bytes) -> tuple[list[Frame], int]:
         """Return the complete frames in ``data``, and the offset at which the incomplete one begins."""
         frames: list[Frame] = []
-        offset, size = 0, len(data)
+        offset = 0
+        size = len(data)
         self._needed_bytes = _HEADER_BYTES
         while size - offset >= _HEADER_BYTES:
             header: tuple[int, int, int] = _HEADER.unpack_from(data, offset)

@@ -107,7 +107,9 @@ class _Side:
         """The identity of the other end; None until the handshake is complete."""
         self.certificate: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the other end's certificate, if the link uses TLS."""
-        self._cluster, self._me, self._nonce = cluster, me, nonce
+        self._cluster = cluster
+        self._me = me
+        self._nonce = nonce
         self._key = secret if secret is not None else _PUBLIC_KEY
         self._received = bytearray()
 
@@ -162,7 +164,8 @@ class Dialler(_Side):
         raise HandshakeRefused(Refusal.STRANGER)
 
     def _prove(self, payload: bytes) -> bytes:
-        answer, mac = payload[:-_MAC_BYTES], payload[-_MAC_BYTES:]
+        answer = payload[:-_MAC_BYTES]
+        mac = payload[-_MAC_BYTES:]
         identity = _names_in(answer, 1)[0]
         if not hmac.compare_digest(mac, self._mac(b"acceptor", self._hello, answer)):
             raise _refused(Refusal.WRONG_SECRET)

@@ -79,7 +79,9 @@ class Link(asyncio.Protocol):
         """Whether the other side closed or reset the connection, which hints that its process died."""
         self.closed: asyncio.Future[None] = loop.create_future()
         self.remote = "an unknown address"
-        self._owner, self._handshake, self._options = owner, handshake, options
+        self._owner = owner
+        self._handshake = handshake
+        self._options = options
         self._transport: asyncio.Transport
         self._write: Callable[[bytes], None]
         """Writes everything but data frames: the handshake, pings and acknowledgements."""
@@ -178,7 +180,8 @@ class Link(asyncio.Protocol):
         if self._deadline is not None:
             self._deadline.cancel()
         if self.ended is None:
-            self.reset, self.error = isinstance(error, _RESETS), error
+            self.reset = isinstance(error, _RESETS)
+            self.error = error
             self.ended = "closed" if error is None else str(error) or type(error).__name__
         self.closed.set_result(None)
         self._owner.link_lost(self)
@@ -276,7 +279,8 @@ class Outbound(Link):
 
     def _sample(self, rtt_s: float) -> None:
         self.round_trips_s.append(rtt_s)
-        weight, self.unmeasured_intervals = min(1.0, RTT_WEIGHT * max(1, self.unmeasured_intervals)), 0
+        weight = min(1.0, RTT_WEIGHT * max(1, self.unmeasured_intervals))
+        self.unmeasured_intervals = 0
         self.rtt_s = rtt_s if self.rtt_s is None else self.rtt_s + weight * (rtt_s - self.rtt_s)
 
 
@@ -287,14 +291,16 @@ class Inbound(Link):
         super().__init__(owner, handshake, options)
         self.received_bytes = 0
         self.received_frames = 0
-        self._on_frame, self._acceptor = on_frame, handshake
+        self._on_frame = on_frame
+        self._acceptor = handshake
         self._decoder = FrameDecoder()
         self._acked_bytes = 0
 
     @property
     def wanted(self) -> str:
         """A sentence for the log: why a node of another cluster dials this one, and how to make it stop."""
-        caller, cluster = self._acceptor.claimed, self._acceptor.claimed_cluster
+        caller = self._acceptor.claimed
+        cluster = self._acceptor.claimed_cluster
         return (
             f"{caller} of cluster {cluster} looks for a member of its own that once had this address; it stops when "
             "that one is removed there (DELETE /nodes/NAME)"

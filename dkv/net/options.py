@@ -75,7 +75,9 @@ class Backoff:
 
     def __init__(self, min_s: float, max_s: float, rng: random.Random) -> None:
         assert 0 < min_s <= max_s, f"back-off from {min_s} to {max_s} s"
-        self._min_s, self._max_s, self._rng = min_s, max_s, rng
+        self._min_s = min_s
+        self._max_s = max_s
+        self._rng = rng
         self._failures = 0
 
     def delay_s(self) -> float:

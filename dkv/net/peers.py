@@ -79,7 +79,8 @@ class Sender:
 
         ``on_stranger`` is called when the node at ``address`` says that it belongs to another cluster.
         """
-        self.node, self.address = node, address
+        self.node = node
+        self.address = address
         self.state = LinkState.DIALLING
         self.link: Outbound | None = None
         """The current connection, authenticated (``state`` is UP) or not yet; None between two connections."""
@@ -89,9 +90,15 @@ class Sender:
         """How many ping intervals have begun since a frame was sent, or a link to or from the peer came up."""
         self.last_error: str | None = None
         self._new_handshake = new_handshake
-        self._on_up, self._on_down, self._on_stranger = on_up, on_down, on_stranger
-        self._backoff, self._clock, self._options, self._tls = backoff, clock, options, tls
-        self._source, self._faults = source, faults
+        self._on_up = on_up
+        self._on_down = on_down
+        self._on_stranger = on_stranger
+        self._backoff = backoff
+        self._clock = clock
+        self._options = options
+        self._tls = tls
+        self._source = source
+        self._faults = faults
         self._wake = asyncio.Event()
         self._retired = self._dials_plain = False
 
@@ -145,7 +152,8 @@ class Sender:
 
     async def _connect(self) -> None:
         host, port = split_address(self.address)
-        tls, self._dials_plain = None if self._dials_plain else self._tls, False
+        tls = None if self._dials_plain else self._tls
+        self._dials_plain = False
         try:
             async with asyncio.timeout(self._options.connect_deadline_s):
                 if self._faults is not None:
@@ -173,7 +181,8 @@ class Sender:
         self.link = link
 
     def link_up(self, link: Outbound) -> None:
-        self.state, self.idle_intervals = LinkState.UP, 0
+        self.state = LinkState.UP
+        self.idle_intervals = 0
         self.connected_since = self._clock.now()
         self.last_error = None
         log.info("link to %s at %s is up", self.node, self.address)
@@ -192,7 +201,8 @@ class Sender:
         # displace each other's links in a tight loop.
         if self._clock.now() - self.connected_since >= self._options.backoff_max_s:
             self._backoff.reset()
-        self.state, self.connected_since = LinkState.WAITING, None
+        self.state = LinkState.WAITING
+        self.connected_since = None
         self._on_down(link.reset)
 
     def _log_error(self, error: str, level: int = logging.INFO) -> None:
@@ -264,17 +274,23 @@ class Peers:
     ) -> None:
         self.address = f"{bind_host}:{bind_port}"
         """The listener's ``host:port``. It has the real port once ``start`` has returned."""
-        self._me, self._cluster, self._secret = me, cluster, secret
+        self._me = me
+        self._cluster = cluster
+        self._secret = secret
         self.on_stranger: Callable[[NodeId], None] = lambda node: None
         """Called at each dial that finds a node of another cluster at that peer's address."""
         self.on_reached: Callable[[NodeId], None] = lambda node: None
         """A second callback for a link that has come up, called after each ``on_up``."""
         self.on_caller: Callable[[NodeId], None] = lambda node: None
         """Called when any node, member or not, has dialled this one and passed the handshake."""
-        self._on_up, self._on_down = on_up, on_down
-        self._clock, self._rng = clock, rng
-        self._bind_host, self._bind_port = bind_host, bind_port
-        self._source, self._faults = loopback_source(bind_host), faults
+        self._on_up = on_up
+        self._on_down = on_down
+        self._clock = clock
+        self._rng = rng
+        self._bind_host = bind_host
+        self._bind_port = bind_port
+        self._source = loopback_source(bind_host)
+        self._faults = faults
         self._tls = tls
         self._options = options if options is not None else Options()
         self._listener = Listener(
@@ -414,7 +430,8 @@ class Peers:
         self._upkeep = loop.call_later(self._options.ping_interval_s, self._ping_due)
 
     def _ping_due(self) -> None:
-        options, quiet = self._options, []
+        options = self._options
+        quiet = []
         for node, link in self._links().items():
             sender = self._senders[node]
             sender.idle_intervals += 1
@@ -461,7 +478,8 @@ class Peers:
             self.on_stranger(node)
 
     def _status_of(self, node: NodeId) -> PeerStatus:
-        sender, inbound = self._senders.get(node), self._listener.inbound.get(node)
+        sender = self._senders.get(node)
+        inbound = self._listener.inbound.get(node)
         link = sender.link if sender is not None else None
         return PeerStatus(
             state=sender.state if sender is not None else LinkState.UNDIALLED,

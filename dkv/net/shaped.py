@@ -45,7 +45,8 @@ class Shapers:
         self.name = name_in(peer)
         self.send = faults.shaper(self.name, Direction.SEND)
         self.receive = faults.shaper(self.name, Direction.RECEIVE)
-        self._faults, self._changed = faults, changed
+        self._faults = faults
+        self._changed = changed
         faults.watch(changed)
 
     def close(self) -> None:
@@ -176,7 +177,8 @@ class ShapedOutbound(_Shaped, Outbound):
         peer: str,
     ) -> None:
         super().__init__(owner, handshake, options, clock)
-        self._faults, self._expected = faults, peer
+        self._faults = faults
+        self._expected = peer
         self._ack_bytes = 0
         """How many bytes have arrived of an incomplete acknowledgement."""
 

@@ -93,7 +93,8 @@ async def prove(
 async def _open(
     tls: Certificates | None, *, dials: bool, **where: Any
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    loop, reader = asyncio.get_running_loop(), asyncio.StreamReader()
+    loop = asyncio.get_running_loop()
+    reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     raw, outer = await loop.create_connection(lambda: between_nodes(protocol, tls, dials=dials), **where)
     return reader, asyncio.StreamWriter(

@@ -36,7 +36,8 @@ class Renewal:
     """
 
     def __init__(self, files: Sequence[Path], load: Callable[[], None]) -> None:
-        self._files, self._load = files, load
+        self._files = files
+        self._load = load
         self._seen = self._loaded = self._contents()
         self.problem = ""
         try:
@@ -63,7 +64,8 @@ class Renewal:
                     self.problem = str(error)
                 return
             log.info("renewed from %s", ", ".join(map(str, self._files)))
-        self._loaded, self.problem = self._seen, ""
+        self._loaded = self._seen
+        self.problem = ""
 
     def _contents(self) -> list[bytes] | None:
         try:

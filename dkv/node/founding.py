@@ -65,7 +65,10 @@ class OlderClusterFinder:
     """Looks for a cluster that lists this node as a member, and that the node must join in place of its own."""
 
     def __init__(self, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
-        self._gossip, self._call, self._prove, self._clock = gossip, call, prove, clock
+        self._gossip = gossip
+        self._call = call
+        self._prove = prove
+        self._clock = clock
         self._reminders = Reminders()
         self._settled_until: dict[str, float] = {}
         self._proven: set[tuple[str, str, str]] = set()

@@ -42,7 +42,8 @@ async def apply_flags(config: Config, sharding: Sharding) -> None:
 
     Returns once the table satisfies the flags, whichever leader made the change.
     """
-    routing, reminders = sharding.routing, Reminders()
+    routing = sharding.routing
+    reminders = Reminders()
     while order_of(config.groups, config.replicas, routing.table) is not None:
         try:
             if routing.home.replica.can_serve_reads:

@@ -206,7 +206,8 @@ def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
 
 
 def _certificate_troubles(name: str, certificate: Certificate) -> Iterator[Trouble]:
-    left_s, whose = certificate.left_s, f"{name}'s certificate, or its authority's,"
+    left_s = certificate.left_s
+    whose = f"{name}'s certificate, or its authority's,"
     if left_s <= 0:
         yield Trouble("certificate_expired", f"{whose} expired {_span(-left_s)} ago: new connections fail")
     elif left_s < min(RENEWAL_S, certificate.lifetime_s * RENEWAL_SHARE):

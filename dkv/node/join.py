@@ -105,7 +105,8 @@ RETRY_S = 0.25
 POLLS_PER_RETRY = 10
 """How often a joiner looks, during that pause, whether gossip has found a cluster or its vote has arrived."""
 
-COMPLAIN_S, COMPLAIN_S_MAX = 5.0, 60.0
+COMPLAIN_S = 5.0
+COMPLAIN_S_MAX = 60.0
 """The first and the longest interval between the warnings that a node logs while it waits to join or found a cluster.
 The interval doubles each time.
 """
@@ -135,7 +136,8 @@ class _Warnings:
     """Logs what a start is waiting for, at growing intervals."""
 
     def __init__(self, clock: Clock) -> None:
-        self._clock, self._pause_s = clock, COMPLAIN_S
+        self._clock = clock
+        self._pause_s = COMPLAIN_S
         self._due = clock.now() + COMPLAIN_S
 
     def make(self, text: str) -> None:
@@ -150,8 +152,11 @@ class Joiner:
 
     def __init__(self, me: MemberInfo, targets: Sequence[Address], gossip: Gossip, call: Call, clock: Clock) -> None:
         """``targets``: gossip addresses of members, from ``--join``."""
-        self._me, self._targets, self._gossip = me, targets, gossip
-        self._call, self._clock = call, clock
+        self._me = me
+        self._targets = targets
+        self._gossip = gossip
+        self._call = call
+        self._clock = clock
         self.feature_level = features.FIRST
         """The cluster's feature level, valid once ``join`` has returned."""
 
@@ -183,7 +188,8 @@ class Joiner:
         return Identity(cluster=answer.cluster, name=self._me.name, identity=self._me.identity, founder=answer.founder)
 
     async def _ask_until_let_in(self, returns: bool) -> JoinAnswer:
-        refused, warnings = 0, _Warnings(self._clock)
+        refused = 0
+        warnings = _Warnings(self._clock)
         # The last member that refused, which is asked again if gossip shows no members. That happens to a node whose
         # name is taken, because it pauses its gossip agent.
         refuser: tuple[str, ...] = ()
@@ -194,7 +200,8 @@ class Joiner:
                 try:
                     return await self._ask(target)
                 except MembershipRefused as error:
-                    refused, refuser = refused + 1, (target,)
+                    refused = refused + 1
+                    refuser = (target,)
                     if refused >= REFUSED_MAX and not returns:
                         raise StartupError(f"{target} does not let this node in: {error.message}") from None
                     problem = error.message

@@ -29,7 +29,9 @@ class LargePages:
     """
 
     def __init__(self, state_bytes: Callable[[], int], background: Background, move: Callable[[], object]) -> None:
-        self._state_bytes, self._background, self._move = state_bytes, background, move
+        self._state_bytes = state_bytes
+        self._background = background
+        self._move = move
         self._due_bytes = STATE_BYTES_MIN
 
     def follow(self) -> None:

@@ -60,7 +60,8 @@ async def listen(config: Config, serve: Serve, raft_socket: socket.socket | None
 
     ``raft_socket``: the Raft socket, if it is already bound.
     """
-    path, endpoints = config.data_dir / "ports.json", config.endpoints
+    path = config.data_dir / "ports.json"
+    endpoints = config.endpoints
     before = load_ports(path)
     hosts = {
         service: await _with_retries(f"--{service} {each.listen}", partial(_bindable, each.listen.host))
@@ -117,7 +118,8 @@ async def _gossip_address(endpoint: Endpoint, bound: GossipAddress) -> GossipAdd
 
 async def _with_retries(what: str, look_up: Callable[[], Awaitable[str]]) -> str:
     loop = asyncio.get_running_loop()
-    give_up, has_warned = loop.time() + NAME_TIMEOUT_S, False
+    give_up = loop.time() + NAME_TIMEOUT_S
+    has_warned = False
     while True:
         try:
             return await look_up()

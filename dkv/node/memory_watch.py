@@ -33,16 +33,21 @@ class MemoryWatch:
         clock: Clock,
         own_bytes: int,
     ) -> None:
-        self._quota, self._used_bytes, self._clock = quota, used_bytes, clock
-        self._directory, self._gossip = directory, gossip
+        self._quota = quota
+        self._used_bytes = used_bytes
+        self._clock = clock
+        self._directory = directory
+        self._gossip = gossip
         self._own = self._limit = Limit(own_bytes, directory.me.name)
         self._due = float("-inf")
         quota.follow(0, self._own)
 
     def follow(self) -> None:
         if (now := self._clock.now()) >= self._due:
-            self._limit, self._due = self._smallest_limit(), now + LIMITS_PERIOD_S
-        quota, was_full = self._quota, self._quota.is_full
+            self._limit = self._smallest_limit()
+            self._due = now + LIMITS_PERIOD_S
+        quota = self._quota
+        was_full = self._quota.is_full
         quota.follow(self._used_bytes(), self._limit)
         if quota.is_full != was_full:
             news = "is full, so sets are refused" if quota.is_full else "has room again"

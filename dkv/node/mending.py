@@ -75,9 +75,12 @@ class Mending:
     """
 
     def __init__(self, what: str, former: Former, hints: Sequence[MemberInfo], call: Call, clock: Clock) -> None:
-        self.what, self.former = what, former
+        self.what = what
+        self.former = former
         self.waiting_for = "it is asking the other members"
-        self._hints, self._call, self._clock = hints, call, clock
+        self._hints = hints
+        self._call = call
+        self._clock = clock
         self._reminders = Reminders()
 
     async def wait_permit(self, gossip: Gossip) -> Permit | Step:

@@ -121,7 +121,9 @@ class Node:
         ``before``: this process's previous ``Node``, which passes on the damage that it found and its lock on the data
         directory.
         """
-        self._config, self._manager, self._raft_socket = config, manager, raft
+        self._config = config
+        self._manager = manager
+        self._raft_socket = raft
         self.damage: Damaged | None = None if before is None else before.damage
         self.lock: DirectoryLock | None = None if before is None else before.lock
         self._files: Files
@@ -256,7 +258,8 @@ class Node:
             announcements.fault_port(self._faults_at)
 
     async def _start_and_serve(self, storage: Storage) -> None:
-        config, stored = self._config, storage.identity
+        config = self._config
+        stored = storage.identity
         identity = None if stored is None else identities.decode(stored, config.id, config.data_dir)
         if identity is None:
             config = self._config = dataclasses.replace(config, join=self._rejoining().targets(map(str, config.join)))
@@ -398,7 +401,8 @@ class Node:
         components.sharding.when_sharded(lambda: self._store.open(components.sharding.store))
 
     def _announce(self, components: Components, gossip_agent: GossipAgent) -> None:
-        me, leader = components.directory.me, self._operations.leader()
+        me = components.directory.me
+        leader = self._operations.leader()
         leader_name = None if leader is None else leader.id
         announcements.ready(me, components.cluster, gossip_agent, leader_name, self._faults_at)
         log.info("ready", extra={"leader": leader_name, "config": self._config.effective()})
@@ -475,7 +479,8 @@ class Node:
         assert self._faults is not None, "a cut link is awaited without fault injection"
         if not self._faults.links.has_cuts:  # Finding the node costs as much as forwarding a request.
             return
-        components, gossip_agent = self._components, self._gossip_agent
+        components = self._components
+        gossip_agent = self._gossip_agent
         known = components.directory.members() if components is not None else load_hints(self._hints)
         known = [
             *known,
@@ -520,7 +525,9 @@ class Node:
         self._start_anew(f"this node is damaged: {error.what}")
 
     async def _mend(self, found: Damaged) -> None:
-        config, files, hints = self._config, self._files, load_hints(self._hints)
+        config = self._config
+        files = self._files
+        hints = load_hints(self._hints)
         former = former_self(config.id, config.data_dir, files)._replace(damaged_group=found.group)
         mending = Mending(found.what, former, hints, self._calls.call, self._clock)
         log.error("this node is damaged: %s. It joins anew once the other members can do without it", found.what)
@@ -552,7 +559,8 @@ class Node:
         def on_signal(name: str) -> None:
             if self._stopped.done() and name == "SIGINT" and (self._is_signalled or not self._starts_anew):
                 os._exit(NodeExit.INTERRUPTED)  # A SIGINT during a stop exits at once.
-            is_first, self._is_signalled = not (self._is_signalled or self._stopped.done()), True
+            is_first = not (self._is_signalled or self._stopped.done())
+            self._is_signalled = True
             if is_first and self._config.shutdown_delay and self._components is not None:
                 self._spawn(self._stop_after_delay(self._components, name))
             else:

@@ -91,13 +91,15 @@ def allow_open_files() -> None:
 async def _node(config: Config, raft: socket.socket | None, manager: ServiceManager) -> None:
     # Importing aiohttp creates a TLS context with all of the system's certificates, which takes an eighth of a start. A
     # node does not need them, as it trusts only the authorities of --tls-ca.
-    authorities, os.environ["SSL_CERT_FILE"] = os.environ.get("SSL_CERT_FILE", os.devnull), os.devnull
+    authorities = os.environ.get("SSL_CERT_FILE", os.devnull)
+    os.environ["SSL_CERT_FILE"] = os.devnull
     from dkv.node.node import Node
 
     os.environ["SSL_CERT_FILE"] = authorities
     gc.freeze()
     gc.enable()
-    loop, node = asyncio.get_running_loop(), Node(config, manager, raft)
+    loop = asyncio.get_running_loop()
+    node = Node(config, manager, raft)
     following = loop.create_task(manager.follow(lambda: node.describe()))
     try:
         with reload_signals.handled_by(lambda name: loop.call_soon_threadsafe(lambda: node.reload(name))):

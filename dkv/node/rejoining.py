@@ -58,7 +58,8 @@ class Rejoining:
 
         Returns its id, or None once this node is no longer alone in its own.
         """
-        me, membership = components.directory.me, components.membership
+        me = components.directory.me
+        membership = components.membership
         older = await finder.watch(lambda: Ours(me, components.cluster, membership.is_alone, new))
         if older is None:
             return None

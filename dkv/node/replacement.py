@@ -77,7 +77,11 @@ class SuccessorDetector:
     """Finds out whether another cluster has replaced this node's."""
 
     def __init__(self, components: Components, gossip: Gossip, call: Call, prove: Prove, clock: Clock) -> None:
-        self._components, self._gossip, self._call, self._prove, self._clock = components, gossip, call, prove, clock
+        self._components = components
+        self._gossip = gossip
+        self._call = call
+        self._prove = prove
+        self._clock = clock
         self._successor = ""
         self._is_found = asyncio.Event()
         self._reminders = Reminders()
@@ -118,7 +122,8 @@ class SuccessorDetector:
         self._is_found.set()
 
     def _unlinked_members(self) -> list[MemberInfo]:
-        directory, peers = self._components.directory, self._components.peers
+        directory = self._components.directory
+        peers = self._components.peers
         others = [member for member in directory.members() if member.identity != directory.me.identity]
         return [member for member in others if not peers.is_up(member.identity)]
 
@@ -158,7 +163,9 @@ class ReplacementNotifier:
     """Tells the members that a recovery left behind to stop, whenever one listens at its old address again."""
 
     def __init__(self, components: Components, prove: Prove, clock: Clock) -> None:
-        self._components, self._prove, self._clock = components, prove, clock
+        self._components = components
+        self._prove = prove
+        self._clock = clock
         me = components.directory.me
         self._me = msgspec.structs.replace(me, identity=me.name + _REPLACED_BY + own_part(components.cluster))
         self._reminders = Reminders()
@@ -175,7 +182,8 @@ class ReplacementNotifier:
             await asyncio.sleep(pause_s if self._components.wall_ms() < lost.since_ms + EAGER_MS else LATE_S)
 
     def _is_ours(self, raft: str) -> bool:
-        members, peers = self._components.directory.members(), self._components.peers
+        members = self._components.directory.members()
+        peers = self._components.peers
         return raft == self._me.raft or any(each.raft == raft and peers.is_up(each.identity) for each in members)
 
     async def _tell(self, lost: Lost) -> float:

@@ -39,8 +39,12 @@ class Scrubber:
         host: Host,
         options: IntegrityOptions,
     ) -> None:
-        self._storage, self._cluster = storage, cluster
-        self._routing, self._local, self._host, self._options = routing, routing.local, host, options
+        self._storage = storage
+        self._cluster = cluster
+        self._routing = routing
+        self._local = routing.local
+        self._host = host
+        self._options = options
         self.scrubs = 0
         """The number of completed passes over all files."""
 

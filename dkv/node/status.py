@@ -100,7 +100,10 @@ class NodeOperations:
 
     def __init__(self, config: Config, version: str, clock: Clock, stop: Callable[[str], None]) -> None:
         """``stop(reason)`` begins an orderly stop of the node."""
-        self._config, self._version, self._clock, self._stop = config, version, clock, stop
+        self._config = config
+        self._version = version
+        self._clock = clock
+        self._stop = stop
         self._started = clock.now()
         self._gossip_agent: GossipAgent | None = None
         self._components: Components | None = None
@@ -190,7 +193,8 @@ class NodeOperations:
             about["gossip"] = {"address": self._gossip_agent.address, **asdict(self._gossip_agent.figures())}
         if self._components is None:
             return about | self._unassembled()
-        components, status = self._components, self._components.replica.status()
+        components = self._components
+        status = self._components.replica.status()
         leader = components.directory.hint(status.leader)
         history = components.replica.machine.history
         return {
@@ -255,7 +259,8 @@ class NodeOperations:
         self, components: Components, status: ReplicaStatus, groups: Sequence[GroupFigures] = ()
     ) -> list[Trouble]:
         files, files_max = open_files()
-        room, queue = components.host.space.room(), components.host.metrics.queue
+        room = components.host.space.room()
+        queue = components.host.metrics.queue
         replicas = [local.replica.status() for local in components.sharding.groups()] if groups[1:] else [status]
         return troubles(
             Condition(
@@ -284,7 +289,8 @@ class NodeOperations:
         links = components.peers.status()
         shown: dict[str, dict[str, Any]] = {}
         for node in sorted({*links, *status.peers}):
-            link, progress = links.get(node), status.peers.get(node)
+            link = links.get(node)
+            progress = status.peers.get(node)
             shown[node] = {
                 "name": name_in(node),
                 "match_index": None if progress is None else progress.match_index,
@@ -380,11 +386,14 @@ class NodeOperations:
         gossip = None if self._gossip_agent is None else self._gossip_agent.figures()
         if self._components is None:
             return Figures(gossip=gossip, troubles={} if self._mending is None else {"damaged": True})
-        components, status = self._components, self._components.replica.status()
+        components = self._components
+        status = self._components.replica.status()
         groups = _groups(components)
         found = {trouble.code for trouble in self._troubles(components, status, groups)}
-        memory, certificates = _memory(components), components.certificates
-        shards, slowness = overview.shards(components.sharding.routing), components.slow_leader.slowness
+        memory = _memory(components)
+        certificates = components.certificates
+        shards = overview.shards(components.sharding.routing)
+        slowness = components.slow_leader.slowness
         return Figures(
             has_leader=status.leader is not None,
             is_leader=status.leader == status.me,
@@ -480,7 +489,8 @@ def _holdings(components: Components) -> dict[str, Any]:
 
 def _resources(components: Components) -> dict[str, Any]:
     """Return the part of ``/status`` about memory, disk space and the certificate's expiry."""
-    disk, tls = components.disk, components.certificates
+    disk = components.disk
+    tls = components.certificates
     return {
         "memory": {
             **_memory(components)._asdict(),
@@ -494,8 +504,10 @@ def _resources(components: Components) -> dict[str, Any]:
 
 def _speed(components: Components) -> dict[str, Any]:
     """Return the part of ``/status`` about this node's disk, network and CPU delays, which reveal a slow leader."""
-    slow_leader, replica = components.slow_leader, components.replica
-    delays, slowness = slow_leader.delays(), slow_leader.slowness
+    slow_leader = components.slow_leader
+    replica = components.replica
+    delays = slow_leader.delays()
+    slowness = slow_leader.slowness
     trip_s = majority_trip_s(replica.me, replica.voters, delays.round_trips_s)
     return {
         "slow": None if slowness is None else slowness.cause,

@@ -99,7 +99,8 @@ class ServiceManager:
     async def follow(self, describe: Callable[[], str]) -> None:
         """Feed the watchdog, and report each change of ``describe()``, until cancelled."""
         interval_s = min(STATUS_INTERVAL_S, (self._watchdog_s or float("inf")) / FEEDS_PER_TIMEOUT)
-        told, fed_at = "", float("-inf")
+        told = ""
+        fed_at = float("-inf")
         while self._socket is not None:
             if not self._is_stopping and (status := describe()) != told:
                 told = status

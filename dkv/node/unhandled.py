@@ -22,7 +22,8 @@ def handle_unhandled(
     context: dict[str, Any],
 ) -> None:
     """Handle an error of a callback, of a task that nobody awaits, or from ``end_connection``."""
-    error, transport = context.get("exception"), context.get("transport")
+    error = context.get("exception")
+    transport = context.get("transport")
     if error is not None and is_broken_invariant(error):
         on_fatal(error)
     elif isinstance(error, ConnectionError) or context.get("message") == "Fatal error on SSL protocol":

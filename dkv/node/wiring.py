@@ -102,7 +102,8 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             record_not_alone=record_not_alone if identity.alone else None,
             value_bytes_max=self.config.value_bytes_max or 0,
         )
-        peers.on_stranger, peers.on_reached = membership.on_foreign_peer, membership.on_link_up
+        peers.on_stranger = membership.on_foreign_peer
+        peers.on_reached = membership.on_link_up
         succession = Succession(host, replica, directory, self.call, clock=self.clock)
         pilot = AutopilotRunner(
             membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms
@@ -137,7 +138,8 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
     def _integrity(
         self, storage: Storage, identity: Identity, host: Host, sharding: Sharding
     ) -> tuple[Scrubber, Comparer]:
-        options, routing = self.config.integrity, sharding.routing
+        options = self.config.integrity
+        routing = sharding.routing
         return (
             Scrubber(storage, identity.cluster, routing, host, options),
             Comparer(routing, options.compare_interval_s),
@@ -164,7 +166,8 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         membership: Membership,
         home: tuple[Replica[KeyValue], GroupStore],
     ) -> Sharding:
-        quota, options = home[1].quota, self.config.raft_options
+        quota = home[1].quota
+        options = self.config.raft_options
 
         async def recover(group: GroupId, table: Table) -> tuple[Replica[KeyValue], GroupStore]:
             await host.between_turns()

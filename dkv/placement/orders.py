@@ -70,7 +70,8 @@ def shift_of(table: Table, picture: ClusterReport, order: MoveOrder) -> Shift:
 
     Raises ``BadRequest`` for an unknown node, and ``MembershipRefused`` if the move is not possible now.
     """
-    group, placement = order.group, table.groups[order.group]
+    group = order.group
+    placement = table.groups[order.group]
     name = order.leader or order.target
     target = _member(picture, name)
     source = placement.leader if order.leader else _member(picture, order.source)

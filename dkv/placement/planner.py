@@ -73,14 +73,17 @@ def _observe(table: Table, picture: ClusterReport) -> Table:
     ended = {group for group, report in picture.groups.items() if report.epoch >= move.epoch}
     if ended.isdisjoint((move.source, move.target)):
         return table
-    slots, epochs = list(table.slots), list(table.epochs)
+    slots = list(table.slots)
+    epochs = list(table.epochs)
     for slot in move.slots:
-        slots[slot], epochs[slot] = move.target, move.epoch
+        slots[slot] = move.target
+        epochs[slot] = move.epoch
     return replace(table, slots=tuple(slots), epochs=tuple(epochs), move=None if move.source in ended else move)
 
 
 def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
-    placement, report = table.groups[group], picture.groups.get(group)
+    placement = table.groups[group]
+    report = picture.groups.get(group)
     if report is None:
         return placement if placement.leader in picture.late else replace(placement, leader=None)
     placement = replace(placement, leader=report.leader)

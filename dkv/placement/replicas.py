@@ -40,7 +40,8 @@ def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
 
 def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
     """Return the next shift that the group needs to have the right number of living replicas, if any."""
-    replicas, wanted = table.groups[group].replicas, table.settings.replicas
+    replicas = table.groups[group].replicas
+    wanted = table.settings.replicas
     for node in replicas:
         if picture.must_go(node) or node in picture.failed:
             others = [each for each in replicas if each != node]
@@ -67,7 +68,8 @@ def spread(table: Table, picture: ClusterReport) -> Shift | None:
         replicas = table.groups[group].replicas
         for node in replicas:
             others = [each for each in replicas if each != node]
-            same_zone, best = _same_zone_count(picture, node, others), _best_new_node(table, picture, others, replicas)
+            same_zone = _same_zone_count(picture, node, others)
+            best = _best_new_node(table, picture, others, replicas)
             if best is not None and _same_zone_count(picture, best, others) < same_zone:
                 return Shift(group, node, best, f"the group has several replicas in zone {picture.zone(node)}")
             equals = [
@@ -100,11 +102,14 @@ def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence
     This is needed where leadership transfers alone cannot even out the leaderships. The replica comes from a node with
     more replicas, so their counts stay even.
     """
-    led, held = _led_counts(table, picture), _replica_counts(table, picture)
+    led = _led_counts(table, picture)
+    held = _replica_counts(table, picture)
     if not picture.is_level or handover(table, picture):
         return None
     for shift in shifts:
-        leader, source, target = picture.groups[shift.group].leader, shift.source or "", shift.target or ""
+        leader = picture.groups[shift.group].leader
+        source = shift.source or ""
+        target = shift.target or ""
         if led[leader] >= led[target] + 2 and held[source] > held[target] and target not in picture.slow:
             return shift._replace(reason="that node leads too few groups")
     return None

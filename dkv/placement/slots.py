@@ -50,7 +50,8 @@ def even(table: Table, picture: ClusterReport) -> Move | None:
     share, extra = divmod(SLOTS, len(groups))
     surplus = {group: table.slots.count(group) - share - (place < extra) for place, group in enumerate(groups)}
     surplus |= {group: table.slots.count(group) for group in sorted(table.groups) if group not in surplus}
-    source, target = max(surplus, key=surplus.__getitem__), min(surplus, key=surplus.__getitem__)
+    source = max(surplus, key=surplus.__getitem__)
+    target = min(surplus, key=surplus.__getitem__)
     if not surplus[source]:
         return None
     # Move the least loaded slots first. Those that arrived most recently come last, because moving them would undo a
@@ -66,27 +67,32 @@ def cool(table: Table, picture: ClusterReport) -> Move | None:
 
     ``even`` later moves cold slots the other way, to restore equal numbers.
     """
-    load, leaders = picture.load, {group: picture.groups[group].leader for group in table.sharing(picture.size)}
+    load = picture.load
+    leaders = {group: picture.groups[group].leader for group in table.sharing(picture.size)}
     if sum(load) < HOT_RATE_MIN or not leaders.keys() >= set(table.slots):
         return None
     led = dict.fromkeys(leaders.values(), 0.0)
     for rate, group in zip(load, table.slots, strict=True):
         led[leaders[group]] += rate
     rates = {group: led[leader] for group, leader in leaders.items()}
-    mean, target = sum(load) / len(led), min(rates, key=rates.__getitem__)
+    mean = sum(load) / len(led)
+    target = min(rates, key=rates.__getitem__)
     coldest = sorted(load[slot] for slot in table.slots_of(target))[:HOT_SLOTS_MAX]
     least = WARM_EXCESS * sum(load) / SLOTS + CHANCE_RATE
     for source in sorted(rates, key=rates.__getitem__, reverse=True):
         if rates[source] < HOT_EXCESS * mean:
             break
         chosen: list[int] = []
-        gap, moved, gain = rates[source] - rates[target], 0.0, 0.0
+        gap = rates[source] - rates[target]
+        moved = 0.0
+        gain = 0.0
         for slot in sorted(table.slots_of(source), key=load.__getitem__, reverse=True):
             more = load[slot] - coldest[len(chosen)] if len(chosen) < len(coldest) and load[slot] >= least else 0
             after = min(moved + more, gap - moved - more)  # Beyond half the gap the target becomes the busier one.
             if after > gain and (after == moved + more or after >= HOT_GAIN_MIN * rates[source]):
                 chosen.append(slot)
-                moved, gain = moved + more, after
+                moved = moved + more
+                gain = after
         if gain >= HOT_GAIN_MIN * rates[source]:
             reason = f"the leader of group {source} has {rates[source] / mean:.1f} times the mean load"
             return move_of(table, picture, chosen, target, reason)

@@ -60,7 +60,8 @@ class Grant:
     __slots__ = ("is_admin", "name", "readable", "writable")
 
     def __init__(self, name: str, rights: Rights) -> None:
-        self.name, self.is_admin = name, rights.admin
+        self.name = name
+        self.is_admin = rights.admin
         self.writable = ("",) if rights.admin else rights.write
         self.readable = (*self.writable, *rights.read)
 

@@ -132,7 +132,10 @@ class Reader:
 
     def body(self, progress: Callable[[int, int], None]) -> Iterator[bytes]:
         """Yield the body in chunks. They are verified only once the iterator has ended without an error."""
-        read, digest, done, total = self._read, self._digest, self.body_at, self.size_bytes
+        read = self._read
+        digest = self._digest
+        done = self.body_at
+        total = self.size_bytes
         while done < self._digest_at and (chunk := read(min(CHUNK_BYTES, self._digest_at - done))):
             digest.update(chunk)
             done += len(chunk)
@@ -154,7 +157,8 @@ class Reader:
 
 
 def _read_head(read: Callable[[int], bytes]) -> tuple[int, Manifest, bytes]:
-    prologue, crc = read(_PROLOGUE.size), read(_CRC.size)
+    prologue = read(_PROLOGUE.size)
+    crc = read(_CRC.size)
     if not prologue:
         raise BadBackup("it is empty")
     if not MAGIC.startswith(prologue[: len(MAGIC)]):

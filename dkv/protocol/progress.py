@@ -39,7 +39,8 @@ class Progress:
 
     def took_effect(self, effect: str) -> None:
         """Note that a step has taken effect, or may have. ``effect`` tells the caller so, and what to do."""
-        self.is_submitted, self._effect = True, effect
+        self.is_submitted = True
+        self._effect = effect
 
     def outcome_of(self, error: DkvError) -> Outcome:
         if not self.is_submitted:
@@ -62,7 +63,8 @@ class Progress:
             retry_after_s=error.retry_after_s,
             retryable=error.retryable,
         )
-        judged.floor, judged.details = error.floor, dict(error.details)
+        judged.floor = error.floor
+        judged.details = dict(error.details)
         if "replies" in error.details:
             judged.details["replies"] = [self._judge_command(each) for each in error.details["replies"]]
         return judged

@@ -69,7 +69,8 @@ class CatchUp:
 
     def chunk_bytes(self, node: NodeId, offset: int, log_bytes: int, now: float) -> int:
         """Return how much to send to a peer that pulls at ``offset``."""
-        options, peer = self._options, self._peers.get(node)
+        options = self._options
+        peer = self._peers.get(node)
         if peer is None or offset != peer.offset + peer.chunk_bytes or now <= peer.advanced_at:
             return options.snapshot_chunk_bytes
         took_s = now - peer.advanced_at
@@ -83,7 +84,8 @@ class CatchUp:
         the least size does. On a long link a larger chunk takes hardly more time than the quickest; on a narrow one it
         does.
         """
-        least_bytes, heartbeat_s = self._options.snapshot_chunk_bytes, self._options.heartbeat_s
+        least_bytes = self._options.snapshot_chunk_bytes
+        heartbeat_s = self._options.heartbeat_s
         beyond_s = max(took_s - peer.quickest_s, heartbeat_s / GROWTH_FACTOR)
         bytes_per_s = max(peer.chunk_bytes / took_s, (peer.chunk_bytes - least_bytes) / beyond_s)
         return int(min(least_bytes * took_s / ROUND_TRIP_S, least_bytes + bytes_per_s * heartbeat_s))
@@ -91,7 +93,8 @@ class CatchUp:
     def sent(self, node: NodeId, chunk: SnapshotChunk, log_bytes: int, now: float) -> None:
         peer = _Peer(chunk.index, now, log_bytes, chunk.offset, len(chunk.data), chunk.size_bytes, NEVER)
         if chunk.offset and (before := self._peers.get(node)) is not None:
-            peer.log_bytes, peer.quickest_s = before.log_bytes, min(before.quickest_s, now - before.advanced_at)
+            peer.log_bytes = before.log_bytes
+            peer.quickest_s = min(before.quickest_s, now - before.advanced_at)
         self._peers[node] = peer
 
     def observe(self, progress: Mapping[NodeId, PeerProgress], commit_index: int, now: float) -> None:
@@ -99,6 +102,7 @@ class CatchUp:
         for node, peer in list(self._peers.items()):
             match_index = progress[node].match_index if node in progress else 0
             if match_index > peer.index:
-                peer.index, peer.advanced_at = match_index, now
+                peer.index = match_index
+                peer.advanced_at = now
             if match_index >= commit_index or now - peer.advanced_at > self._options.snapshot_idle_s:
                 del self._peers[node]

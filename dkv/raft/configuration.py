@@ -40,7 +40,8 @@ def encode_change(op: ChangeOp, node: NodeId) -> bytes:
 
 def decode_change(command: bytes) -> tuple[ChangeOp, NodeId]:
     """Return the operation and node of a command made by ``encode_change``. Raises ``ValueError`` for any other."""
-    text, node = command[_OP_AT], command[_NODE_AT].decode("ascii", "replace")
+    text = command[_OP_AT]
+    node = command[_NODE_AT].decode("ascii", "replace")
     for op in OPS:
         if text == op.encode("ascii") and NODE_ID.fullmatch(node) and command == encode_change(op, node):
             return op, node

@@ -248,7 +248,8 @@ class Damaged(StartupError):
             "start it with --on-damage mend, or move its whole data directory away and start it with --join: it comes "
             "back under a new identity and fetches everything from them"
         )
-        self.what, self.group = what, group
+        self.what = what
+        self.group = group
 
 
 class CheckpointCorrupt(Exception):

@@ -26,7 +26,8 @@ if TYPE_CHECKING:
     import random
 
 
-QUICK_DIVISOR, QUICK_TRIES = 4, 3
+QUICK_DIVISOR = 4
+QUICK_TRIES = 3
 """After the leader's process has closed its links, the election timeout is divided by ``QUICK_DIVISOR`` for
 ``QUICK_TRIES`` tries. All followers then become candidates at about the same time, and the vote may be split. A quarter
 of the timeout is still many round trips of any network that dkv is made for.
@@ -72,7 +73,8 @@ class Elections:
         """Note a message from the current term's leader: cancel the pre-vote and restart the timer."""
         self.leader_heard_at = now
         self.pre_vote_term = None
-        self._quick_tries, self._may_give_way = 0, False
+        self._quick_tries = 0
+        self._may_give_way = False
         self.rearm(now)
 
     def voted(self, now: float) -> None:
@@ -83,7 +85,8 @@ class Elections:
     def lost_leader(self, now: float) -> None:
         """Note that the leader's process closed its connection: end the stickiness and cut the timer short."""
         self.leader_heard_at = float("-inf")
-        self._quick_tries, self._may_give_way = QUICK_TRIES, True
+        self._quick_tries = QUICK_TRIES
+        self._may_give_way = True
         self.deadline = min(self.deadline, now + self._options.leader_lost_jitter_s * self._rng.random())
 
     def give_way(self, now: float) -> None:
@@ -92,7 +95,8 @@ class Elections:
         This is done only once, because the rival may be one that hears no answers.
         """
         if self._may_give_way:
-            self._may_give_way, self.pre_vote_term = False, None
+            self._may_give_way = False
+            self.pre_vote_term = None
             self.deadline = now + self._options.election_timeout_min_s / QUICK_DIVISOR
 
     def hears_leader(self, now: float) -> bool:
@@ -143,8 +147,15 @@ class Candidate:
         is_connected: Callable[[], bool],
         send: Callable[[NodeId, Message], None],
     ) -> None:
-        self._me, self._log, self._library, self._learners, self._guard = me, log, library, learners, guard
-        self._clock, self._options, self._is_connected, self._send = clock, options, is_connected, send
+        self._me = me
+        self._log = log
+        self._library = library
+        self._learners = learners
+        self._guard = guard
+        self._clock = clock
+        self._options = options
+        self._is_connected = is_connected
+        self._send = send
         self.has_heard = False
         """Set for every message, and cleared by ``step``. A flag costs less than reading the clock."""
         self._heard_at = clock.now()
@@ -183,13 +194,16 @@ class Candidate:
     def _check_hearing(self, now: float) -> None:
         # Of one or two voters, no majority can do without the leader.
         if self.has_heard or not self._library.is_leader or len(self._log.voters) < 3:
-            self.has_heard, self._heard_at, self.is_deaf = False, now, False
+            self.has_heard = False
+            self._heard_at = now
+            self.is_deaf = False
         elif not self.is_deaf and now - self._heard_at > DEAF_SHARE * self._options.check_quorum_s:
             self.is_deaf = True
             self._send_pre_votes()
 
     def _send_pre_votes(self) -> None:
-        term, last = self._library.term, self._log.last_position
+        term = self._library.term
+        last = self._log.last_position
         for voter in self._log.voters:
             if voter != self._me:
                 self._send(voter, PreVote(term, term + 1, last.index, last.term))
@@ -207,7 +221,8 @@ class Candidate:
         """
         if sender == self._library.leader and request.term == self._library.term and self.refuses_votes:
             self.elections.lost_leader(self._clock.now())
-        theirs, ours = LogPosition(request.last_term, request.last_index), self._log.last_position
+        theirs = LogPosition(request.last_term, request.last_index)
+        ours = self._log.last_position
         granted = request.next_term > self._library.term and theirs >= ours and not self.refuses_votes
         is_ahead = self.elections.pre_vote_term is None or theirs > ours or sender < self._me
         if granted and is_ahead and sender != self._library.leader:

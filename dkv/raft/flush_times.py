@@ -17,7 +17,8 @@ from dkv.runtime.clock import NEVER
 SAMPLES: Final = 5
 """The typical duration is the median of this many commits, so two outliers in a row change nothing."""
 
-COMMIT_S_MAX, SLOW_FOR_S = 0.1, 5.0
+COMMIT_S_MAX = 0.1
+SLOW_FOR_S = 5.0
 """After one commit that took longer than ``COMMIT_S_MAX``, the disk counts as slow for ``SLOW_FOR_S``."""
 
 TYPICAL_S_MAX: Final = 0.008
@@ -59,10 +60,12 @@ class FlushTimes:
                 self._check_at = NEVER
         self._disk_times_s[self._next] = min(duration_s, self._uncontended_s)
         replaced_s, self._durations_s[self._next] = self._durations_s[self._next], duration_s
-        self._next, self._recorded_at = (self._next + 1) % SAMPLES, now
+        self._next = (self._next + 1) % SAMPLES
+        self._recorded_at = now
         self._above_limit += int(duration_s > TYPICAL_S_MAX) - int(replaced_s > TYPICAL_S_MAX)
         if duration_s > COMMIT_S_MAX:
-            self._outlier_s, self._outlier_until = duration_s, now + SLOW_FOR_S
+            self._outlier_s = duration_s
+            self._outlier_until = now + SLOW_FOR_S
 
     def is_slow(self, now: float) -> bool:
         """Whether the disk counts as slow, so that the next commit should run in a thread."""

@@ -52,8 +52,13 @@ class Follower(Generic[M]):
         apply_s: float,
         send: Callable[[NodeId, Message], None],
     ) -> None:
-        self._log, self._library, self._guard, self._candidacy = log, library, guard, candidacy
-        self._state, self._clock, self._send = state, clock, send
+        self._log = log
+        self._library = library
+        self._guard = guard
+        self._candidacy = candidacy
+        self._state = state
+        self._clock = clock
+        self._send = send
         self._answering: Judged | None = None
         self.heard_at = float("-inf")
         self.first_commit_index = -1
@@ -110,7 +115,8 @@ class Follower(Generic[M]):
 
     def _unapplied_bytes(self) -> int:
         """Return the size of the committed entries that are not applied, counted only up to the limit."""
-        size_bytes, index = 0, self._library.applied_index
+        size_bytes = 0
+        index = self._library.applied_index
         while index < self._library.commit_index and size_bytes <= APPLIED_FIRST_BYTES_MAX:
             index += 1
             size_bytes += len(self._log.entry(index).command)
@@ -136,7 +142,8 @@ class Follower(Generic[M]):
         """If the message says only that the known leader is still there, and no client reads here, note it and return
         True. Otherwise change nothing.
         """
-        library, last = self._library, self._log.last_position
+        library = self._library
+        last = self._log.last_position
         is_idle = (
             message.quiet
             and not (message.entries or message.acknowledged_index or self.was_read)
@@ -173,7 +180,8 @@ class Follower(Generic[M]):
             self.on_append(sender, AppendEntries(notice.term, last.index, last.term, last.index, []))
 
     def _install(self, sender: NodeId, notice: SnapshotNotice, ready: ReadySnapshot[M]) -> None:
-        index, term = ready.header.last.index, ready.header.last.term
+        index = ready.header.last.index
+        term = ready.header.last.term
         self._answering = Judged(AppendEntries(notice.term, index, term, index, []), index, mismatch=False)
         self._library.install(sender, ready.header)
         self._answering = None
@@ -184,7 +192,8 @@ class Follower(Generic[M]):
         if reply.success and self._answering is not None and self._answering.quiet:
             return None
         if self.was_read:
-            self.was_read, self._read_at = False, self.heard_at
+            self.was_read = False
+            self._read_at = self.heard_at
         reply = self._guard.judge_reply(reply, self._answering, self._library.commit_index)
         self._patient_reply = None
         if reply.success and self.heard_at - self._read_at > RECENT_READ_S:
@@ -198,7 +207,9 @@ class Follower(Generic[M]):
 
     def end_patience(self) -> None:
         """Repeat the last reply without its ``patient``, so that the leader sends at once what it has held back."""
-        last, self._patient_reply, leader = self._patient_reply, None, self._library.leader
+        last = self._patient_reply
+        self._patient_reply = None
+        leader = self._library.leader
         if last is not None and leader is not None and last.term == self._library.term:
             self._send(leader, AppendReply(last.term, last.next_index, True, last.reset))
 

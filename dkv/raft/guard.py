@@ -58,7 +58,8 @@ class Guard:
         The library unpickles configuration entries, so these must have the one encoding that
         ``configuration.decode_change`` accepts.
         """
-        index, term = message.previous_index, message.previous_term
+        index = message.previous_index
+        term = message.previous_term
         for entry in message.entries:
             index += 1
             if entry.index != index or not term <= entry.term <= message.term:

@@ -67,7 +67,8 @@ TIMER_COALESCE_S: Final = 0.03
 """When the timer fires, groups that are due within this time join the turn, and so stay in step. An idle node then
 makes one turn, and one write to each peer, for all its groups.
 """
-LINGER_PASSES, LINGER_PASSES_MAX = 2, 8
+LINGER_PASSES = 2
+LINGER_PASSES_MAX = 8
 """A scheduled turn *lingers* to collect more writes: it waits for ``LINGER_PASSES`` passes of the event loop after the
 latest write, and for at most ``LINGER_PASSES_MAX`` passes in total.
 
@@ -129,9 +130,13 @@ class _HostedGroup:
     __slots__ = ("applied_index", "due", "has_work", "lacking_bytes", "leads", "replica", "source")
 
     def __init__(self, replica: Replica[Any], source: Source) -> None:
-        self.replica, self.source = replica, source
-        self.due, self.has_work, self.lacking_bytes = float("-inf"), True, 0
-        self.applied_index, self.leads = -1, False
+        self.replica = replica
+        self.source = source
+        self.due = float("-inf")
+        self.has_work = True
+        self.lacking_bytes = 0
+        self.applied_index = -1
+        self.leads = False
 
 
 class _Inbound:
@@ -140,7 +145,9 @@ class _Inbound:
     __slots__ = ("message", "replica", "sender")
 
     def __init__(self, replica: Replica[Any], sender: NodeId, message: Message) -> None:
-        self.replica, self.sender, self.message = replica, sender, message
+        self.replica = replica
+        self.sender = sender
+        self.message = message
 
     @property
     def group(self) -> GroupId:
@@ -153,7 +160,9 @@ class _Call:
     __slots__ = ("call", "group", "waiter")
 
     def __init__(self, group: GroupId, call: Callable[[], None], waiter: Waiter | None = None) -> None:
-        self.group, self.call, self.waiter = group, call, waiter
+        self.group = group
+        self.call = call
+        self.waiter = waiter
 
 
 class Phase(StrEnum):
@@ -485,7 +494,9 @@ class Host:
             self._end_fatally(error)
 
     def _gather(self) -> None:
-        inbox, self._inbox, self._inbox_bytes = self._inbox, [], 0
+        inbox = self._inbox
+        self._inbox = []
+        self._inbox_bytes = 0
         for each in inbox:
             if isinstance(each, _Inbound):
                 self._receive(each.replica, each.sender, each.message)
@@ -517,7 +528,9 @@ class Host:
             self._end_commit(started, self._storage.commit)
 
     def _serve_reads(self) -> None:
-        asking, self._reading, self._reads_handle = self._reading, [], None
+        asking = self._reading
+        self._reading = []
+        self._reads_handle = None
         reading: list[_HostedGroup] = []
         for hosted in asking:
             if (self._has_no_turn or self._is_flushing) and hosted.replica.is_term_durable:
@@ -554,7 +567,8 @@ class Host:
         # The commit has returned. Only from here on may peers and clients learn of what it recorded.
         if self.space.full:
             log.warning("there is room on the disk again: this node goes on")
-        self._phase, self.space.full = _IDLE, False
+        self._phase = _IDLE
+        self.space.full = False
         self.turns += 1
         while self._awaiting_end:  # Resolved first, so that the awaiters run before any turn scheduled below.
             ended = self._awaiting_end.pop()
@@ -588,9 +602,11 @@ class Host:
         for hosted in self._active:
             replica = hosted.replica
             if hosted.applied_index != replica.applied_index:
-                hosted.applied_index, has_applied = replica.applied_index, True
+                hosted.applied_index = replica.applied_index
+                has_applied = True
             if hosted.leads != replica.is_leader:
-                hosted.leads, self._after_turn_due = replica.is_leader, -NEVER
+                hosted.leads = replica.is_leader
+                self._after_turn_due = -NEVER
         now = self._clock.now()
         if is_due := now >= self._after_turn_due:
             self._after_turn_due = now + AFTER_TURN_INTERVAL_S
@@ -619,7 +635,8 @@ class Host:
     def _stall(self, error: DiskFull) -> None:
         if not self.space.full:
             log.error("the disk is full: this node neither sends nor answers until there is room (%s)", error)
-        self._phase, self.space.full = Phase.STALLED, True
+        self._phase = Phase.STALLED
+        self.space.full = True
         for hosted in self._groups.values():
             hosted.replica.make_room()
             hosted.source.refuse(no_space(Room.NONE))

@@ -56,8 +56,13 @@ class Leader:
         up: Collection[NodeId],
         options: Options,
     ) -> None:
-        self._log, self._library, self._guard, self._learners = log, library, guard, learners
-        self._outbox, self._clock, self._up = outbox, clock, up
+        self._log = log
+        self._library = library
+        self._guard = guard
+        self._learners = learners
+        self._outbox = outbox
+        self._clock = clock
+        self._up = up
         self._early_s = options.heartbeat_s * EARLY_SHARE
         self._thrifty_quorum = ThriftyQuorum(options)
         self._patient: list[NodeId] = []
@@ -88,7 +93,8 @@ class Leader:
         The delay saves a message: a client that was just answered often writes again at once, and the commit index then
         travels with the new entries. With ``hurries``, no follower is left out.
         """
-        last_index, commit_index = self._log.last_index, self._library.commit_index
+        last_index = self._log.last_index
+        commit_index = self._library.commit_index
         thrifty_quorum = self._thrifty_quorum
         if commit_index != self._seen_commit_index:
             self._seen_commit_index = commit_index
@@ -112,7 +118,9 @@ class Leader:
             if not self.owes_news:
                 self.owes_news = True
                 return
-        self._sent_index, self._told_commit_index, self.owes_news = last_index, commit_index, False
+        self._sent_index = last_index
+        self._told_commit_index = commit_index
+        self.owes_news = False
         thrifty_quorum.addressed(now, everybody=not spared)
         self._library.replicate(spared)
 
@@ -183,7 +191,8 @@ class Leader:
         """Return the progress of every peer that this leader replicates to; empty if the replica does not lead."""
         if not self._library.is_leader:
             return {}
-        now, matches = self._clock.now(), self._library.match_indexes()
+        now = self._clock.now()
+        matches = self._library.match_indexes()
         return {node: PeerProgress(match, now - self._replied_at.get(node, now)) for node, match in matches.items()}
 
 
@@ -197,7 +206,8 @@ class Proposals:
     """
 
     def __init__(self, library: Library, end: Callable[[Ticket, Any, DkvError | None], None]) -> None:
-        self._library, self._end = library, end
+        self._library = library
+        self._end = end
         self._waiting: list[tuple[bytes, Ticket]] = []
         self._pending: dict[Ticket, None] = {}  # An ordered set, so that a seeded simulation is reproducible.
 
@@ -257,7 +267,9 @@ class Handover:
     """
 
     def __init__(self, library: Library, options: Options, finish: Callable[[Ticket, DkvError | None], None]) -> None:
-        self._library, self._options, self._finish = library, options, finish
+        self._library = library
+        self._options = options
+        self._finish = finish
         self._transfer: _Transfer | None = None
 
     @property

@@ -110,11 +110,14 @@ class Library:
         peer_joined: Callable[[NodeId], None],
         role_changed: Callable[[int, int], None],
     ) -> None:
-        self._send, self.apply, self.peer_joined = send, apply, peer_joined
+        self._send = send
+        self.apply = apply
+        self.peer_joined = peer_joined
         self.is_leader = False
         """Cached, because it is read often. The library reports each change of its role at once."""
         self._role_changed = role_changed
-        self._clock, self._ticked_at = clock, clock.now()
+        self._clock = clock
+        self._ticked_at = clock.now()
         self._has_new_input = True
         """Whether, since its last tick, the library has received any input that it acts on only in a tick."""
         self._append_bytes = options.append_bytes
@@ -161,7 +164,8 @@ class Library:
 
     def may_commit(self) -> bool:
         """Whether a leader's next tick would find a majority for an entry that is not committed yet."""
-        index, holders = self.commit_index, 1
+        index = self.commit_index
+        holders = 1
         if index >= self._log.last_index:
             return False
         matches: dict[object, int] = self._engine._SyncObj__raftMatchIndex
@@ -191,7 +195,8 @@ class Library:
         else:
             has_work = applies and self.applied_index < self.commit_index
         if self._has_new_input or has_work:
-            self._has_new_input, self._ticked_at = False, now
+            self._has_new_input = False
+            self._ticked_at = now
             self._engine.doTick(0)
 
     def replicate(self, spared: Sequence[NodeId] = ()) -> None:
@@ -204,7 +209,8 @@ class Library:
     def replicate_to(self, node: NodeId) -> None:
         """Like ``replicate``, for one peer. It does not count as a heartbeat, which the other peers are still owed."""
         connected: set[object] = self._engine._SyncObj__connectedNodes
-        only, heartbeat_due = Peer(node), self.heartbeat_due
+        only = Peer(node)
+        heartbeat_due = self.heartbeat_due
         self._send_appends(connected, list(connected - {only}))
         self._engine._SyncObj__newAppendEntriesTime = heartbeat_due
 
@@ -228,11 +234,13 @@ class Library:
         self._engine._applyCommand(command, done, None)
 
     def connected(self, node: NodeId, *, learner: bool = False) -> None:
-        peer, self._has_new_input = Peer(node), True
+        peer = Peer(node)
+        self._has_new_input = True
         self._seam._onReadonlyNodeConnected(peer) if learner else self._seam._onNodeConnected(peer)
 
     def disconnected(self, node: NodeId, *, learner: bool = False) -> None:
-        peer, self._has_new_input = Peer(node), True
+        peer = Peer(node)
+        self._has_new_input = True
         self._seam._onReadonlyNodeDisconnected(peer) if learner else self._seam._onNodeDisconnected(peer)
 
     def campaign(self) -> None:
@@ -259,7 +267,8 @@ class Library:
         """Replace the log with the snapshot's last two entries, and continue from there (Raft §7). The caller replaces
         the state machine.
         """
-        self._engine.journal.snapshot, self._engine.dumps.installing = header, True
+        self._engine.journal.snapshot = header
+        self._engine.dumps.installing = True
         message = {
             "type": "append_entries",
             "term": self.term,

@@ -35,7 +35,8 @@ class Log:
         self._disk = disk
         self.entries: list[Entry] = list(state.entries)
         assert len(self.entries) >= 2, f"a log has at least its two base entries, this one has {len(self.entries)}"
-        self.term, self.vote = state.term, state.vote
+        self.term = state.term
+        self.vote = state.vote
         self.commit_index = state.commit_index
         self._base_voters = tuple(state.base_voters)
         self.size_bytes = sum(len(entry.command) for entry in self.entries)
@@ -123,7 +124,8 @@ class Log:
         """Record term and vote (Raft Figure 2). They must be on disk before any reply that depends on them is sent."""
         assert term >= self.term, f"the term went back from {self.term} to {term}"
         assert term > self.term or self.vote in (None, vote), f"a second vote in term {term}: {self.vote}, then {vote}"
-        self.term, self.vote = term, vote
+        self.term = term
+        self.vote = vote
         self._disk.set_hard_state(term, vote)
 
     def set_commit_index(self, index: int) -> None:

@@ -35,7 +35,8 @@ class Learners:
     """
 
     def __init__(self, library: Library, is_up: Callable[[NodeId], bool]) -> None:
-        self._library, self._is_up = library, is_up
+        self._library = library
+        self._is_up = is_up
         self._until: dict[NodeId, float] = {}
 
     def __contains__(self, node: object) -> bool:
@@ -98,8 +99,12 @@ class Changes:
         options: Options,
         finish: Callable[[Ticket, DkvError | None], None],
     ) -> None:
-        self._me, self._log, self._library, self._learners = me, log, library, learners
-        self._options, self._finish = options, finish
+        self._me = me
+        self._log = log
+        self._library = library
+        self._learners = learners
+        self._options = options
+        self._finish = finish
         self._change: _Change | None = None
 
     @property
@@ -155,7 +160,8 @@ class Changes:
     def note_snapshot(self, sent_share: float, now: float) -> None:
         """Count it as progress if the learner has got further in a snapshot than before. Starting over does not."""
         if self._change is not None and sent_share > self._change.sent_share:
-            self._change.sent_share, self._change.progress_at = sent_share, now
+            self._change.sent_share = sent_share
+            self._change.progress_at = now
 
     def deposed(self) -> None:
         """Fail the pending change with an unknown outcome, since the next leader may still commit it."""
@@ -180,7 +186,8 @@ class Changes:
         self._learners.attach(change.node)
         match_index = self._library.match_indexes().get(change.node, 0)
         if match_index != change.match_index:
-            change.match_index, change.progress_at = match_index, now
+            change.match_index = match_index
+            change.progress_at = now
         # 0 means that the learner has never answered. While the log is short, the distance alone would let a dead node
         # pass.
         return match_index > 0 and match_index >= self._library.commit_index - CAUGHT_UP_ENTRIES

@@ -13,7 +13,9 @@ import msgspec
 
 from dkv.raft.contracts import Entry
 
-REGULAR, NO_OP, CONFIGURATION = 0, 1, 2
+REGULAR = 0
+NO_OP = 1
+CONFIGURATION = 2
 """The first byte of an entry's command (pysyncobj's ``_COMMAND_TYPE``): a payload for the state machine, a new leader's
 first entry, or a change of voters.
 """

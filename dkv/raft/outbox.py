@@ -52,7 +52,10 @@ class Outflow:
 
     def forget(self) -> None:
         """Forget what was sent, as it may be lost. The next append goes out whole."""
-        self.term, self.sent_index, self.told_commit_index, self.quiet_until = -1, -1, -1, -NEVER
+        self.term = -1
+        self.sent_index = -1
+        self.told_commit_index = -1
+        self.quiet_until = -NEVER
 
     def admit(self, message: AppendEntries, now: float) -> AppendEntries:
         """Return ``message`` without the entries that were sent already, and count the rest as in flight.
@@ -76,7 +79,8 @@ class Outflow:
             self.sent_index = end
             self.sent_term = message.entries[-1].term if message.entries else message.previous_term
         is_news = message.term == self.term and message.commit_index > self.told_commit_index
-        self.term, self.told_commit_index = message.term, message.commit_index
+        self.term = message.term
+        self.told_commit_index = message.commit_index
         if not message.entries:
             return replace(message, quiet=True) if is_news or now < self.quiet_until else message
         self.quiet_until = -NEVER
@@ -142,7 +146,8 @@ class Outbox:
         is_first = flow.term != message.term
         message = flow.admit(message, now)
         if is_first and node in self._acknowledged:
-            message, previous = replace(message, acknowledged_index=self._acknowledged[node]), None
+            message = replace(message, acknowledged_index=self._acknowledged[node])
+            previous = None
         whole = merged(previous, message, self._options.append_bytes) if isinstance(previous, AppendEntries) else None
         if whole is not None:
             assert position is not None, "a message was merged with one that is not in the outbox"
@@ -162,7 +167,8 @@ class Outbox:
         flow.acknowledged()
         if lost:
             flow.forget()
-        paused, flow.paused_until = flow.paused_until is not None, None
+        paused = flow.paused_until is not None
+        flow.paused_until = None
         return paused
 
     def confirmed(self, node: NodeId, index: int) -> None:
@@ -208,14 +214,17 @@ class Outbox:
         for node, message in self._messages:
             (early if isinstance(message, EARLY) and message.term == durable_term else later).append((node, message))
         if early:
-            self._messages, self._last_append = later, {}
+            self._messages = later
+            self._last_append = {}
         return early
 
     def take(self) -> list[tuple[NodeId, Message]]:
         """Remove and return all messages, in order."""
         if not self._messages:
             return []
-        messages, self._messages, self._last_append = self._messages, [], {}
+        messages = self._messages
+        self._messages = []
+        self._last_append = {}
         return messages
 
     def link_up(self, node: NodeId) -> None:

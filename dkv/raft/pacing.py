@@ -22,12 +22,14 @@ wait for half of the time. They wait less once they are paced, and the threshold
 the pacing.
 """
 
-PERIOD_S, PERIOD_S_MAX = 0.01, 0.06
+PERIOD_S = 0.01
+PERIOD_S_MAX = 0.06
 """The pacing period is ``PERIOD_S`` times the ratio of the node's waiting time to its running time, and at most
 ``PERIOD_S_MAX``. That limit is reached when the node gets a seventh of a core or less.
 """
 
-WRITES_MIN, WRITE_S = 8, 0.0007
+WRITES_MIN = 8
+WRITE_S = 0.0007
 """A node is paced only if one of its groups had ``WRITES_MIN`` concurrent writes during the last window, and the period
 is at most ``WRITE_S`` per concurrent write. With few clients, pacing would only delay their next writes while the node
 sat idle.
@@ -45,7 +47,8 @@ class Pacing:
     def __init__(self) -> None:
         self.period_s = self._ran_s = self._waited_s = 0.0
         self.until = self._since = self._due = -NEVER
-        self._turn, self._writes_max = -1, 0
+        self._turn = -1
+        self._writes_max = 0
 
     def is_due(self, now: float) -> bool:
         """Whether ``observe`` should be called."""
@@ -53,10 +56,15 @@ class Pacing:
 
     def observe(self, now: float, ran_s: float, waited_s: float) -> None:
         """Set the period, given the total times for which the node has run and has waited for a CPU since its start."""
-        ran, waited = ran_s - self._ran_s, waited_s - self._waited_s
+        ran = ran_s - self._ran_s
+        waited = waited_s - self._waited_s
         is_short = waited > WAITING_SHARE_MIN * (now - self._since) and ran > 0 and self._writes_max >= WRITES_MIN
         self.period_s = min(PERIOD_S * waited / ran, WRITE_S * self._writes_max, PERIOD_S_MAX) if is_short else 0.0
-        self._since, self._due, self._ran_s, self._waited_s, self._writes_max = now, now + WINDOW_S, ran_s, waited_s, 0
+        self._since = now
+        self._due = now + WINDOW_S
+        self._ran_s = ran_s
+        self._waited_s = waited_s
+        self._writes_max = 0
 
     def holds(self, now: float, turn: int) -> bool:
         """Whether writes must wait. ``turn`` numbers the node's passes of Raft work: once one group has proposed in a
@@ -68,4 +76,5 @@ class Pacing:
         """Note a proposal by a group that has ``writes`` writes in progress, and start the next period if it is due."""
         self._writes_max = max(self._writes_max, writes)
         if self.period_s and now >= self.until:
-            self.until, self._turn = now + self.period_s, turn
+            self.until = now + self.period_s
+            self._turn = turn

@@ -91,7 +91,8 @@ class _LogJournal(Journal):
 
     def __init__(self, log: Log) -> None:
         self.log = log
-        self.__getitem__, self.__len__ = log.entries.__getitem__, log.entries.__len__
+        self.__getitem__ = log.entries.__getitem__
+        self.__len__ = log.entries.__len__
         self.snapshot: CheckpointHeader | None = None
 
     def add(self, command: bytes, index: int, term: int) -> None:
@@ -142,7 +143,8 @@ class _NoDumps(os.PathLike[str]):
     """
 
     def __init__(self, journal: _LogJournal, me: NodeId) -> None:
-        self._journal, self._me = journal, me
+        self._journal = journal
+        self._me = me
         self.installing = False
 
     def __fspath__(self) -> str:
@@ -221,7 +223,8 @@ class _Engine(SyncObj):
 
 
 def _install_hooks(clock: Clock) -> None:
-    stock_journal, stock_serializer = engine.createJournal, engine.Serializer
+    stock_journal = engine.createJournal
+    stock_serializer = engine.Serializer
     if not getattr(stock_journal, "is_dkv", False):
 
         def journal(file: Any = None) -> Any:
@@ -231,7 +234,8 @@ def _install_hooks(clock: Clock) -> None:
             return file if isinstance(file, _NoDumps) else stock_serializer(file, *rest)
 
         journal.is_dkv = True  # type: ignore[attr-defined]
-        engine.createJournal, engine.Serializer = journal, serializer
+        engine.createJournal = journal
+        engine.Serializer = serializer
         engine.PIPE_NOTIFIER_ENABLED = False
     engine.monotonicTime = clock.now
 
@@ -240,13 +244,17 @@ def assemble(library: Library, me: NodeId, log: Log, options: Options, clock: Cl
     """Return an engine over ``log`` that reports to ``library``. It has not ticked yet."""
     check_pin()
     _install_hooks(clock)
-    journal, seam = _LogJournal(log), _Transport(library)
+    journal = _LogJournal(log)
+    seam = _Transport(library)
     dumps = _NoDumps(journal, me)
     conf = _configuration(options, journal, dumps, library.state_changed)
     others = [Peer(node) for node in log.voters if node != me]
     made = _Engine(library, Peer(me), others, conf, nodeClass=Peer, transport=seam)
     assert made._SyncObj__raftLog is journal, "the journal was not injected"
-    made._poller, made.journal, made.dumps, made.seam = _NoSockets(), journal, dumps, seam
+    made._poller = _NoSockets()
+    made.journal = journal
+    made.dumps = dumps
+    made.seam = seam
     return made
 
 

@@ -34,8 +34,11 @@ NO_LEADER_RETRY_S: Final = 0.2
 
 class _Round(Generic[R]):
     def __init__(self, number: int, commit_index: int, readers: list[R], confirmed_by: set[NodeId], now: float) -> None:
-        self.number, self.commit_index, self.readers = number, commit_index, readers
-        self.confirmed_by, self.sent_at = confirmed_by, now
+        self.number = number
+        self.commit_index = commit_index
+        self.readers = readers
+        self.confirmed_by = confirmed_by
+        self.sent_at = now
 
 
 class ReadRounds(Generic[R]):
@@ -65,7 +68,8 @@ class ReadRounds(Generic[R]):
         self._last_number += 1
         confirmed_by = {self.me} if self.asker is None else {self.me, self.asker}
         self._running = _Round(self._last_number, commit_index, self._waiting, confirmed_by, now)
-        self._waiting, self.asker = [], None
+        self._waiting = []
+        self.asker = None
         return self._last_number
 
     def resend(self, now: float, timeout_s: float) -> int | None:
@@ -98,7 +102,9 @@ class ReadRounds(Generic[R]):
     def take_all(self) -> list[R]:
         """Remove and return all waiting readers, when the leadership ends."""
         running = self._running.readers if self._running is not None else []
-        waiting, self._waiting, self._running = self._waiting, [], None
+        waiting = self._waiting
+        self._waiting = []
+        self._running = None
         return running + waiting
 
     @property
@@ -137,18 +143,22 @@ class RemoteReads(Generic[R]):
         if self._asked or not self._waiting:
             return None
         self._ticket += 1
-        self._asked, self._waiting, self._asked_at = self._waiting, [], now
+        self._asked = self._waiting
+        self._waiting = []
+        self._asked_at = now
         return self._ticket
 
     def ask_again(self) -> None:
         """Queue the readers of the request in flight for a new request, because the leader has changed."""
-        self._waiting, self._asked = self._asked + self._waiting, []
+        self._waiting = self._asked + self._waiting
+        self._asked = []
 
     def answered(self, ticket: int) -> list[R]:
         """Remove and return the readers that the answer to ``ticket`` serves; none if the ticket is outdated."""
         if ticket != self._ticket:
             return []
-        served, self._asked = [reader for _, reader in self._asked], []
+        served = [reader for _, reader in self._asked]
+        self._asked = []
         return served
 
     def take_older_than(self, time: float) -> list[R]:
@@ -161,7 +171,8 @@ class RemoteReads(Generic[R]):
     def take_all(self) -> list[R]:
         """Remove and return all waiting readers, when this replica becomes the leader or is closed."""
         everybody = [reader for _, reader in self._asked + self._waiting]
-        self._asked, self._waiting = [], []
+        self._asked = []
+        self._waiting = []
         return everybody
 
     @property
@@ -182,7 +193,8 @@ class RemoteReader:
     __slots__ = ("node", "ticket")
 
     def __init__(self, node: NodeId, ticket: int) -> None:
-        self.node, self.ticket = node, ticket
+        self.node = node
+        self.ticket = ticket
 
 
 class Readers:
@@ -195,7 +207,8 @@ class Readers:
     def __init__(
         self, me: NodeId, options: Options, send: Callable[[NodeId, Message], None], *, first_ticket: int
     ) -> None:
-        self._options, self._send = options, send
+        self._options = options
+        self._send = send
         self._rounds: ReadRounds[Ticket | RemoteReader] = ReadRounds(me)
         self._remote: RemoteReads[Ticket] = RemoteReads(first_ticket)
         self._awaiting: list[tuple[int, int, Ticket]] = []

@@ -54,8 +54,14 @@ class Dispatch:
         clock: Clock,
         send: Callable[[NodeId, m.Message], None],
     ) -> None:
-        self._library, self._candidacy, self._following, self._leading = library, candidacy, following, leading
-        self._readers, self._state, self._clock, self._send = readers, state, clock, send
+        self._library = library
+        self._candidacy = candidacy
+        self._following = following
+        self._leading = leading
+        self._readers = readers
+        self._state = state
+        self._clock = clock
+        self._send = send
 
     def receive(self, sender: NodeId, message: m.Message) -> None:
         """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
@@ -130,8 +136,11 @@ class Replica(Generic[M]):
         hit: Hit = pass_by,
     ) -> None:
         """Open the log and load the checkpoint; later ticks apply the newer entries. Blocks; raises ``Damaged``."""
-        self.group, self.me = group, me
-        self._clock, self._options, self._hit = clock, options, hit
+        self.group = group
+        self.me = me
+        self._clock = clock
+        self._options = options
+        self._hit = hit
         logged = log.load()
         start = recovery_point(logged, checkpoints.headers())
         self._log = Log(log, logged)
@@ -149,7 +158,8 @@ class Replica(Generic[M]):
             send=self._send,
         )
         self._up: set[NodeId] = set()
-        self._role, self._removed = Role.FOLLOWER, False
+        self._role = Role.FOLLOWER
+        self._removed = False
         self._durable_term = logged.term
         self._last_tick_at = clock.now()
         self._opened_at = self._last_tick_at
@@ -686,7 +696,10 @@ class Replica(Generic[M]):
 
     def status(self) -> ReplicaStatus:
         """Return the replica's whole status. Too slow for hot paths."""
-        library, log, now, leader = self._library, self._log, self._clock.now(), self.leader
+        library = self._library
+        log = self._log
+        now = self._clock.now()
+        leader = self.leader
         heard_at = self._last_tick_at if library.is_leader else self._following.heard_at
         return ReplicaStatus(
             group=self.group,

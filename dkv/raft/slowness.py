@@ -25,7 +25,8 @@ import msgspec
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.runtime.clock import NEVER
 
-SLOWER_FACTOR, SLOWER_BY_S = 3.0, 0.01
+SLOWER_FACTOR = 3.0
+SLOWER_BY_S = 0.01
 """A node is *slower* if a commit under its leadership would take longer than ``SLOWER_FACTOR`` times the best peer's
 time plus ``SLOWER_BY_S``. Healthy nodes on one busy machine differ by a few milliseconds.
 """
@@ -48,7 +49,9 @@ process cannot decide.
 REPORT_KEPT_S: Final = 2.0
 """A peer's report is ignored once it is this old: ``ASK_AGAIN_S``, and time for the answer on a slow link."""
 
-ASK_IN_DOUBT_S, ASK_AGAIN_S, ASK_SELDOM_S = 0.15, 1.0, 10.0
+ASK_IN_DOUBT_S = 0.15
+ASK_AGAIN_S = 1.0
+ASK_SELDOM_S = 10.0
 """The least times between two inquiries of a node whose commits would take more than ``SLOWER_BY_S``. The first applies
 while the node seems slower than the peers last were, but is not slow yet. Otherwise the second applies to a leader and
 to a slow node, and the third to the rest. So delays that all nodes share, as on a loaded machine, cause few messages.
@@ -73,7 +76,8 @@ TOLERATED_S: Final = 600.0
 while it was already slower.
 """
 
-AVOIDED_S, AVOIDED_S_MAX = 30.0, 600.0
+AVOIDED_S = 30.0
+AVOIDED_S_MAX = 600.0
 """After a node has handed over, the balancer gives it no leadership for ``AVOIDED_S``. That time doubles whenever the
 node turns slow again soon afterwards, up to ``AVOIDED_S_MAX``.
 """
@@ -146,7 +150,8 @@ def majority_trip_s(node: NodeId, voters: Collection[NodeId], trips_s: Mapping[N
 
 def commit_s(node: NodeId, voters: Collection[NodeId], delays: Mapping[NodeId, Delays]) -> float:
     """Estimate a commit's duration if ``node`` led. A follower that has not reported adds only its round trip."""
-    own, unknown = delays[node], Delays()
+    own = delays[node]
+    unknown = Delays()
     replies_s = {
         peer: trip_s + delays.get(peer, unknown).flush_s + delays.get(peer, unknown).cpu_wait_s
         for peer, trip_s in own.round_trips_s.items()
@@ -184,7 +189,8 @@ def compare(
     best_s, best = min((commit_s(node, voters, delays), node) for node in reported)
     if not SLOWER_FACTOR * best_s + SLOWER_BY_S < commit_s(me, voters, delays) < NEVER:
         return None
-    ours, theirs = delays[me], delays[best]
+    ours = delays[me]
+    theirs = delays[best]
     own_trip_s, best_trip_s = (majority_trip_s(node, voters, delays[node].round_trips_s) for node in (me, best))
     causes = (
         Slowness(Cause.DISK, ours.flush_s, best, theirs.flush_s),
@@ -242,10 +248,12 @@ class SlownessDetector:
         """Why this node is slow; None if it is not."""
         self._latest: Slowness | None = None
         self._slower_for_s = 0.0
-        self._observed_at, self._asked_at = now, -NEVER
+        self._observed_at = now
+        self._asked_at = -NEVER
         self._limit_s = SLOWER_BY_S
         """The time of a commit beyond which this node is slower, by the last reports that it has had."""
-        self._has_new_reports, self._longest_trip_s = False, 0.0
+        self._has_new_reports = False
+        self._longest_trip_s = 0.0
         self.is_calm = True
         """Whether nothing suggests that this node is slow, so that a follower may take its samples less often."""
         self._delays: dict[NodeId, Delays] = {}
@@ -253,11 +261,13 @@ class SlownessDetector:
         self._inherited: tuple[Cause, float] | None = None
         self._tolerated: tuple[Slowness, float] | None = None
         self._tried_at: dict[GroupId, float] = {}
-        self._avoided_s, self._avoided_until = 0.0, -NEVER
+        self._avoided_s = 0.0
+        self._avoided_until = -NEVER
 
     def receive(self, sender: NodeId, notice: Notice, now: float) -> None:
         if isinstance(notice, Report):
-            self._reports[sender], self._has_new_reports = (now, notice), True
+            self._reports[sender] = (now, notice)
+            self._has_new_reports = True
         elif isinstance(notice, HandsOver):
             self._inherited = notice.cause, now + FOLLOWED_S
         elif self._latest is not None:
@@ -269,7 +279,8 @@ class SlownessDetector:
         longest_s = max(map(min, samples.round_trips_s.values()), default=0.0)
         has_jumped = longest_s > 2 * self._longest_trip_s + SLOWER_BY_S
         self._longest_trip_s = max(longest_s, TRIP_DECAY * self._longest_trip_s)
-        me, limit_s = self._me, self._limit_s
+        me = self._me
+        limit_s = self._limit_s
         worse_s = samples.bound_s()
         if worse_s > SLOWER_BY_S:
             worse_s = commit_s(me, voters, {me: samples.worse()})
@@ -290,7 +301,8 @@ class SlownessDetector:
 
     def observe(self, samples: Samples, voters: Collection[NodeId], now: float, *, is_loaded: bool = False) -> None:
         """Compare this node with the other ``voters`` of the cluster, and update ``slowness``."""
-        step_s, self._observed_at = min(now - self._observed_at, STEP_S_MAX), now
+        step_s = min(now - self._observed_at, STEP_S_MAX)
+        self._observed_at = now
         self._reports = {node: each for node, each in self._reports.items() if now - each[0] < REPORT_KEPT_S}
         self._delays = {node: report.delays for node, (_, report) in self._reports.items()}
         found = self._compare(samples, voters) if self._reports else None
@@ -305,7 +317,8 @@ class SlownessDetector:
 
     def _compare(self, samples: Samples, voters: Collection[NodeId]) -> Slowness | None:
         """Compare with all peers only if that could find something, since it costs by the square of their number."""
-        me, delays = self._me, self._delays
+        me = self._me
+        delays = self._delays
         delays[me] = samples.typical()
         if self._has_new_reports:
             self._has_new_reports = False

@@ -38,7 +38,8 @@ class SnapshotSender:
     """Answers followers' pulls with chunks of a checkpoint. A superseded checkpoint stays open while it is pulled."""
 
     def __init__(self, store: CheckpointStore, options: Options) -> None:
-        self._store, self._options = store, options
+        self._store = store
+        self._options = options
         self._open: dict[int, tuple[CheckpointFile, float]] = {}
         self._sent_whole_index = 0
         self._was_sent_twice = False
@@ -65,7 +66,8 @@ class SnapshotSender:
             return None
         data = file.read(offset, chunk_bytes or self._options.snapshot_chunk_bytes)
         if offset + len(data) >= file.size_bytes or not data:
-            self._was_sent_twice, self._sent_whole_index = self._sent_whole_index == index, index
+            self._was_sent_twice = self._sent_whole_index == index
+            self._sent_whole_index = index
         return SnapshotChunk(term, index, offset, file.size_bytes, data)
 
     def take_sent_twice(self) -> bool:
@@ -122,7 +124,10 @@ class SnapshotReceiver(Generic[M]):
         must_wait: Callable[[], bool] = bool,
     ) -> None:
         self._must_wait = must_wait
-        self._store, self._load, self._background, self._options = store, load_machine, background, options
+        self._store = store
+        self._load = load_machine
+        self._background = background
+        self._options = options
         self._transfer: _Transfer | None = None
         self._ready: ReadySnapshot[M] | None = None
 
@@ -214,7 +219,9 @@ class SnapshotReceiver(Generic[M]):
     def _begin(self, transfer: _Transfer, chunk: SnapshotChunk) -> None:
         if transfer.sink is not None:
             transfer.sink.abort()
-        transfer.index, transfer.offset, transfer.size_bytes = chunk.index, 0, chunk.size_bytes
+        transfer.index = chunk.index
+        transfer.offset = 0
+        transfer.size_bytes = chunk.size_bytes
         transfer.sink = self._store.receive()
 
     def _verify(self, transfer: _Transfer, sink: SnapshotSink) -> None:

@@ -96,8 +96,12 @@ class Checkpointing:
         cluster: str,
         group: int,
     ) -> None:
-        self._log, self._store, self._options, self._background = log, store, options, background
-        self._cluster, self._group = cluster, group
+        self._log = log
+        self._store = store
+        self._options = options
+        self._background = background
+        self._cluster = cluster
+        self._group = group
         self.index = index
         self.log_share: float = LOG_SHARE
         self.catch_up_bytes_max = sys.maxsize
@@ -171,7 +175,10 @@ class Checkpointing:
     def installed(self, index: int) -> None:
         """Take an installed snapshot's file as the newest checkpoint. Call after the turn's commit."""
         self.abort()
-        self.index, self.found_no_room, self.is_bad, self._peak_bytes = index, False, False, 0
+        self.index = index
+        self.found_no_room = False
+        self.is_bad = False
+        self._peak_bytes = 0
         self._header_bytes = self._base_bytes(index)
         self._held_bytes = self.catch_up_bytes = 0
         self._background(lambda: self._discard_older(index), _raise_unless_full)
@@ -183,11 +190,13 @@ class Checkpointing:
             self._has_no_room()
 
     def _has_no_room(self) -> None:
-        self.found_no_room, self._pause_turns = True, PAUSE_TURNS
+        self.found_no_room = True
+        self._pause_turns = PAUSE_TURNS
 
     def abort(self) -> None:
         """Stop writing the current checkpoint, if any, and remove its file."""
-        blocks, writer = self._blocks, self._writer
+        blocks = self._blocks
+        writer = self._writer
         self._blocks = self._writer = self._header = None
         self._preparing = False
         if blocks is not None:
@@ -208,7 +217,8 @@ class Checkpointing:
             return False
         if self.index < self.wanted_index <= applied_index:
             return True
-        options, size_bytes = self._options, machine.size_bytes
+        options = self._options
+        size_bytes = machine.size_bytes
         if self._was_short and size_bytes < self.written_bytes * (1 - SHRUNK_SHARE_MIN):
             return True
         if self._has_halved(size_bytes) and self._saves_more_than_it_writes(applied_index, size_bytes):
@@ -279,7 +289,9 @@ class Checkpointing:
         self._tail_bytes = self._tail_bytes_for(machine.size_bytes)
         self._frozen_bytes = self._peak_bytes = machine.size_bytes
         self._appended_before_bytes = self._log.appended_bytes
-        self._header, self._blocks, self._state_bytes = header, machine.freeze(), 0
+        self._blocks = machine.freeze()
+        self._header = header
+        self._state_bytes = 0
 
     def _take_block(self) -> None:
         assert self._blocks is not None, "a block is taken, but no checkpoint is being written"
@@ -295,7 +307,8 @@ class Checkpointing:
             self.abort()
             self._has_no_room()
             return
-        writer, index = self._writer, self._header.last.index
+        writer = self._writer
+        index = self._header.last.index
         self._blocks = self._writer = self._header = None
         self._flushing = True
         self._background(writer.finish, lambda outcome: self._flushed(index, outcome))
@@ -306,7 +319,8 @@ class Checkpointing:
             self._has_no_room()
             return
         _raise_if_failed(outcome)
-        self.found_no_room, self.written_bytes = False, self._frozen_bytes
+        self.found_no_room = False
+        self.written_bytes = self._frozen_bytes
         self.is_bad = self.is_bad and index < self.index
         if index <= self.index:
             return  # A snapshot from the leader overtook this checkpoint, or it replaced a damaged one.
@@ -327,7 +341,8 @@ class Checkpointing:
         """Trim the log that the newest checkpoint covers. Keep the checkpoint's last two entries, and the tail before
         ``last_index`` that peers may still ask for (``Options.keep_entries``).
         """
-        index, self._header_bytes = self.index, self._base_bytes(self.index)
+        index = self.index
+        self._header_bytes = self._base_bytes(self.index)
         keep_from = min(index - 1, last_index - self._options.keep_entries)
         size_bytes = 0
         for position in range(index - 1, max(keep_from, self._log.first_index) - 1, -1):
@@ -392,7 +407,9 @@ class State(Generic[M]):
         send: Callable[[NodeId, Message], None],
     ) -> None:
         """Load the checkpoint that ``start`` names, if any, and delete the others. Blocks; raises ``Damaged``."""
-        self._send, self._checkpoints, self._background = send, checkpoints, background
+        self._send = send
+        self._checkpoints = checkpoints
+        self._background = background
         self.repairs = 0
         """How often this process has found a damaged checkpoint."""
         self.applied_count = 0
@@ -413,7 +430,8 @@ class State(Generic[M]):
         self._receiver: SnapshotReceiver[M] = SnapshotReceiver(
             checkpoints, load_machine, background, options, self._checkpointing.is_freeing_memory
         )
-        self._log, self.catch_up = log, self._checkpointing.catch_up
+        self._log = log
+        self.catch_up = self._checkpointing.catch_up
 
     @property
     def checkpoint_index(self) -> int:

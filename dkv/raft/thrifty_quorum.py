@@ -33,7 +33,8 @@ class ThriftyQuorum:
     def __init__(self, options: Options) -> None:
         # At most a heartbeat's period, because a follower that is left out misses heartbeats too.
         self._spare_s = min(options.spare_s, options.heartbeat_s)
-        self._busy_rounds, self._gap_s = options.busy_rounds, options.heartbeat_s / 2
+        self._busy_rounds = options.busy_rounds
+        self._gap_s = options.heartbeat_s / 2
         self._quickest: list[NodeId] = []
         self._rounds = 0
         self._round_at = self._everybody_at = -NEVER
@@ -63,7 +64,8 @@ class ThriftyQuorum:
 
     def addressed(self, now: float, *, everybody: bool) -> None:
         if everybody:
-            self._everybody_at, self.due = now, NEVER
+            self._everybody_at = now
+            self.due = NEVER
         else:
             self.due = min(self.due, self._due_after(now))
 

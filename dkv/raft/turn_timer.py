@@ -22,7 +22,9 @@ class TurnTimer:
     """Calls ``fire(due)`` at the time ``due`` of the node's clock, which may be up to ``EARLY_S`` too early."""
 
     def __init__(self, clock: Clock, fire: Callable[[float], None]) -> None:
-        self._loop, self._clock, self._fire = asyncio.get_running_loop(), clock, fire
+        self._loop = asyncio.get_running_loop()
+        self._clock = clock
+        self._fire = fire
         self._handle: asyncio.TimerHandle | None = None
         self.due = NEVER
 
@@ -37,8 +39,11 @@ class TurnTimer:
     def cancel(self) -> None:
         if self._handle is not None:
             self._handle.cancel()
-        self._handle, self.due = None, NEVER
+        self._handle = None
+        self.due = NEVER
 
     def _expired(self) -> None:
-        due, self._handle, self.due = self.due, None, NEVER
+        due = self.due
+        self._handle = None
+        self.due = NEVER
         self._fire(due)

@@ -55,7 +55,9 @@ class Waiter:
         """Mark the waiter done and return its ticket. The waiter drops its reference, because otherwise hundreds of
         finished tickets would stay alive until the next sweep and fill the CPU's cache.
         """
-        ticket, self._ticket, self.done = self._ticket, None, True
+        ticket = self._ticket
+        self._ticket = None
+        self.done = True
         assert ticket is not None, "a waiter that had ended was opened again"
         return ticket
 

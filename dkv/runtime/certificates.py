@@ -23,7 +23,8 @@ from typing import Any, Final, NamedTuple, NoReturn, cast
 from dkv.errors import StartupError
 from dkv.runtime.user_files import pem_encoding_hint
 
-_EXPIRED, _NOT_YET_VALID = 10, 9
+_EXPIRED = 10
+_NOT_YET_VALID = 9
 _UNKNOWN_ISSUER: Final = frozenset({2, 7, 18, 19, 20, 21})
 _NO_AUTHORITY: Final = "an authority above it lacks CA:TRUE in basicConstraints, or keyCertSign in keyUsage"
 _OUTSIDE_CONSTRAINTS: Final = "it has a name or an address that the nameConstraints of an authority above it forbid"
@@ -143,7 +144,8 @@ class Certificates:
 
     def load(self) -> None:
         """Reload the files, and use them for all new connections. On ``StartupError`` the old ones stay in use."""
-        server, client = ssl.PROTOCOL_TLS_SERVER, ssl.PROTOCOL_TLS_CLIENT
+        server = ssl.PROTOCOL_TLS_SERVER
+        client = ssl.PROTOCOL_TLS_CLIENT
         contexts = Contexts(self._context(server, verifies_peer=False), self._context(server), self._context(client))
         try:
             dialler = _handshake(contexts.dialling, contexts.accepting)
@@ -152,8 +154,10 @@ class Certificates:
         if wrong := misnamed(dialler.getpeercert() or {}, self._node):
             raise Unfit(self.files[0], wrong)
         first = _first_to_expire(contexts, _verified_chain(dialler))
-        self.contexts, self.first_to_end = contexts, first.subject
-        self.expires_at_s, self.lifetime_s = first.ends_s, first.ends_s - first.begins_s
+        self.contexts = contexts
+        self.first_to_end = first.subject
+        self.expires_at_s = first.ends_s
+        self.lifetime_s = first.ends_s - first.begins_s
 
     def _context(self, protocol: int, *, verifies_peer: bool = True) -> ssl.SSLContext:
         cert, key, ca = self.files
@@ -161,11 +165,13 @@ class Certificates:
         context.minimum_version = ssl.TLSVersion.TLSv1_3 if verifies_peer else ssl.TLSVersion.TLSv1_2
         context.options |= ssl.OP_NO_RENEGOTIATION
         context.check_hostname = False
-        reading, files = f"--tls-cert {cert} with --tls-key {key}", [cert, key]
+        reading = f"--tls-cert {cert} with --tls-key {key}"
+        files = [cert, key]
         try:
             context.load_cert_chain(cert, key, password=_no_password)
             if verifies_peer:
-                reading, files = f"--tls-ca {ca}", [ca]
+                reading = f"--tls-ca {ca}"
+                files = [ca]
                 context.load_verify_locations(ca)
                 context.verify_mode = ssl.CERT_REQUIRED
         except OSError as error:
@@ -231,8 +237,10 @@ def _verified_chain(dialler: ssl.SSLObject) -> list[Link]:
 
 def _handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
     """Perform a handshake in memory, and return the client's end. Raises ``ssl.SSLError``."""
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    dialler, acceptor = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    there = ssl.MemoryBIO()
+    back = ssl.MemoryBIO()
+    dialler = client.wrap_bio(back, there)
+    acceptor = server.wrap_bio(there, back, server_side=True)
     for side in (dialler, acceptor) * 3:  # TLS 1.3 takes two rounds, and three if it has to agree on a curve first.
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()

@@ -32,7 +32,9 @@ class Time(click.types.FloatParamType):
     name = "time"
 
     def __init__(self, least_s: float, most_s: float, *, min_open: bool = False) -> None:
-        self._least_s, self._most_s, self._min_open = least_s, most_s, min_open
+        self._least_s = least_s
+        self._most_s = most_s
+        self._min_open = min_open
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
         seconds = seconds_in(str(value))

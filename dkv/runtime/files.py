@@ -238,7 +238,8 @@ class _NewFile:
 
 class _OldFile:
     def __init__(self, path: Path) -> None:
-        self._path, self._fd = str(path), os.open(path, os.O_RDWR)
+        self._path = str(path)
+        self._fd = os.open(path, os.O_RDWR)
         self._status = os.fstat(self._fd)
         self._name_check = NameCheckTimer()
 

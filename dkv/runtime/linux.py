@@ -204,7 +204,8 @@ def heap_ranges(maps: str) -> Iterator[tuple[int, int]]:
         if rights != "rw-p" or inode != "0" or name not in ([], ["[heap]"]):
             continue
         first, last = (int(address, 16) for address in addresses.split("-"))
-        first, last = -(-first // LARGE_PAGE_BYTES) * LARGE_PAGE_BYTES, last // LARGE_PAGE_BYTES * LARGE_PAGE_BYTES
+        first = -(-first // LARGE_PAGE_BYTES) * LARGE_PAGE_BYTES
+        last = last // LARGE_PAGE_BYTES * LARGE_PAGE_BYTES
         if first < last:
             yield first, last
 

@@ -74,7 +74,8 @@ class Complaints:
     def note(self, now: float, level: int, event: str, error: BaseException | None = None, **fields: object) -> None:
         """Log a line with these ``fields`` and the traceback of ``error``, unless this second has had enough lines."""
         if int(now) != self._second:
-            self._second, self._written = int(now), 0
+            self._second = int(now)
+            self._written = 0
         if self._written >= LINES_PER_SECOND:
             self._suppressed += 1
             return
@@ -127,7 +128,8 @@ class _DroppingQueueHandler(QueueHandler):
         The arguments might change before the writer thread runs, and the traceback would keep objects alive.
         """
         record = copy.copy(record)
-        record.msg, record.args = record.getMessage(), None
+        record.msg = record.getMessage()
+        record.args = None
         if record.exc_info:
             record.exc_text = _FORMATTER.formatException(record.exc_info)
             record.exc_info = None

@@ -73,8 +73,11 @@ class Buffers:
     """
 
     def __init__(self) -> None:
-        self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self.feed, self.take_back, self.drain = self.incoming.write, self.incoming.read, self.outgoing.read
+        self.incoming = ssl.MemoryBIO()
+        self.outgoing = ssl.MemoryBIO()
+        self.feed = self.incoming.write
+        self.take_back = self.incoming.read
+        self.drain = self.outgoing.read
 
 
 class Pacer:
@@ -118,7 +121,8 @@ class Pacer:
             self._soon = self._next_pass()
 
     def _next_pass(self) -> asyncio.Handle:
-        loop, rest_s = asyncio.get_running_loop(), self._rests_until - time.monotonic()
+        loop = asyncio.get_running_loop()
+        rest_s = self._rests_until - time.monotonic()
         return loop.call_later(rest_s, self._pass) if rest_s > 0 else loop.call_soon(self._pass)
 
     def _pass(self) -> None:
@@ -131,7 +135,8 @@ class Pacer:
             steps.popleft()()
             if not self._waiting or time.thread_time() > began + STEPS_S:
                 break
-        others_s, self._ended = began - self._ended, time.thread_time()
+        others_s = began - self._ended
+        self._ended = time.thread_time()
         self._rests_until = time.monotonic() + min((self._ended - began) * self._rest_factor, REST_GROWTH * others_s)
         self._soon = self._next_pass() if self._waiting else None
 
@@ -155,7 +160,10 @@ class TlsLayer(asyncio.Protocol):
         first_pacer: Pacer | None = None,
     ) -> None:
         self._first_pacer = first_pacer
-        self._protocol, self._on_refusal, self._takes_plain, self._pacer = protocol, on_refusal, takes_plain, pacer
+        self._protocol = protocol
+        self._on_refusal = on_refusal
+        self._takes_plain = takes_plain
+        self._pacer = pacer
         self._buffers = buffers = Buffers() if pacer is None else pacer.buffers
         self._tls = context.wrap_bio(buffers.incoming, buffers.outgoing, context.protocol is ssl.PROTOCOL_TLS_SERVER)
         # Call the C object directly, to skip the Python wrappers ``SSLObject.read`` and ``SSLObject.write``.
@@ -200,7 +208,8 @@ class TlsLayer(asyncio.Protocol):
                 self._handshake()
             else:
                 self._raw.pause_reading()
-                pacer, self._first_pacer = self._first_pacer or self._pacer, None
+                pacer = self._first_pacer or self._pacer
+                self._first_pacer = None
                 pacer.add(self._resume_handshake, self._host)
         elif not self._takes_plain:
             self._refuse(NoTls("the other side speaks no TLS: give it a certificate, or see --plain-peers"))
@@ -253,7 +262,8 @@ class TlsLayer(asyncio.Protocol):
         except ssl.SSLError as error:
             self._refuse(TlsRefused(explain(error)))
         else:
-            self._is_secure, self._received = True, self._buffers.take_back()
+            self._received = self._buffers.take_back()
+            self._is_secure = True
             self._flush()
             early, self._early = self._early, b""
             if early:
@@ -269,7 +279,8 @@ class TlsLayer(asyncio.Protocol):
         received, self._received = self._received, b""
         if not received or self._raw.is_closing():
             return
-        buffers, size = self._buffers, SHORT_BYTES if len(received) <= SHORT_BYTES else RECORD_BYTES
+        buffers = self._buffers
+        size = SHORT_BYTES if len(received) <= SHORT_BYTES else RECORD_BYTES
         buffers.feed(received)
         try:
             while record := self._decrypt(size):

@@ -32,7 +32,8 @@ from dkv.sharding.reconciler import STEP_S, HandOver, Report
 from dkv.sharding.routing import Routing
 from dkv.sharding.tasks import Bell, outcomes, successes
 
-POLL_INTERVAL_S, BUSY_POLL_INTERVAL_S = 0.5, 0.05
+POLL_INTERVAL_S = 0.5
+BUSY_POLL_INTERVAL_S = 0.05
 BUSY_S: Final = 3.0
 """The balancer normally polls the nodes every ``POLL_INTERVAL_S``. For ``BUSY_S`` after a change it polls every
 ``BUSY_POLL_INTERVAL_S``, as long as the planner has more to do.
@@ -59,10 +60,16 @@ class Balancer:
     """
 
     def __init__(self, routing: Routing, enable: Enable, wall_ms: Callable[[], int], failed_after_s: float) -> None:
-        self._routing, self._enable, self._wall_ms, self._failed_after_s = routing, enable, wall_ms, failed_after_s
-        self._clock, self._home = routing.clock, routing.home
-        self._bell, self._editing = Bell(), asyncio.Lock()
-        self._tracker, self._term = ReportTracker(failed_after_s), 0
+        self._routing = routing
+        self._enable = enable
+        self._wall_ms = wall_ms
+        self._failed_after_s = failed_after_s
+        self._clock = routing.clock
+        self._home = routing.home
+        self._bell = Bell()
+        self._editing = asyncio.Lock()
+        self._tracker = ReportTracker(failed_after_s)
+        self._term = 0
         self._busy_until = self._hand_over_at = float("-inf")
         self._load_at = self._clock.now() + LOAD_CHECK_INTERVAL_S
         self._slot_orders = 0
@@ -88,7 +95,8 @@ class Balancer:
 
     async def reports(self) -> dict[NodeId, NodeReport]:
         """Ask all members for their reports, and return those that arrive in time."""
-        ask, deadline = self._routing.rpc.ask, self._clock.now() + REPORT_TIMEOUT_S
+        ask = self._routing.rpc.ask
+        deadline = self._clock.now() + REPORT_TIMEOUT_S
         return successes(
             await outcomes({node: ask(node, Report(), NodeReport, deadline) for node in self._home.replica.voters})
         )
@@ -99,7 +107,8 @@ class Balancer:
         """
         term = self._routing.led(self._home.id).replica.term
         if term != self._term:
-            self._tracker, self._term = ReportTracker(self._failed_after_s), term
+            self._tracker = ReportTracker(self._failed_after_s)
+            self._term = term
         return self._tracker
 
     async def _cluster_report(self) -> ClusterReport:
@@ -171,7 +180,8 @@ class Balancer:
 
     async def move(self, order: MoveOrder, deadline: float) -> None:
         """Move slots, a replica or a leadership as ordered, and return when that is done."""
-        routing, group = self._routing, order.group
+        routing = self._routing
+        group = order.group
         self._current_tracker()
         await routing.confirm(deadline)
         orders.check(routing.table, order)

@@ -77,7 +77,8 @@ class Comparer:
     """
 
     def __init__(self, routing: Routing, interval_s: float) -> None:
-        self._routing, self._interval_s = routing, interval_s
+        self._routing = routing
+        self._interval_s = interval_s
         self.compared = 0
         self._dissenting: dict[GroupId, frozenset[NodeId]] = {}
         routing.rpc.serve(Digests, self._answer)
@@ -98,9 +99,11 @@ class Comparer:
                 await self._compare_all()
 
     async def _compare_all(self) -> None:
-        routing, before = self._routing, self._digests()
+        routing = self._routing
+        before = self._digests()
         voters = {node for local in routing.local.values() for node in local.replica.voters} - {routing.me}
-        deadline, answer = routing.clock.now() + ASK_TIMEOUT_S, dict[GroupId, dict[int, str]]
+        deadline = routing.clock.now() + ASK_TIMEOUT_S
+        answer = dict[GroupId, dict[int, str]]
         replies = successes(
             await outcomes({node: routing.rpc.ask(node, Digests(), answer, deadline) for node in voters})
         )
@@ -110,7 +113,8 @@ class Comparer:
 
     def _judge(self, group: GroupId, found: Comparison) -> None:
         self.compared += len(found.agreeing) + len(found.dissenting)
-        names, known = ", ".join(sorted(map(name_in, found.dissenting))), self._dissenting.get(group, frozenset())
+        names = ", ".join(sorted(map(name_in, found.dissenting)))
+        known = self._dissenting.get(group, frozenset())
         if found.contradicted_at is not None:
             raise Damaged(
                 f"its state of group {group} at entry {found.contradicted_at} is not the majority's ({names})"

@@ -30,4 +30,5 @@ class Load:
     def follow(self, now: float) -> None:
         if (window_s := now - self._since) >= WINDOW_S:
             self.rates = {slot: count / window_s for slot, count in enumerate(self.counts) if count}
-            self.counts, self._since = [0] * SLOTS, now
+            self.counts = [0] * SLOTS
+            self._since = now

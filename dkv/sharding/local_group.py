@@ -47,7 +47,10 @@ class LocalGroup:
     """
 
     def __init__(self, replica: Replica[KeyValue], store: GroupStore, waiters: Waiters, held: HeldStates) -> None:
-        self.id, self.replica, self.store, self.held = replica.group, replica, store, held
+        self.id = replica.group
+        self.replica = replica
+        self.store = store
+        self.held = held
         self._waiters = waiters
         self._queue: dict[Place, None] = {}
         self._is_due = False
@@ -87,7 +90,8 @@ class LocalGroup:
             await self._waiters.outcome(begin)
 
     def must_wait(self, place: Place) -> bool:
-        shard, key_set = self.replica.machine.shard, place.key_set
+        shard = self.replica.machine.shard
+        key_set = place.key_set
         if shard is None:
             return False
         if shard.prepared.blocks(key_set):
@@ -120,7 +124,8 @@ class LocalGroup:
         Dropping slots adds little to the log, so no checkpoint would be due for a long time. Until then, every restart
         and every new replica would load the dropped rows from the old checkpoint.
         """
-        phase, size_bytes = self.ownership.phase, self.replica.machine.size_bytes
+        phase = self.ownership.phase
+        size_bytes = self.replica.machine.size_bytes
         if phase is Phase.LEAVING:
             self._bytes_before_moves = max(self._bytes_before_moves, size_bytes)
         elif phase is Phase.DONE and size_bytes < self._bytes_before_moves // 2:

@@ -108,8 +108,14 @@ class Reconciler:
         stored: StoredReplicas | None,
         zone: str,
     ) -> None:
-        self._routing, self._host, self._duties, self._load, self._tasks = routing, host, duties, load, tasks
-        self._open_group, self._stored, self._zone = open_group, stored, zone
+        self._routing = routing
+        self._host = host
+        self._duties = duties
+        self._load = load
+        self._tasks = tasks
+        self._open_group = open_group
+        self._stored = stored
+        self._zone = zone
         self._bell = Bell()
         self._running: set[tuple[GroupId, str]] = set()
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
@@ -139,12 +145,15 @@ class Reconciler:
                 self._lead(local, now)
 
     def _lead(self, local: LocalGroup, now: float) -> None:
-        group, table, replica = local.id, self._routing.table, local.replica
+        group = local.id
+        table = self._routing.table
+        replica = local.replica
         if group != HOME and (set(replica.voters) != set(table.groups[group].replicas) or replica.changing):
             self._begin(group, "voters", partial(self._duties.change_voters, local))
         if table.move is not None and table.move.source == group and _ended_epoch(local) < table.move.epoch:
             self._begin(group, "move", partial(self._duties.move, local, table.move))
-        shard, seen = replica.machine.shard, self._seen.get(group, {})
+        shard = replica.machine.shard
+        seen = self._seen.get(group, {})
         records = {} if shard is None else shard.prepared.records
         self._seen[group] = seen = {txn: seen.get(txn, now) for txn in records}
         orphans = [txn for txn, each in records.items() if each.part is not None and now - seen[txn] >= ORPHANED_S]
@@ -253,7 +262,10 @@ class LeaderDuties:
     """The tasks of a group's leader. Each raises ``DkvError`` when a step fails, and is then started again."""
 
     def __init__(self, routing: Routing, host: Host, writes: Writes, coordinator: Coordinator) -> None:
-        self._routing, self._host, self._writes, self._coordinator = routing, host, writes, coordinator
+        self._routing = routing
+        self._host = host
+        self._writes = writes
+        self._coordinator = coordinator
 
     def _deadline(self) -> float:
         return self._routing.clock.now() + STEP_S
@@ -261,16 +273,13 @@ class LeaderDuties:
     async def change_voters(self, local: LocalGroup) -> None:
         """Make one change of voters towards what the table says. New voters are added before old ones are removed."""
         await self._routing.confirm(self._deadline())
-        group, replica = local.id, self._routing.led(local.id).replica
-        wanted, voters, caught_up = (
-            self._routing.table.groups[group].replicas,
-            replica.voters,
-            local.replica.status().caught_up,
-        )
-        missing, spare = (
-            [node for node in wanted if node not in voters],
-            [node for node in voters if node not in wanted],
-        )
+        group = local.id
+        replica = self._routing.led(local.id).replica
+        wanted = self._routing.table.groups[group].replicas
+        voters = replica.voters
+        caught_up = local.replica.status().caught_up
+        missing = [node for node in wanted if node not in voters]
+        spare = [node for node in voters if node not in wanted]
         if (learner := replica.changing) is not None:
             if learner not in wanted and learner not in voters:
                 await self._host.remove_voter(group, learner, self._deadline())
@@ -308,7 +317,8 @@ class LeaderDuties:
         """Drive a move of slots from the source's leader: copy until the target has caught up, freeze the slots, copy
         the rest, and drop the source's rows.
         """
-        slots, epoch = list(move.slots), move.epoch
+        slots = list(move.slots)
+        epoch = move.epoch
         await self._step(move.source, Leave(epoch, slots, move.target))
         cursor = await self._step(move.target, Arrive(epoch, slots, move.source))
         catch_up_copies = 0

@@ -29,7 +29,9 @@ class Revocation:
     """
 
     def __init__(self, routing: Routing, tasks: Tasks, notice_s: float) -> None:
-        self._routing, self._tasks, self._notice_s = routing, tasks, notice_s
+        self._routing = routing
+        self._tasks = tasks
+        self._notice_s = notice_s
         self._gap_s = notice_s / 4
         """How long the node goes on serving without knowing home's leader. That is longer than most elections take."""
         self._heard_at = float("-inf")
@@ -40,7 +42,8 @@ class Revocation:
 
     def follow(self) -> None:
         """Note whether home's leader is known. Called after each turn."""
-        now, system = self._routing.clock.now(), self._routing.home.replica.machine.system
+        now = self._routing.clock.now()
+        system = self._routing.home.replica.machine.system
         if self._routing.home.store.view().leader is not None:
             # After a partition, a pause or a restart, hearing a leader does not mean that the missed entries are
             # applied yet.
@@ -49,7 +52,8 @@ class Revocation:
                 self._tasks.spawn(self._catch_up())
             self._heard_at = now
         if system is not self._system:
-            self._system, self._has_tokens = system, any(key.startswith(ROW_PREFIX) for key in system)
+            self._has_tokens = any(key.startswith(ROW_PREFIX) for key in system)
+            self._system = system
 
     async def _catch_up(self) -> None:
         while self._is_behind:
@@ -71,10 +75,8 @@ class Revocation:
     async def spread(self) -> None:
         """Wait until each member has applied home's latest entries, or must have noticed that it is cut off."""
         routing = self._routing
-        until, members = (
-            routing.clock.now() + self._notice_s + self._gap_s,
-            [each.identity for each in routing.directory.members()],
-        )
+        until = routing.clock.now() + self._notice_s + self._gap_s
+        members = [each.identity for each in routing.directory.members()]
         ends = await outcomes({node: routing.rpc.ask(node, CatchUp(), type(None), until) for node in members})
         if len(successes(ends)) < len(members):
             await asyncio.sleep(routing.clock.until(until))

@@ -25,7 +25,8 @@ from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.rpc import Request, Rpc
 from dkv.slots import HOME
 
-PAUSE_S, PAUSE_S_MAX = 0.002, 0.05
+PAUSE_S = 0.002
+PAUSE_S_MAX = 0.05
 """The pause between two attempts. It starts at ``PAUSE_S``, about the time of one commit, and doubles up to
 ``PAUSE_S_MAX``, about the time that a group takes to replace a dead leader.
 """
@@ -73,7 +74,10 @@ class Routing:
     """
 
     def __init__(self, home: LocalGroup, directory: Directory, rpc: Rpc, clock: Clock) -> None:
-        self.home, self.directory, self.rpc, self.clock = home, directory, rpc, clock
+        self.home = home
+        self.directory = directory
+        self.rpc = rpc
+        self.clock = clock
         self.me = home.replica.me
         self.local = {HOME: home}
         self.mirrors: list[Mirrored] = []
@@ -90,7 +94,8 @@ class Routing:
         """Update ``table`` from this node's replica of home."""
         row = self.home.replica.machine.system.get(tables.KEY)
         if row is not None and row.revision != self.table_revision:
-            self.table, self.table_revision = tables.decode(row.value), row.revision
+            self.table = tables.decode(row.value)
+            self.table_revision = row.revision
             self._guesses.clear()
             self._route()
             for follow in self.on_table:
@@ -173,7 +178,8 @@ class Routing:
 
     def serving(self, group: GroupId) -> LocalGroup | None:
         """This node's replica of the group, or None if there is none or it is still being added or removed."""
-        local, placement = self.local.get(group), self.table.groups[group]
+        local = self.local.get(group)
+        placement = self.table.groups[group]
         return None if self.me in placement.adding or (group != HOME and self.me not in placement.replicas) else local
 
     def leader(self, group: GroupId) -> NodeId | None:
@@ -192,7 +198,9 @@ class Routing:
         The request is retried as long as it certainly had no effect. With ``repeats``, which says that a repetition is
         harmless, it is also retried when its outcome is unknown.
         """
-        group, give_up, attempt = request.group, self._leader_deadline(deadline), 0
+        group = request.group
+        give_up = self._leader_deadline(deadline)
+        attempt = 0
         if group not in self.table.groups:
             raise _no_leader(group)
         node = self.me if nearby and self.serving(group) else self.leader(group)

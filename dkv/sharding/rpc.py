@@ -138,8 +138,12 @@ class Rpc:
     """One node's RPC client and server. ``life`` is a random number that identifies this process."""
 
     def __init__(self, me: NodeId, life: int, links: Links, waiters: Waiters, tasks: Tasks, clock: Clock) -> None:
-        self.me, self.life = me, life
-        self._links, self._waiters, self._tasks, self._clock = links, waiters, tasks, clock
+        self.me = me
+        self.life = life
+        self._links = links
+        self._waiters = waiters
+        self._tasks = tasks
+        self._clock = clock
         self._handlers: dict[str, tuple[type[Request], Callable[[Any, float], Awaitable[Any]]]] = {}
         self._pending: dict[int, tuple[NodeId, Waiter]] = {}
         self._seen: dict[int, _Seen] = {}

@@ -126,13 +126,11 @@ class ShardedScans:
     def __init__(
         self, routing: Routing, snapshot_reads: SnapshotReads, tasks: Tasks, cluster: str, unsharded: Scans
     ) -> None:
-        self._routing, self._snapshot_reads, self._tasks, self._cluster, self._unsharded = (
-            routing,
-            snapshot_reads,
-            tasks,
-            cluster,
-            unsharded,
-        )
+        self._routing = routing
+        self._snapshot_reads = snapshot_reads
+        self._tasks = tasks
+        self._cluster = cluster
+        self._unsharded = unsharded
         routing.rpc.serve(ReadPage, self._read_page)
         routing.rpc.serve(CountKeys, self._count_keys)
         routing.rpc.serve(ReadHeld, self._read_held)
@@ -142,12 +140,14 @@ class ShardedScans:
         token = None if scan.token is None else decode_cursor(scan.token, self._cluster)
         if token is not None and isinstance(token.held, Held):
             return await self._unsharded.scan(scan, deadline=deadline)
-        query, level = query_of(scan, token), effective(scan.level, scan.min_index)
+        query = query_of(scan, token)
+        level = effective(scan.level, scan.min_index)
         if query.delimiter:
             self._require_counts_and_folders()
         positions = token.positions if token else ()
         if token is not None and isinstance(token.held, dict):
-            page, holds = await self._held_page(query, token.held, deadline), token.held
+            page = await self._held_page(query, token.held, deadline)
+            holds = token.held
         else:
             asked = ReadPage(0, query, Freshness(level, scan.freshness_s), scan.held)
             page, seen = await self._new_page(asked, positions, deadline)
@@ -156,7 +156,8 @@ class ShardedScans:
         if page.last is None or scan.closes:
             self._release(holds)
         start = Cursor(fingerprint(self._cluster), positions)
-        more, index = next_token(start, query, page, holds or None), self._routing.home.replica.applied_index
+        more = next_token(start, query, page, holds or None)
+        index = self._routing.home.replica.applied_index
         return ScanReply(page, more, encode_cursor(start), 0, index, level, query.prefix, query.delimiter)
 
     def page_bytes(self, scan: Scan) -> int:
@@ -165,7 +166,8 @@ class ShardedScans:
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
         """Add up the groups' counts. Each slot is counted at exactly one group, but not all at one moment."""
         self._require_counts_and_folders()
-        prefix, level = scan.prefix or "", effective(scan.level, scan.min_index)
+        prefix = scan.prefix or ""
+        level = effective(scan.level, scan.min_index)
         freshness = Freshness(level, scan.freshness_s)
 
         async def collect(spans: dict[GroupId, Span]) -> int:
@@ -194,7 +196,8 @@ class ShardedScans:
         features.require_level(features.COUNTS_AND_FOLDERS, self._routing.home.replica.machine.feature_level)
 
     def _positions(self, seen: dict[GroupId, Paged], prefix: str, level: Level) -> tuple[Position, ...]:
-        positions, slots = [Position(group, each.version.revision) for group, each in seen.items()], slots_under(prefix)
+        positions = [Position(group, each.version.revision) for group, each in seen.items()]
+        slots = slots_under(prefix)
         if level is Level.NONE or len(seen) < len(self._routing.table.groups):
             positions.append(Position(NO_CUT, slots[0] if len(slots) == 1 else SLOTS))
         return tuple(positions)
@@ -202,7 +205,8 @@ class ShardedScans:
     async def _new_page(
         self, asked: ReadPage, floors: Iterable[Position], deadline: float
     ) -> tuple[Page, dict[GroupId, Paged]]:
-        query, level = asked.query, asked.level_across_groups
+        query = asked.query
+        level = asked.level_across_groups
         fresh = {each.group: replace(asked.freshness, revision=each.index) for each in floors}
 
         async def collect(spans: dict[GroupId, Span]) -> tuple[Page, dict[GroupId, Paged]]:

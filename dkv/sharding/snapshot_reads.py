@@ -61,7 +61,9 @@ class Span(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     def test(self) -> Callable[[str], bool]:
         """Return a predicate that says whether a key is in this span."""
-        prefix, after, last = self.prefix, self.after, self.last
+        prefix = self.prefix
+        after = self.after
+        last = self.last
         if prefix is None:
             return frozenset(self.keys).__contains__
         return lambda key: key.startswith(prefix) and key > after and (last is None or key <= last)
@@ -121,7 +123,9 @@ class SnapshotReads:
     """
 
     def __init__(self, routing: Routing, coordinator: Coordinator, load: Load) -> None:
-        self._routing, self._coordinator, self._load = routing, coordinator, load
+        self._routing = routing
+        self._coordinator = coordinator
+        self._load = load
         routing.rpc.serve(ReadKeys, self._read_keys)
         routing.rpc.serve(StillStands, self._still_stands)
 
@@ -147,7 +151,8 @@ class SnapshotReads:
         """
         attempts = count()
         while True:
-            attempt, spans = next(attempts), self.spans(span)
+            attempt = next(attempts)
+            spans = self.spans(span)
             try:
                 if not attempt or len(spans) == 1 or level is Level.NONE:
                     return await collect(spans)
@@ -235,7 +240,9 @@ class SnapshotReads:
         return local
 
     def version(self, local: LocalGroup, rows: Sequence[Row | None] = ()) -> StateVersion:
-        replica, machine, ownership = local.replica, local.replica.machine, local.ownership
+        replica = local.replica
+        machine = local.replica.machine
+        ownership = local.ownership
         ends_ms = min([row.expires_ms for row in rows if row is not None and row.expires_ms], default=0)
         return StateVersion(
             replica.me,
@@ -253,12 +260,15 @@ class SnapshotReads:
         if machine.shard is None or not machine.shard.owns(request.keys):
             raise elsewhere()
         self._load.count(request.keys)
-        rows, time_ms = [machine.get(key) for key in request.keys], local.store.time_ms()
+        rows = [machine.get(key) for key in request.keys]
+        time_ms = local.store.time_ms()
         return self.version(local, rows), [row and with_time_left(row, time_ms) for row in rows]
 
     async def _still_stands(self, request: StillStands, deadline: float) -> tuple[bool, bool]:
         local = await self.readable(request.group, request.span.key_set(), Freshness(), deadline)
-        machine, then, now = local.replica.machine, request.version, self.version(local)
+        machine = local.replica.machine
+        then = request.version
+        now = self.version(local)
         if (now.epoch, now.owned) != (then.epoch, then.owned):
             return False, False
         is_held = machine.shard is not None and request.span.hold in machine.shard.prepared.taken
@@ -266,7 +276,8 @@ class SnapshotReads:
 
 
 def _has_changed(machine: KeyValue, is_read: Callable[[str], bool], then: StateVersion) -> bool:
-    history, shard = machine.history, machine.shard
+    history = machine.history
+    shard = machine.shard
     # Expiries may be missing from the history: a key may not be swept yet, or a renewal, which the history omits, may
     # have made it expire earlier.
     if 0 < then.ends_ms <= machine.clock_ms or (shard and shard.has_expired(is_read, then.clock_ms, machine.clock_ms)):

@@ -56,7 +56,8 @@ def shards(routing: Routing) -> dict[str, Any]:
 
 def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport]) -> dict[str, Any]:
     """Add counts of keys and request rates to a ``shards`` document. Rates exist only once the cluster is sharded."""
-    led, load = newest(reports.values()), load_of(reports.values())
+    led = newest(reports.values())
+    load = load_of(reports.values())
     for shown in document["groups"]:
         report = led.get(shown["id"])
         rate = sum(each for each, group in zip(load, document["slots"], strict=True) if group == shown["id"])
@@ -70,7 +71,8 @@ def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport])
 
 
 def replica_status(local: LocalGroup) -> dict[str, Any]:
-    status, machine = local.replica.status(), local.replica.machine
+    status = local.replica.status()
+    machine = local.replica.machine
     return {
         "id": local.id,
         "role": status.role,
@@ -88,7 +90,8 @@ def replica_status(local: LocalGroup) -> dict[str, Any]:
 
 
 def _group(routing: Routing, table: Table, group: GroupId) -> dict[str, Any]:
-    placement, leader = table.groups[group], routing.directory.hint(routing.leader(group))
+    placement = table.groups[group]
+    leader = routing.directory.hint(routing.leader(group))
     return {
         "id": group,
         "leader": leader and {"id": leader.id, "rest": leader.rest},
@@ -109,14 +112,16 @@ def _time(at_ms: int) -> str:
 
 def group_figures(routing: Routing, is_up: Callable[[NodeId], bool]) -> list[GroupFigures]:
     """The metrics of all groups in the table, so that a group is still reported when all of its nodes are down."""
-    table, found = table_of(routing), []
+    table = table_of(routing)
+    found = []
     for group, placement in sorted(table.groups.items()):
         local = routing.serving(group)
         voters = local.replica.voters if local else [node for node in placement.hosts if node not in placement.adding]
         reachable = sum(node == routing.me or is_up(node) for node in voters)
         figures = GroupFigures(group, table.slots.count(group), len(voters), reachable)
         if local is not None:
-            status, shown = local.replica.status(), replica_status(local)
+            status = local.replica.status()
+            shown = replica_status(local)
             figures = replace(
                 figures,
                 has_leader=status.leader is not None,
@@ -152,7 +157,8 @@ class Totals:
         """
         total = self._sums.get(name, 0)
         for group in groups:
-            count, last = getattr(group, name) or 0, self._last.get((group.id, name), 0)
+            count = getattr(group, name) or 0
+            last = self._last.get((group.id, name), 0)
             total += count - last if count >= last else count
             self._last[group.id, name] = count
         self._sums[name] = total

@@ -60,7 +60,10 @@ class _ShortWrite:
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
     def __init__(self, store: ShardedStore, commands: Sequence[Command], ticket: Ticket, deadline: float) -> None:
-        self._store, self._commands, self._ticket, self._deadline = store, commands, ticket, deadline
+        self._store = store
+        self._commands = commands
+        self._ticket = ticket
+        self._deadline = deadline
 
     def complete(self, value: Any) -> None:
         self._ticket.complete(value)
@@ -86,8 +89,12 @@ class _ShortRead:
         ticket: Ticket,
         deadline: float,
     ) -> None:
-        self._store, self._local, self._keys, self._freshness = store, local, keys, freshness
-        self._ticket, self._deadline = ticket, deadline
+        self._store = store
+        self._local = local
+        self._keys = keys
+        self._freshness = freshness
+        self._ticket = ticket
+        self._deadline = deadline
 
     def complete(self, value: ReadReply) -> None:
         for row in value.rows:
@@ -118,14 +125,15 @@ class ShardedStore:
         tasks: Tasks,
         waiters: Waiters,
     ) -> None:
-        self._routing, self._writes, self._coordinator, self._snapshot_reads, self._scans = (
-            routing,
-            writes,
-            coordinator,
-            snapshot_reads,
-            scans,
-        )
-        self._revocation, self._load, self.tasks, self._waiters = revocation, load, tasks, waiters
+        self._routing = routing
+        self._writes = writes
+        self._coordinator = coordinator
+        self._snapshot_reads = snapshot_reads
+        self._scans = scans
+        self._revocation = revocation
+        self._load = load
+        self.tasks = tasks
+        self._waiters = waiters
         self._home = routing.home
         self._homes_view = self._view = View("", None, 0, 0)
 
@@ -166,7 +174,8 @@ class ShardedStore:
     def view(self) -> View:
         view = self._home.store.view()
         if view is not self._homes_view or self._view.shards != self._routing.table.version:
-            self._homes_view, self._view = view, replace(view, shards=self._routing.table.version)
+            self._view = replace(view, shards=self._routing.table.version)
+            self._homes_view = view
         return self._view
 
     # ---- writes
@@ -213,7 +222,8 @@ class ShardedStore:
         return queue if local is not None and queue is not None and self._count_if_owned(local, slots) else None
 
     def begin_split_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
-        owners, places = self._routing.owners, dict[GroupId, list[int]]()
+        owners = self._routing.owners
+        places = dict[GroupId, list[int]]()
         for place, slot in enumerate(_slots_of(commands)):
             places.setdefault(owners[slot], []).append(place)
         if len(places) == 1:
@@ -237,9 +247,11 @@ class ShardedStore:
         return [ends[place] for place in range(len(commands))]
 
     async def long_write(self, commands: Sequence[Command], deadline: float) -> list[Result]:
-        slots, attempts = _slots_of(commands), count()
+        slots = _slots_of(commands)
+        attempts = count()
         while True:
-            attempt, group = next(attempts), self._group_of(slots)
+            attempt = next(attempts)
+            group = self._group_of(slots)
             try:
                 if group != _SEVERAL:
                     return await self._writes.write(group, commands, deadline)
@@ -299,8 +311,10 @@ class ShardedStore:
             return self._home.store.begin_read(keys, level, ticket, deadline=deadline)
         self._revocation.check()
         level = effective(level, min_index) if min_index else level
-        slots, freshness = [slot_of(key) for key in keys], Freshness(level, freshness_s)
-        group, needs_leader = self._group_of(slots), level is Level.WEAK or level is Level.STRONG
+        slots = [slot_of(key) for key in keys]
+        freshness = Freshness(level, freshness_s)
+        group = self._group_of(slots)
+        needs_leader = level is Level.WEAK or level is Level.STRONG
         local = None if group == _SEVERAL else self._routing.serving(group)
         if local is not None and (local.replica.is_leader or not needs_leader) and self._count_if_owned(local, slots):
             short = _ShortRead(self, local, keys, freshness, ticket, deadline)
@@ -376,7 +390,8 @@ class ShardedStore:
         node relays while the slot moves, since nodes with different placement tables could send a client back and
         forth.
         """
-        routing, move = self._routing, self._routing.table.move
+        routing = self._routing
+        move = self._routing.table.move
         if group == _SEVERAL or self._home.replica.is_leader or (move is not None and slots[0] in move.slots):
             return
         node = routing.leader(group)

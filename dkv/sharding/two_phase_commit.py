@@ -72,7 +72,9 @@ class Coordinator:
     """
 
     def __init__(self, routing: Routing, writes: Writes, tasks: Tasks, first_number: int) -> None:
-        self._routing, self._writes, self._tasks = routing, writes, tasks
+        self._routing = routing
+        self._writes = writes
+        self._tasks = tasks
         self._number = first_number
         self._preparing: dict[int, None] = {}
         self._finished: dict[GroupId, deque[TxnId]] = defaultdict(lambda: deque(maxlen=FORGET_MAX))
@@ -84,7 +86,8 @@ class Coordinator:
         """Make one attempt to commit. Raises ``SlotMoved`` if it certainly had no effect and another attempt may
         succeed.
         """
-        clock, contention = self._routing.clock, self._contention
+        clock = self._routing.clock
+        contention = self._contention
         is_patient = is_patient or contention.is_likely(map(Part.key_set, parts.values()), clock.now())
         with self._attempt() as txn:
             ballot = await self._prepare(txn, parts, deadline, is_patient)
@@ -256,7 +259,9 @@ class Coordinator:
         Transactions newer than one that is still preparing are held back. Forgetting them would raise the group's
         floor, and the group would then refuse the older one.
         """
-        finished, oldest, txns = self._finished[group], next(iter(self._preparing)), []
+        finished = self._finished[group]
+        oldest = next(iter(self._preparing))
+        txns = []
         while finished and finished[0].number < oldest:
             txns.append(finished.popleft())
         return txns

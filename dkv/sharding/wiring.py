@@ -64,8 +64,11 @@ class Sharding:
     """Owns the components of sharding. ``replica`` and ``store`` are those of the home group."""
 
     def __init__(self, dependencies: Dependencies, replica: Replica[KeyValue], store: GroupStore) -> None:
-        self._dependencies, host, clock = dependencies, dependencies.host, dependencies.clock
-        self.host, self.wall_ms = host, dependencies.wall_ms
+        self._dependencies = dependencies
+        host = dependencies.host
+        clock = dependencies.clock
+        self.host = host
+        self.wall_ms = dependencies.wall_ms
         self.tasks = tasks = Tasks(dependencies.die)
         self.rpc = rpc = Rpc(replica.me, dependencies.life, dependencies.links, host.waiters, tasks, clock)
         self.routing = routing = Routing(self._local(replica, store), dependencies.directory, rpc, clock)

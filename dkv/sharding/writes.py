@@ -47,7 +47,8 @@ class Writes:
     """
 
     def __init__(self, routing: Routing, load: Load) -> None:
-        self._routing, self._load = routing, load
+        self._routing = routing
+        self._load = load
         routing.rpc.serve(Write, self._write)
         routing.rpc.serve(TakeStep, self._take)
 
@@ -67,7 +68,8 @@ class Writes:
         return await self._routing.ask(TakeStep(group, step), answer, deadline, repeats=not isinstance(step, Prepare))
 
     async def _write(self, request: Write, deadline: float) -> list[Result]:
-        local, key_set = await self._led(request.group, deadline), key_set_of(request.commands)
+        local = await self._led(request.group, deadline)
+        key_set = key_set_of(request.commands)
         with local.queued(key_set) as place:
             while True:
                 await local.wait(place, deadline)
@@ -83,7 +85,8 @@ class Writes:
                     return results
 
     async def _take(self, request: TakeStep, deadline: float) -> object:
-        local, step = await self._led(request.group, deadline), request.step
+        local = await self._led(request.group, deadline)
+        step = request.step
         key_set = entries.needs(step)
         if key_set is None:
             return await _propose(local, step, deadline)

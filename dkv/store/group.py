@@ -160,9 +160,12 @@ class GroupStore:
         """The view as of the last turn. It is cached, so that all replies of that turn share it."""
         # The cache is bypassed while a turn is stalled, because the leader may fall silent meanwhile.
         if self._seen_turn != self._host.turns or self._host.phase is not _IDLE:
-            replica, seen = self._replica, self._seen
+            replica = self._replica
+            seen = self._seen
             self._seen_turn = self._host.turns
-            term, index, leader = replica.term, replica.applied_index, self._directory.hint(replica.leader)
+            term = replica.term
+            index = replica.applied_index
+            leader = self._directory.hint(replica.leader)
             if seen.applied_index != index or seen.leader is not leader or seen.term != term:
                 self._seen = View(self._directory.me.name, leader, term, index)
         return self._seen
@@ -498,12 +501,14 @@ class GroupStore:
             if count and total > TURN_COMMANDS_MAX:
                 break
             count += 1
-        writes, self._writes = waiting[:count], waiting[count:]
+        writes = waiting[:count]
+        self._writes = waiting[count:]
         if self._writes:
             self._host.wake(self._group)
         else:
             self._is_urgent = False
-        start, now = 0, self._clock.now()
+        start = 0
+        now = self._clock.now()
         self._host.pacing.proposed(now, self._host.turns, self._writing)
         for payload in form_payloads([(write.commands, write.size_bytes) for write in writes]):
             sharing = writes[start : start + len(payload.lengths)]

@@ -31,7 +31,8 @@ class LockWaiters:
     """
 
     def __init__(self, machine: Callable[[], KeyValue], leads: Callable[[], bool]) -> None:
-        self._machine, self._leads = machine, leads
+        self._machine = machine
+        self._leads = leads
         self._waiting: dict[tuple[str, str], list[Wake]] = {}
         self._seen = 0
         """The fencing token of the newest grant that ``follow`` has seen."""
@@ -53,7 +54,8 @@ class LockWaiters:
 
         A request that is repeated under its idempotency id does not prolong the place, so it may wait only the rest.
         """
-        lock, clock_ms = self.get(name), self._machine().clock_ms
+        lock = self.get(name)
+        clock_ms = self._machine().clock_ms
         until_ms = next((claim.until_ms for claim in (lock.waiting if lock else ()) if claim.id == id), clock_ms)
         return max(0.0, (until_ms - clock_ms) / 1000 - PLACE_S)
 
@@ -74,7 +76,8 @@ class LockWaiters:
         """Wake the requests whose lock was granted, or fail all of them if this node no longer leads. Called after each
         turn (a pass of the node's Raft work).
         """
-        locks, seen = self._machine().locks, self._seen
+        locks = self._machine().locks
+        seen = self._seen
         self._seen = locks.token
         if not self._waiting:
             return

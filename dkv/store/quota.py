@@ -81,7 +81,8 @@ class Quota:
         once, without waiting for ``RESUME_SHARE``.
         """
         share = RESUME_SHARE if self.is_full and limit.size_bytes <= self.limit.size_bytes else 1
-        self.used_bytes, self.limit = used_bytes, limit
+        self.used_bytes = used_bytes
+        self.limit = limit
         self.is_full = used_bytes >= limit.size_bytes * share
         self.room_bytes = 0 if self.is_full else limit.size_bytes - used_bytes + OVERSHOOT_BYTES
 

@@ -48,7 +48,9 @@ class _Reader:
     __slots__ = ("idle_at", "is_finished", "machine", "view")
 
     def __init__(self, view: ReadView, machine: KeyValue, idle_at: float) -> None:
-        self.view, self.machine, self.idle_at = view, machine, idle_at
+        self.view = view
+        self.machine = machine
+        self.idle_at = idle_at
         self.is_finished = False
 
 
@@ -86,7 +88,8 @@ class HeldStates:
     def finish(self, number: int, now: float) -> None:
         """Note that the scan is over, so that its state is released soon."""
         if (reader := self._readers.get(number)) is not None:
-            reader.is_finished, reader.idle_at = True, now + LINGERING_S
+            reader.is_finished = True
+            reader.idle_at = now + LINGERING_S
 
     def read_part(self, number: int, query: Query, machine: KeyValue, now: float) -> Page:
         """Read one group's share of a page. The end of that share does not end the scan. Raises ``Compacted``."""
@@ -96,7 +99,8 @@ class HeldStates:
                 "The state that this scan reads is no longer kept: the node was started again or got a newer state as "
                 f"a whole, too much was written meanwhile, or nobody asked for a page within {IDLE_S_MAX:g} s. {AGAIN}"
             )
-        reader.is_finished, reader.idle_at = False, now + IDLE_S_MAX
+        reader.is_finished = False
+        reader.idle_at = now + IDLE_S_MAX
         return machine.page(query, reader.view)
 
     def tidy(self, now: float) -> None:

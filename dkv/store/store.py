@@ -49,7 +49,9 @@ class NotReadyStore:
     """
 
     def __init__(self, node: str, why: str = "", before: Keys | None = None) -> None:
-        self.why, self._before, self._view = why, before, View(node, None, 0, 0)
+        self.why = why
+        self._before = before
+        self._view = View(node, None, 0, 0)
         self.cluster = "" if before is None else before.cluster
 
     def system(self) -> Mapping[str, Row]:

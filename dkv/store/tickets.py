@@ -59,7 +59,10 @@ class PostponedWrite:
     __slots__ = ("_commands", "_deadline", "_store", "_ticket")
 
     def __init__(self, store: Owner, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
-        self._store, self._commands, self._deadline, self._ticket = store, commands, deadline, ticket
+        self._store = store
+        self._commands = commands
+        self._deadline = deadline
+        self._ticket = ticket
 
     def complete(self, value: Any) -> None:
         try:
@@ -84,7 +87,9 @@ class OverruledWrite:
     __slots__ = ("_error", "_store", "_write")
 
     def __init__(self, store: Owner, write: Write, error: DkvError) -> None:
-        self._store, self._write, self._error = store, write, error
+        self._store = store
+        self._write = write
+        self._error = error
 
     def complete(self, value: Any) -> None:
         refusal = self._store.not_leader()
@@ -104,7 +109,9 @@ class RecheckedWrite:
     __slots__ = ("_commands", "_refusal", "_retry", "_store", "_ticket")
 
     def __init__(self, store: Owner, commands: Sequence[Command], deadline: float, ticket: Ticket) -> None:
-        self._store, self._commands, self._ticket = store, commands, ticket
+        self._store = store
+        self._commands = commands
+        self._ticket = ticket
         self._refusal = store.quota.refusal()
         self._retry = PostponedWrite(store, commands, deadline, ticket)
 
@@ -134,8 +141,12 @@ class Read:
         freshness_s: float | None,
     ) -> None:
         self._store = store
-        self.keys, self.level, self.ticket, self.deadline = keys, level, ticket, deadline
-        self.min_index, self.freshness_s = min_index, freshness_s
+        self.keys = keys
+        self.level = level
+        self.ticket = ticket
+        self.deadline = deadline
+        self.min_index = min_index
+        self.freshness_s = freshness_s
 
     def complete(self, value: Any) -> None:
         try:
@@ -184,7 +195,9 @@ class LogRead:
     __slots__ = ("_keys", "_store", "_ticket")
 
     def __init__(self, store: Owner, keys: Sequence[str], ticket: Ticket) -> None:
-        self._store, self._keys, self._ticket = store, keys, ticket
+        self._store = store
+        self._keys = keys
+        self._ticket = ticket
 
     def complete(self, value: list[Result]) -> None:
         shard = self._store.machine.shard
@@ -207,7 +220,9 @@ class OrderedRead:
     __slots__ = ("_level", "_store", "_ticket")
 
     def __init__(self, store: Owner, level: Level, ticket: Ticket) -> None:
-        self._store, self._level, self._ticket = store, level, ticket
+        self._store = store
+        self._level = level
+        self._ticket = ticket
 
     def complete(self, value: list[Result]) -> None:
         result = value[0]

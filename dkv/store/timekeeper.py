@@ -46,8 +46,10 @@ class Timekeeper:
     """
 
     def __init__(self, clock: Clock, wall_ms: Callable[[], int]) -> None:
-        self._clock, self._wall_ms = clock, wall_ms
-        self._log_clock, self._led_time = LogClock(), LedTime(clock.now())
+        self._clock = clock
+        self._wall_ms = wall_ms
+        self._log_clock = LogClock()
+        self._led_time = LedTime(clock.now())
         self._check_contact_at = -NEVER
         self._led_term = 0
         """The last term in which this node has led."""
@@ -56,11 +58,13 @@ class Timekeeper:
 
     def follow(self, replica: Replica[KeyValue]) -> None:
         """Synchronize with the state's clock. Called in each turn before anything is proposed."""
-        machine, now = replica.machine, self._clock.now()
+        machine = replica.machine
+        now = self._clock.now()
         if now >= self._check_contact_at:
             self._check_contact_at = now + CONTACT_CHECK_S
             self._led_time.run_until(replica.led_until(now), now)
-        led_now, leads = self._led_time.at(now), replica.is_leader
+        led_now = self._led_time.at(now)
+        leads = replica.is_leader
         if leads and replica.term != self._led_term:
             self._led_term = replica.term
             self._take_over(replica, led_now)
@@ -71,7 +75,8 @@ class Timekeeper:
 
         Its proposer may have been behind this node's estimate, and may have granted a lock by its own time.
         """
-        machine, payload = replica.machine, replica.last_unapplied_payload()
+        machine = replica.machine
+        payload = replica.last_unapplied_payload()
         self._log_clock.follow(machine.applied_index, machine.clock_ms, led_now, leads=False)
         if payload is not None:
             self._log_clock.set(max(machine.clock_ms, decode_batch(payload).time_ms), led_now)
@@ -90,7 +95,8 @@ class Timekeeper:
         expiry_ms = machine.next_expiry_ms()
         if expiry_ms is None and not replica.wants_small_entry():
             return NEVER
-        now, due_ms = self._clock.now(), machine.clock_ms + CLOCK_PERIOD_MS
+        now = self._clock.now()
+        due_ms = machine.clock_ms + CLOCK_PERIOD_MS
         if expiry_ms is not None:
             due_ms = min(expiry_ms, due_ms)
         return max(self._paused_until, now + (due_ms - self.time_ms(replica, now)) / 1000)
@@ -102,7 +108,9 @@ class Timekeeper:
             replica.propose(encode_batch(Batch(self.time_ms(replica, self._clock.now()), [Command(Op.CLOCK)])), self)
 
     def complete(self, value: Any) -> None:
-        self._has_asked, self._paused_until = False, self._clock.now() + CLOCK_PAUSE_S
+        self._paused_until = self._clock.now() + CLOCK_PAUSE_S
+        self._has_asked = False
 
     def fail(self, error: DkvError) -> None:
-        self._has_asked, self._paused_until = False, self._clock.now() + CLOCK_RETRY_S
+        self._paused_until = self._clock.now() + CLOCK_RETRY_S
+        self._has_asked = False

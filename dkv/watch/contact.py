@@ -56,7 +56,8 @@ class Probe:
     """The ticket (callback) of one linearizable read. It reports a success to ``Contact``."""
 
     def __init__(self, contact: Contact, beat: int) -> None:
-        self._contact, self._beat = contact, beat
+        self._contact = contact
+        self._beat = beat
 
     def complete(self, value: object) -> None:
         self._contact.prove(self._beat)

@@ -104,7 +104,11 @@ class Beginning:
     __slots__ = ("deadline", "feed", "places", "prefix", "probe", "ticket")
 
     def __init__(self, feed: Feed, places: dict[GroupId, Place], prefix: str, ticket: Ticket, deadline: float) -> None:
-        self.feed, self.places, self.prefix, self.ticket, self.deadline = feed, places, prefix, ticket, deadline
+        self.feed = feed
+        self.places = places
+        self.prefix = prefix
+        self.ticket = ticket
+        self.deadline = deadline
         self.probe: Probe | None = None
         """Set if the watch waits for a read index. Getting one also proves the node's contact with the leader."""
 
@@ -129,7 +133,10 @@ class Feed:
 
     def __init__(self, host: Host, replica: Replica[KeyValue], store: GroupStore, cluster: str) -> None:
         """Create the feed. ``replica`` and ``store`` belong to the home group, and ``cluster`` is the cluster's id."""
-        self._host, self._replica, self._store, self._cluster = host, replica, store, cluster
+        self._host = host
+        self._replica = replica
+        self._store = store
+        self._cluster = cluster
         self._fingerprint = fingerprint(cluster)
         self._applied = replica.applied_index
         self.home = ReplicaTrack(replica)

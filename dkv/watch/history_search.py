@@ -27,7 +27,9 @@ class HistorySearch:
     (``dkv.api.forwarding.peer_calls``)."""
 
     def __init__(self, directory: Directory, call: Callable[..., Awaitable[Any]], clock: Clock) -> None:
-        self._directory, self._call, self._clock = directory, call, clock
+        self._directory = directory
+        self._call = call
+        self._clock = clock
         self._known: list[tuple[int, LeaderHint]] = []
         self._known_until = float("-inf")
         self._lock = asyncio.Lock()

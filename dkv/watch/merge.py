@@ -110,19 +110,22 @@ class Merge:
 
     def publish(self) -> bool:
         """Advance ``published`` as far as the tracks allow, and return whether it has moved."""
-        before, places = self.published, list(self.padded(self.published))
+        before = self.published
+        places = list(self.padded(self.published))
         goes_on = True
         while goes_on:
             crossings: dict[int, Crossing] = {}
             for at, track in enumerate(self.tracks):
-                history, revision = track.history, track.revision
+                history = track.history
+                revision = track.revision
                 if not history.reaches(places[at]):
                     places[at] = Place(history.oldest)
                     self.jumps += 1
                 if (crossing := history.next_crossing(places[at], revision)) is None:
                     places[at] = Place(revision)
                 else:
-                    places[at], crossings[at] = crossing.before, crossing
+                    places[at] = crossing.before
+                    crossings[at] = crossing
             goes_on = any(self._cross(places, at, crossing) for at, crossing in crossings.items())
         self.published = tuple([Place(last_whole_entry(place)) for place in places])
         return self.published != before
@@ -132,7 +135,8 @@ class Merge:
 
         The cursor stays the same once nothing is left to read.
         """
-        places, groups = list(self.padded(cursor)), len(self.published)
+        places = list(self.padded(cursor))
+        groups = len(self.published)
         batch: list[PlacedChange] = []
         first = hash(cursor)  # Vary the group that is read first, or a slow reader might never get to the others.
         for offset in range(groups):
@@ -147,7 +151,9 @@ class Merge:
         Updates ``places``. Returns False if the history returned only a part of those changes, so that ``read`` should
         stop.
         """
-        place, history, until = places[at], self.tracks[at].history, self.published[at].index
+        place = places[at]
+        history = self.tracks[at].history
+        until = self.published[at].index
         if last_whole_entry(place) >= until:
             return True
         if (crossing := history.next_crossing(place, until)) is not None:
@@ -169,7 +175,8 @@ class Merge:
 
         Returns an empty list, and moves nothing, if other groups must be read first.
         """
-        barrier, crossed = crossing.barrier, {at: crossing}
+        barrier = crossing.barrier
+        crossed = {at: crossing}
         if isinstance(barrier, Arrived):
             if barrier.source > len(self.tracks) or last_whole_entry(places[barrier.source - 1]) < barrier.revision:
                 return []

@@ -80,7 +80,8 @@ class HistoryServer:
                 news.set()
 
     async def _pull(self, pull: Pull, deadline: float) -> Pulled:
-        after, until = pull.after, pull.until
+        after = pull.after
+        until = pull.until
         if after is not None and until is None:
             polled = self._routing.hosted(pull.group)
             polled.store.attend()
@@ -88,7 +89,8 @@ class HistoryServer:
         local = self._routing.hosted(pull.group)
         local.store.attend()
         track = ReplicaTrack(local.replica)
-        history, revision = track.history, track.revision
+        history = track.history
+        revision = track.revision
         if until is None:
             after = revision if after is None else after
             until = max(after, revision)
@@ -117,8 +119,10 @@ def _portion(excerpt: Excerpt, skip: int) -> Excerpt:
 
     The changes of a single log entry may be too large for one message between nodes.
     """
-    keys, records = excerpt.keys[skip:], excerpt.records[skip:]
-    end, size_bytes = len(keys), sum(map(len, keys)) + sum(map(len, records))
+    keys = excerpt.keys[skip:]
+    records = excerpt.records[skip:]
+    end = len(keys)
+    size_bytes = sum(map(len, keys)) + sum(map(len, records))
     while end > 1 and (size_bytes := size_bytes - len(keys[end - 1]) - len(records[end - 1])) >= PULL_BYTES:
         end -= 1
     return replace(excerpt, keys=keys[:end], records=records[:end])
@@ -136,7 +140,10 @@ class Mirror:
     """
 
     def __init__(self, routing: Routing, group: GroupId, on_news: Callable[[], None], *, is_placed: bool) -> None:
-        self._routing, self.group, self._on_news, self.is_placed = routing, group, on_news, is_placed
+        self._routing = routing
+        self.group = group
+        self._on_news = on_news
+        self.is_placed = is_placed
         self.history = History()
         self.revision = self.cleared = self.silent_beats = 0
         self._reach_back_lock = asyncio.Lock()
@@ -151,7 +158,8 @@ class Mirror:
             self._routing.mirrors.remove(self)
 
     async def _copy(self) -> None:
-        leader, rotation = self._routing.leader(self.group), count()
+        leader = self._routing.leader(self.group)
+        rotation = count()
         while True:
             hosts = self._hosts()
             node = leader or hosts[next(rotation) % len(hosts)]
@@ -186,7 +194,8 @@ class Mirror:
             self.history = History()
             self.history.begin_after(excerpt.after)
         self.history.append(excerpt)
-        self.revision, self.is_placed = excerpt.until, True
+        self.revision = excerpt.until
+        self.is_placed = True
         if self.revision == pulled.revision:
             self.cleared = pulled.cleared
         self._on_news()
@@ -209,7 +218,8 @@ class Mirror:
 
     def _hosts(self) -> list[NodeId]:
         """Return the group's nodes, the best source first: this node, then the leader."""
-        me, leader = self._routing.me, self._routing.leader(self.group)
+        me = self._routing.me
+        leader = self._routing.leader(self.group)
         return sorted(self._routing.table.groups[self.group].hosts, key=lambda node: (node != me, node != leader))
 
     async def _fetch_anywhere(self, pull: Pull) -> Pulled:

@@ -49,7 +49,8 @@ class Survey(GroupRequest, frozen=True):
 
 def serve_other_nodes(sharding: Sharding) -> None:
     """Register the handlers of ``Pull`` and ``Survey``, which nodes with watchers send to this node's replicas."""
-    routing, snapshot_reads = sharding.routing, sharding.snapshot_reads
+    routing = sharding.routing
+    snapshot_reads = sharding.snapshot_reads
     sharding.host.after_turn.append(HistoryServer(routing).follow)
 
     async def survey(request: Survey, deadline: float) -> Outline:
@@ -75,13 +76,12 @@ class ShardedFeed:
     """Implements ``dkv.watch.feed.Groups`` for a sharded cluster. The mirrors are started by the first watch."""
 
     def __init__(self, feed: Feed, sharding: Sharding) -> None:
-        self._feed, self._merge = feed, feed.merge
-        self._routing, self._snapshot_reads, self._revocation, self._tasks = (
-            sharding.routing,
-            sharding.snapshot_reads,
-            sharding.revocation,
-            sharding.tasks,
-        )
+        self._feed = feed
+        self._merge = feed.merge
+        self._routing = sharding.routing
+        self._snapshot_reads = sharding.snapshot_reads
+        self._revocation = sharding.revocation
+        self._tasks = sharding.tasks
         self._mirrors: dict[Mirror, asyncio.Task[None]] = {}
         self._is_awake = self._was_used = self._holds_back = False
         self._starting_count = self._rounds = 0
@@ -111,7 +111,9 @@ class ShardedFeed:
         while self._was_used or self._starting_count or self._feed.audience():
             self._was_used = bool(self._feed.audience())
             await asyncio.sleep(LINGER_S)
-        mirrors, self._mirrors, self._is_awake = self._mirrors, {}, False
+        mirrors = self._mirrors
+        self._mirrors = {}
+        self._is_awake = False
         self._merge.begin([self._feed.home])
         for task in mirrors.values():
             task.cancel()

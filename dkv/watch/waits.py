@@ -74,20 +74,27 @@ class _Wait:
     """One request. ``seen`` has the first state of its key that ``holds``, after the revision ``after``."""
 
     def __init__(self, key: str, holds: Callable[[Row | None], bool], after: int, request: Sleeper) -> None:
-        self.key, self._holds, self._after, self._request = key, holds, after, request
+        self.key = key
+        self._holds = holds
+        self._after = after
+        self._request = request
         self.seen: list[Row | None] = []
         self._has_news = True
 
     def note_news(self, after: int) -> None:
         """Wake the request, because an entry after ``after`` may have changed its key."""
         if not self._has_news:
-            self._after, self._has_news = max(after, self._after), True
+            self._after = max(after, self._after)
+            self._has_news = True
             self._request.wake()
 
     def look(self, track: Track) -> bool:
         """Go through the news, and return whether the key is to be read again."""
-        after, until, history = self._after, track.revision, track.history
-        has_news, self._has_news = self._has_news and after < until and not self.seen, False
+        after = self._after
+        until = track.revision
+        history = track.history
+        has_news = self._has_news and after < until and not self.seen
+        self._has_news = False
         if has_news and history.reaches(Place(after)):
             self.seen = list(filter(self._holds, states_between(history, self.key, after, until)))[:1]
         return bool(self.seen) or (has_news and _is_interrupted(history, after, until))
@@ -107,7 +114,9 @@ class _Group:
         self._followed = self.track.revision
 
     def _follow(self) -> None:
-        after, until, history = self._followed, self.track.revision, self.track.history
+        after = self._followed
+        until = self.track.revision
+        history = self.track.history
         if until <= after:
             return
         self._followed = until
@@ -124,7 +133,8 @@ class KeyWaits:
     """The waits of one node."""
 
     def __init__(self, source: Callable[[], Source], clock: Clock) -> None:
-        self._source, self._clock = source, clock
+        self._source = source
+        self._clock = clock
         self._groups: dict[GroupId, _Group] = {}
 
     async def wait(
@@ -143,7 +153,8 @@ class KeyWaits:
         """
         reading = await self._read(request, key, deadline)
         while not holds(reading.row) and self._clock.now() < until:
-            group, wait = reading.group, _Wait(key, holds, reading.revision, request)
+            group = reading.group
+            wait = _Wait(key, holds, reading.revision, request)
             with self._following(wait, reading) as track:
                 while reading.group == group and not holds(reading.row) and self._clock.now() < until:
                     check()

@@ -106,10 +106,13 @@ class Cohort:
     __slots__ = ("chunk", "ends", "is_exact", "is_idle", "left", "place", "prefix", "until", "watchers")
 
     def __init__(self, prefix: str, is_exact: bool, place: Offsets, watcher: Watcher) -> None:
-        self.prefix, self.is_exact, self.place = prefix, is_exact, place
+        self.prefix = prefix
+        self.is_exact = is_exact
+        self.place = place
         self.watchers = {watcher}
         self.left: list[Watcher] = []
-        self.chunk, self.until = b"", place
+        self.chunk = b""
+        self.until = place
         self.ends = self.is_idle = False
         watcher.cohort = self
 
@@ -120,7 +123,8 @@ def _merged(one: Cohort, other: Cohort) -> Cohort:
     for watcher in few.watchers:
         watcher.cohort = cohort
     cohort.watchers |= few.watchers
-    few.watchers, few.is_idle = set(), False
+    few.watchers = set()
+    few.is_idle = False
     return cohort
 
 
@@ -131,7 +135,8 @@ class Watchers:
     """
 
     def __init__(self, source: Merge, wording: Wording) -> None:
-        self._source, self._wording = source, wording
+        self._source = source
+        self._wording = wording
         self._all: set[Watcher] = set()
         self._idle: dict[str, Cohort] = {}
         self._idle_on_keys: dict[str, Cohort] = {}
@@ -224,7 +229,8 @@ class Watchers:
             for key in keys if self._idle_on_keys else []:
                 if key in self._idle_on_keys:
                     self._wake(self._idle_on_keys[key], heard)
-            idle, lengths = self._idle, tuple(self._lengths)
+            idle = self._idle
+            lengths = tuple(self._lengths)
             for key in keys:
                 for length in lengths:
                     cohort_or_none = idle.get(key[:length])
@@ -291,7 +297,8 @@ class Watchers:
             self._mark_idle(cohort)
             return False
         if not self._source.reaches(cohort.place):
-            cohort.chunk, cohort.ends = self._wording.behind(cohort.place), True
+            cohort.chunk = self._wording.behind(cohort.place)
+            cohort.ends = True
             cohort.left = list(cohort.watchers)
             return True
         changes, cohort.until = self._source.read(cohort.place, cohort.prefix, CHUNK_CHANGES)
@@ -304,7 +311,8 @@ class Watchers:
             cohort.left = list(cohort.watchers)
             self._budget -= count // CHANGES_PER_WRITE
             return True
-        has_moved, cohort.place = cohort.place != cohort.until, cohort.until
+        has_moved = cohort.place != cohort.until
+        cohort.place = cohort.until
         if cohort.place == self._last_published:
             self._mark_idle(cohort)
         elif not has_moved:
@@ -326,7 +334,8 @@ class Watchers:
                 else:
                     self._write(watcher, cohort.chunk, cohort.until)
         if not cohort.left:
-            cohort.place, cohort.chunk = cohort.until, b""
+            cohort.place = cohort.until
+            cohort.chunk = b""
 
     def _send_heartbeat(self, watcher: Watcher) -> None:
         cohort = watcher.cohort
@@ -337,7 +346,8 @@ class Watchers:
     def _write(self, watcher: Watcher, data: bytes, until: Offsets) -> None:
         self._budget -= 1
         if not watcher.write(data) and watcher.cohort is not None:
-            prefix, is_exact = watcher.cohort.prefix, watcher.cohort.is_exact
+            prefix = watcher.cohort.prefix
+            is_exact = watcher.cohort.is_exact
             self._leave_cohort(watcher)
             Cohort(prefix, is_exact, until, watcher)
             self._halted[watcher] = self._beats
@@ -385,7 +395,8 @@ class Watchers:
         share = BEAT_S / HEARTBEAT_S
         for at, track in enumerate(self._source.tracks):
             history = track.history
-            changes, self._counted[at] = history.count - self._counted.get(at, 0), history.count
+            changes = history.count - self._counted.get(at, 0)
+            self._counted[at] = history.count
             room = len(history) if history.is_trimmed else CHANGES_MAX
             share = max(share, changes * TURNOVER / max(room, 1))
         return share

@@ -37,7 +37,8 @@ NODES = 3
 POLL_INTERVAL_S = 0.1
 READY_S = 20.0
 """The timeout for all nodes to serve again after their restart."""
-EFFECT_S, EFFECT_POLL_S = 15.0, 0.1
+EFFECT_S = 15.0
+EFFECT_POLL_S = 0.1
 """The timeout for a fault to take effect (EFFECT_S), and the interval at which that is checked (EFFECT_POLL_S).
 
 A fault takes effect only when a message, a write or a crash point runs into it. On a busy machine that may have to wait
@@ -149,7 +150,9 @@ class Doctor:
     """Tries the faults. ``kernel_reason`` says why the kernel's network is unavailable, or is "" if it is used."""
 
     def __init__(self, target: Target, kernel_reason: str, say: Callable[[str], None]) -> None:
-        self._target, self._kernel_reason, self._say = target, kernel_reason, say
+        self._target = target
+        self._kernel_reason = kernel_reason
+        self._say = say
         self._rng = random.Random(0)
         self._numbers = iter(range(1, 1000))
         self._world: World | None = None
@@ -238,7 +241,8 @@ class Doctor:
 
         A disk fault takes effect only when the node writes, so writes are sent meanwhile.
         """
-        kind, give_up = KINDS[fault.kind], world.clock() + EFFECT_S
+        kind = KINDS[fault.kind]
+        give_up = world.clock() + EFFECT_S
         while not (fired := await kind.probe(world, fault, injection)) and world.clock() < give_up:
             if kind.family is Family.DISK:
                 await press(self._target.system.client, 1, 1)
@@ -253,7 +257,8 @@ class Doctor:
     async def _poll(self, world: World) -> None:
         while True:
             at_s = world.clock()
-            world.survey, world.surveyed_s = await self._target.system.survey(), at_s
+            world.survey = await self._target.system.survey()
+            world.surveyed_s = at_s
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _wait_ports(self, world: World) -> None:

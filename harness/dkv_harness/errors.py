@@ -73,7 +73,9 @@ class NodeDied(Refused):
     """A node's process ended while a command waited for it. The message includes the last lines of its log."""
 
     def __init__(self, name: str, exit_code: int | None, log_lines: list[str]) -> None:
-        self.name, self.exit_code_of_node, self.log_lines = name, exit_code, log_lines
+        self.name = name
+        self.exit_code_of_node = exit_code
+        self.log_lines = log_lines
         log = "\n".join(f"  {masked(line)}" for line in log_lines) or "  (it logged nothing)"
         super().__init__(f"{name} ended {describe_exit(exit_code)} while it was waited for; its last log lines:\n{log}")
 

@@ -67,10 +67,8 @@ def ended(work: Callable[[bool], int], as_json: bool) -> NoReturn:
     except HarnessError as error:
         found, sentence = error.exit_code if isinstance(error, UsageError) else VerdictExit.TROUBLE, str(error)
     except KeyboardInterrupt:
-        found, sentence = (
-            VerdictExit.INTERRUPTED,
-            "interrupted: every process was ended; unfinished work was not judged",
-        )
+        found = VerdictExit.INTERRUPTED
+        sentence = "interrupted: every process was ended; unfinished work was not judged"
     except Exception as error:
         found, sentence = VerdictExit.TROUBLE, _unexpected(error)
     with suppress(OSError):  # If the message cannot be written either, only the exit code reports the failure.

@@ -98,7 +98,8 @@ def parent_death_signal() -> Callable[[], bool] | None:
     Returns None if the system cannot do that. The function returns whether it worked. It imports nothing, so it may be
     called between fork and exec.
     """
-    prctl, kill = libc_function("prctl"), int(signal.SIGKILL)
+    prctl = libc_function("prctl")
+    kill = int(signal.SIGKILL)
     return None if prctl is None else lambda: bool(prctl(_PR_SET_PDEATHSIG, kill, 0, 0, 0) == 0)
 
 

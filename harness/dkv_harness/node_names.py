@@ -16,7 +16,8 @@ def by_number(node: str) -> tuple[int, str]:
 
 def listed(nodes: Iterable[str], between: str = " ") -> str:
     """Format nodes in the given order: ``n1 n3 n5..n25``."""
-    runs, successor = list[list[str]](), None
+    runs = list[list[str]]()
+    successor = None
     for node in nodes:
         if node != successor:
             runs.append([])

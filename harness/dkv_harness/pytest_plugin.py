@@ -88,7 +88,8 @@ def dkv_cluster_factory(tmp_path_factory: pytest.TempPathFactory, pytestconfig: 
 @pytest.hookimpl(hookwrapper=True)
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
     """Add each cluster's faults and logs to the report of a test that has failed, unless its error has them."""
-    report, clusters = (yield).get_result(), item.config.stash.get(_CLUSTERS, [])
+    report = (yield).get_result()
+    clusters = item.config.stash.get(_CLUSTERS, [])
     has_fixture = {"dkv_cluster", "dkv_cluster_factory"} & set(getattr(item, "fixturenames", ()))
     if has_fixture and report.failed and call.excinfo and hasattr(report.longrepr, "addsection"):
         for cluster in clusters:

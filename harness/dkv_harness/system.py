@@ -126,7 +126,8 @@ class NotApplied(Exception):
 
     def __init__(self, code: str, node: str | None = None) -> None:
         super().__init__(code)
-        self.code, self.node = code, node
+        self.code = code
+        self.node = node
 
 
 class Mismatch(NotApplied):
@@ -141,7 +142,8 @@ class Unknown(Exception):
 
     def __init__(self, code: str, node: str | None = None) -> None:
         super().__init__(code)
-        self.code, self.node = code, node
+        self.code = code
+        self.node = node
 
 
 class Client(Protocol):

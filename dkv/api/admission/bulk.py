@@ -47,7 +47,9 @@ class Bulk:
     """The two queues of one node. ``memory_bytes`` is the room for bodies."""
 
     def __init__(self, memory_bytes: int, clock: Clock, meter: QueueMeter, waiting_share: float = 1.0) -> None:
-        self.window, self._clock, self._meter = Window(), clock, meter
+        self.window = Window()
+        self._clock = clock
+        self._meter = meter
         self.memory = FairQueue(memory_bytes, int(UNREAD_MAX * waiting_share))
         self.work = FairQueue(WINDOW_MIN, int(READ_MAX * waiting_share))
         self._is_ticking = False
@@ -72,7 +74,8 @@ class Bulk:
             return
         timeout_s = deadline - arrived_at
         spare_s = max(SPARE_SHARE * timeout_s, SPARE_FACTOR * self.window.usual_s(job))
-        job.start_by, job.caller = deadline - min(timeout_s / 2, spare_s), caller
+        job.start_by = deadline - min(timeout_s / 2, spare_s)
+        job.caller = caller
         if queue.add(job, now, round(timeout_s, 3)):
             await self._until_woken(job)
         waited_s = self._clock.now() - now
@@ -132,6 +135,7 @@ class Bulk:
         for queue, unit in ((self.memory, BYTES_PER_UNIT), (self.work, 1)):
             for job in queue.waiting:
                 costs[job.caller] = costs.get(job.caller, 0) + job.cost // unit
-        self._reported_at, self._meter.heaviest_caller = now, max(costs, key=lambda each: costs[each])
+        self._meter.heaviest_caller = max(costs, key=lambda each: costs[each])
+        self._reported_at = now
         fields = {"waiting": self.waiting, "waited_s": round(waited_s, 2), "refused": self._meter.refused}
         _logger.warning("overloaded with large requests, most of all by %s", self._meter.heaviest_caller, extra=fields)

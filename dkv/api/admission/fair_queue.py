@@ -50,9 +50,12 @@ class Job:
     __slots__ = ("caller", "cost", "flow", "kind", "queued_at", "retry_after_s", "start_by", "started_at", "wake")
 
     def __init__(self, kind: int, cost: int) -> None:
-        self.kind, self.cost = kind, cost
+        self.kind = kind
+        self.cost = cost
         self.queued_at = self.started_at = self.start_by = NEVER
-        self.retry_after_s, self.caller, self.flow = 0.0, "", ""
+        self.retry_after_s = 0.0
+        self.caller = ""
+        self.flow = ""
         self.wake: Callable[[], object] = int
 
 
@@ -61,7 +64,9 @@ class _Flow:
 
     def __init__(self, now: float) -> None:
         self.jobs: OrderedDict[Job, None] = OrderedDict()
-        self.starts, self.pace_s, self._advanced_at = 0, 0.0, now
+        self.starts = 0
+        self.pace_s = 0.0
+        self._advanced_at = now
         self._returns_until = now
 
     def note_start(self, now: float) -> None:
@@ -116,7 +121,8 @@ class FairQueue:
     """
 
     def __init__(self, capacity: int, waiting_max: int) -> None:
-        self.capacity, self._waiting_max = capacity, waiting_max
+        self.capacity = capacity
+        self._waiting_max = waiting_max
         self.running: dict[Job, None] = {}
         self.waiting: dict[Job, _Flow] = {}
         self._running_cost = self._flows_count = 0
@@ -135,7 +141,8 @@ class FairQueue:
     def add(self, job: Job, now: float, timeout_s: float) -> bool:
         """Let a job wait that ``try_start`` did not start, or refuse it and return False."""
         flows = self._classes[job.kind].flows
-        job.flow, job.queued_at = f"{job.caller} {math.frexp(timeout_s)[1]}", now
+        job.flow = f"{job.caller} {math.frexp(timeout_s)[1]}"
+        job.queued_at = now
         if job.flow not in flows:
             flows[job.flow] = _Flow(now)
             self._flows_count += 1
@@ -204,7 +211,8 @@ class FairQueue:
         return self._running_cost + job.cost <= self.capacity
 
     def _start(self, job: Job, now: float) -> None:
-        self.running[job], job.started_at = None, now
+        self.running[job] = None
+        job.started_at = now
         self._classes[job.kind].running_cost += job.cost
         self._running_cost += job.cost
 
@@ -226,7 +234,8 @@ class Window:
 
     def size(self, now: float) -> int:
         if self.cheap_count:
-            self.cheap_count, self._shared_until = 0, now + SHARED_S
+            self.cheap_count = 0
+            self._shared_until = now + SHARED_S
         return self._size - (WINDOW_MIN // 2 if now < self._shared_until else 0)
 
     def usual_s(self, job: Job) -> float:
@@ -240,12 +249,14 @@ class Window:
         self._usual_s[job.kind] = usual_s + (took_s - usual_s) / (SAMPLES / 4 if took_s > usual_s else SAMPLES)
         if now - self._epoch_at > EPOCH_S:
             self._former_size, self._size = self._size, WINDOW_MIN
-            self._epoch_at, self._quickest_s = now, {}
+            self._epoch_at = now
+            self._quickest_s = {}
         if job.started_at < self._epoch_at:
             return
         quickest_s = self._quickest_s.get(job.kind, NEVER)
         if took_s > QUEUEING_FACTOR * quickest_s:
             self._size = max(WINDOW_MIN, self._size - job.cost // 2)
         elif is_full and quickest_s < NEVER:
-            self._size, self._former_size = max(self._size + job.cost // 2, self._former_size * 3 // 4), 0
+            self._size = max(self._size + job.cost // 2, self._former_size * 3 // 4)
+            self._former_size = 0
         self._quickest_s[job.kind] = min(quickest_s, took_s)

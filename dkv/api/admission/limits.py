@@ -14,7 +14,8 @@ from dkv.errors import Busy, ShuttingDown
 BATCH_COMMANDS_MAX: Final = 1024
 """The maximum number of commands in a batch. They become one log entry, and are applied without a pause."""
 
-TIMEOUT_S_MIN, TIMEOUT_S_MAX = 0.01, 60.0
+TIMEOUT_S_MIN = 0.01
+TIMEOUT_S_MAX = 60.0
 """The range of ``X-DKV-Timeout``. A request never succeeds in under 10 ms, and one that waits for over a minute only
 ties up memory.
 """
@@ -104,7 +105,8 @@ class Admission:
     """
 
     def __init__(self, limits: Limits, bulk: Bulk) -> None:
-        self._limits, self.bulk = limits, bulk
+        self._limits = limits
+        self.bulk = bulk
         self.in_flight = 0
         self.waiting = 0
         """The long requests that are not ``in_flight``, but are still to be answered."""

@@ -49,7 +49,9 @@ class Room(Generic[T]):
     """The open requests of one kind. ``what`` they do completes "This node lets 100 requests …"."""
 
     def __init__(self, admission: Admission, what: str, limit: int) -> None:
-        self._admission, self._what, self.limit = admission, what, limit
+        self._admission = admission
+        self._what = what
+        self.limit = limit
         self.open: dict[T, Callable[[DkvError], None]] = {}
         """For each request, the function that ends it with an error."""
 
@@ -74,7 +76,8 @@ class LongRequest:
     """A request whose task waits. Implements ``dkv.watch.waits.Sleeper``."""
 
     def __init__(self, clock: Clock, in_slice: Callable[[Callable[[], None]], None]) -> None:
-        self._clock, self._in_slice = clock, in_slice
+        self._clock = clock
+        self._in_slice = in_slice
         self._woken = asyncio.Event()
         self._is_due = False
         self._error: DkvError | None = None
@@ -112,7 +115,8 @@ class LongRequests:
     """The rooms of one node."""
 
     def __init__(self, admission: Admission, clock: Clock) -> None:
-        self._admission, self._clock = admission, clock
+        self._admission = admission
+        self._clock = clock
         self._rooms: list[Room[Any]] = []
         self._due: deque[Callable[[], None]] = deque()
         """The requests to wake. Each is here once at most."""

@@ -41,20 +41,26 @@ class Failover:
         limits: Limits,
         clock: Clock,
     ) -> None:
-        self._store, self._handling, self._forwarder, self._clock = store, handling, forwarder, clock
-        self._forwarding, self._timeout_s = forwarding, limits.request_timeout_s
+        self._store = store
+        self._handling = handling
+        self._forwarder = forwarder
+        self._clock = clock
+        self._forwarding = forwarding
+        self._timeout_s = limits.request_timeout_s
         self._leader_changes = LeaderChanges(lambda group: store.keys.leader_of(group))
 
     async def serve(self, exchange: Exchange, handler: Handler, failure: DkvError | None = None) -> Response:
         """Serve a request for keys or locks. ``failure`` is how the lane's attempt at this node has ended, if any."""
-        repeats, pause_s = Repeats(self._forwarding, lambda floor: self._store.keys.mark(floor)), 0.0
+        repeats = Repeats(self._forwarding, lambda floor: self._store.keys.mark(floor))
+        pause_s = 0.0
         try:
             end = await self._attempt(exchange, handler, self._timeout_s, failure)
             while (attempt := self._next_attempt(exchange, end, repeats)) is not None:
                 await asyncio.sleep(pause_s)
                 if exchange.may_wait_s and exchange.is_abandoned:  # The next leader could give a lock to nobody.
                     raise hung_up()
-                exchange.attempt, pause_s = attempt, PAUSE_S
+                exchange.attempt = attempt
+                pause_s = PAUSE_S
                 end = await self._attempt(exchange, handler, self._timeout_s)
         finally:
             if repeats.is_in_doubt:
@@ -114,8 +120,10 @@ class Failover:
         error = end.error if isinstance(end, Relayed) else end
         if not isinstance(error, DkvError) or not may_repeat(exchange, error, is_relayed=isinstance(end, Relayed)):
             return None
-        now, expects_leader = self._clock.now(), self._store.keys.expects_leader()
-        age_s, left_s = now - exchange.started, exchange.deadline(self._timeout_s) - now
+        now = self._clock.now()
+        expects_leader = self._store.keys.expects_leader()
+        age_s = now - exchange.started
+        left_s = exchange.deadline(self._timeout_s) - now
         return repeats.next_attempt(exchange, error, age_s=age_s, left_s=left_s, expects_leader=expects_leader)
 
 

@@ -99,7 +99,8 @@ class Forwarder:
     """Forwards requests over pools of connections, which are made on first use. The owner must call ``close``."""
 
     def __init__(self, clock: Clock, egress: Egress, long_requests: LongRequests) -> None:
-        self._clock, self._pools = clock, PeerPools(egress)
+        self._clock = clock
+        self._pools = PeerPools(egress)
         self._long_requests = long_requests
         self._room = long_requests.room("wait for locks at the leader", WAITING_MAX)
 
@@ -110,7 +111,8 @@ class Forwarder:
 
         Raises ``NoLeader``, ``LeadershipLost`` or ``Timeout``, or what ends a long request.
         """
-        body, waits = await exchange.body(), exchange.may_wait_s > 0
+        body = await exchange.body()
+        waits = exchange.may_wait_s > 0
         remaining_s = deadline - self._clock.now()
         if remaining_s <= TIMEOUT_S_MIN:
             text = f"No time was left to ask {leader.id}. Nothing was sent."

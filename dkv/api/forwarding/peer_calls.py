@@ -110,7 +110,8 @@ class PeerCalls:
     """Calls other nodes. The owner must call ``close``."""
 
     def __init__(self, clock: Clock, egress: Egress) -> None:
-        self._clock, self._egress = clock, egress
+        self._clock = clock
+        self._egress = egress
         self._pools = PeerPools(egress)
 
     async def call(self, rest: str, method: str, path: str, body: Any, deadline: float) -> Any:

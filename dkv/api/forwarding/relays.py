@@ -36,7 +36,9 @@ class Relay:
     """A watch that this node, named ``me``, opens at the node ``source``, with the access token of ``exchange``."""
 
     def __init__(self, egress: Egress, source: LeaderHint, target: str, exchange: Exchange, me: str) -> None:
-        self._egress, self._source, self._target = egress, source, target
+        self._egress = egress
+        self._source = source
+        self._target = target
         self._headers: dict[str, str] = {  # A stream writes Latin-1, so these are the caller's bytes.
             name: text.encode("utf-8", "surrogateescape").decode("latin-1")
             for name in (AUTHORIZATION, CLUSTER, CLUSTER_STRICT)
@@ -50,7 +52,8 @@ class Relay:
             with ExitStack() as streams:
                 async with asyncio.timeout(SILENCE_S):
                     stream, status = await self._open(streams)
-                why, partial = f"it answered with status {status}", b""
+                why = f"it answered with status {status}"
+                partial = b""
                 while status == 200 and (data := await _read(stream)):
                     whole, end, partial = (partial + data).rpartition(_BLOCK_END)
                     why = "it ended the stream"
@@ -65,7 +68,8 @@ class Relay:
 
     async def _open(self, streams: ExitStack) -> tuple[Stream, int]:
         """Return the stream from the other node, and its status. ``streams`` closes it."""
-        rest, request = self._source.rest, Request("GET", self._target, headers=self._headers)
+        rest = self._source.rest
+        request = Request("GET", self._target, headers=self._headers)
 
         async def open_with(tls: ssl.SSLContext | None) -> tuple[Stream, int]:
             stream = streams.enter_context(closing(Stream()))

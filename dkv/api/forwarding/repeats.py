@@ -37,7 +37,8 @@ class Forwarding:
     """
 
     def __init__(self, *, by_default: bool, is_of_page: Callable[[Exchange], bool]) -> None:
-        self._by_default, self._is_of_page = by_default, is_of_page
+        self._by_default = by_default
+        self._is_of_page = is_of_page
 
     def is_forwardable(self, exchange: Exchange) -> bool:
         """Whether the request is forwarded if another node leads.
@@ -97,14 +98,16 @@ class Repeats:
     """
 
     def __init__(self, forwarding: Forwarding, mark: Callable[[int], int | None]) -> None:
-        self._forwarding, self._mark = forwarding, mark
+        self._forwarding = forwarding
+        self._mark = mark
         self.is_in_doubt = False
 
     def next_attempt(
         self, exchange: Exchange, error: DkvError, *, age_s: float, left_s: float, expects_leader: bool
     ) -> Attempt | None:
         """Return the attempt that is to follow an error that ``may_repeat``, if any. Raises ``Timeout``."""
-        stamp, is_write = exchange.attempt.stamp, exchange.attempt.is_submitted
+        stamp = exchange.attempt.stamp
+        is_write = exchange.attempt.is_submitted
         if stamp is not None and self._may_renew_mark(error, is_waiter=exchange.may_wait_s > 0):
             if left_s <= PAUSE_S:
                 raise Timeout("The time was over before the write could be sent again.", outcome=Outcome.NOT_APPLIED)

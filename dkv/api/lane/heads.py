@@ -158,7 +158,8 @@ class Head:
         self.argument = "" if method is None else path[len(KEY_PREFIX) :]
         self.is_command = method is COMMAND
         group = pipelining.asked_group(headers[KEEP_ALIVE]) if KEEP_ALIVE in headers and minor_version else None
-        self.asks_for_pipelining, self.shared_group = group is not None, group or 0
+        self.asks_for_pipelining = group is not None
+        self.shared_group = group or 0
 
 
 class Heads:
@@ -238,7 +239,8 @@ def _parse(raw: bytes) -> Head | None:
     minor_version = _VERSIONS.get(parser.get_http_version())
     if not (listener.plain and listener.complete) or minor_version is None:
         return None
-    name, target = parser.get_method().decode("ascii"), listener.target
+    name = parser.get_method().decode("ascii")
+    target = listener.target
     if target.translate(None, _GRAPHIC) or b"#" in target:
         return None
     method = _method(name, target.decode("ascii"))

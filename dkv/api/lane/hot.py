@@ -89,7 +89,8 @@ class HotExchange(Pipelined):
         super().__init__(head, raw, request_id, started, hot.meter_of(head))
         self.argument = head.argument
         self.content = raw[len(raw) - head.content_length :]
-        self.connection, self.pipeline = connection, pipeline
+        self.connection = connection
+        self.pipeline = pipeline
         self.scheme = connection.scheme
         self.plan: Plan | WatchPlan | None = None
         self.is_behind = False
@@ -192,7 +193,9 @@ class HotRoutes:
 
         Returns False, without any effect, if the request has to be served alone.
         """
-        head, pipeline, admission = exchange.head, exchange.pipeline, self._handling.admission
+        head = exchange.head
+        pipeline = exchange.pipeline
+        admission = self._handling.admission
         if head.method is None or head.method is WATCH or not head.keep_alive:
             return False
         try:
@@ -224,7 +227,8 @@ class HotRoutes:
         return True
 
     def _begin_alone(self, exchange: HotExchange) -> None:
-        handling, method = self._handling, exchange.head.method
+        handling = self._handling
+        method = exchange.head.method
         assert method is not None, "a request that needs its route's handler was begun without a task"
         try:
             handling.admission.enter()
@@ -279,7 +283,8 @@ class HotRoutes:
 
     def answer(self, exchange: HotExchange, outcome: Any) -> None:
         """Turn the store's result into a reply, or take a pipelined read back if it cannot be answered now."""
-        way, plan = exchange.way, exchange.plan
+        way = exchange.way
+        plan = exchange.plan
         assert plan is not None, "the store was asked without a plan"
         if (way is ROUND_READ and not exchange.pipeline.is_first(exchange)) or (
             (way is ROUND_READ or way is LOG_READ) and exchange.connection.unsent_bytes() > UNSENT_BYTES_MAX

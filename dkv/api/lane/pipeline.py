@@ -57,7 +57,8 @@ class Pipelined(Exchange):
 
     def __init__(self, head: Head, raw: bytes, request_id: str, started: float, meter: RouteMeter) -> None:
         super().__init__(head.name, head.target, head.headers, request_id, started, meter)
-        self.head, self.raw = head, raw
+        self.head = head
+        self.raw = raw
         self.way = ALONE
         self.response: Response | None = None
         self.refusal: DkvError | None = None
@@ -117,7 +118,9 @@ class Pipeline:
 
     def begin(self, request: Pipelined, way: Way, group: int) -> None:
         assert not self._begun or (way is not ALONE and group == self.group), f"{way} of {group} behind {self.group}"
-        request.way, self.group, self._is_open = way, group, way is not ALONE
+        request.way = way
+        self.group = group
+        self._is_open = way is not ALONE
         self._begun.append(request)
         self._running += 1
         self._bytes += len(request.raw)
@@ -138,7 +141,8 @@ class Pipeline:
 
         No other request begins until this one has been answered with ``refusal``, or has returned to ``waiting``.
         """
-        request.refusal, self._is_open = refusal, False
+        request.refusal = refusal
+        self._is_open = False
         self._stop(request)
 
     def forget(self, request: Pipelined) -> None:
@@ -174,5 +178,6 @@ class Pipeline:
     def _leave(self, request: Pipelined) -> Pipelined:
         self._bytes -= len(request.raw)
         if not self._begun:
-            self.group, self._is_open = 0, True
+            self.group = 0
+            self._is_open = True
         return request

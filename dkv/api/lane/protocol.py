@@ -90,7 +90,11 @@ class Lanes:
         If ``hot`` is None, every connection is handed over. ``turn_away`` makes the reply for a client beyond the limit
         of connections whose request is not read. ``no_place`` counts any other refusal, and returns its error.
         """
-        self.hot, self.places, self.limits, self.full, self.turn_away = hot, places, limits, full, turn_away
+        self.hot = hot
+        self.places = places
+        self.limits = limits
+        self.full = full
+        self.turn_away = turn_away
         self.no_place = no_place
         self.intake = intake
         self.heads = Heads()
@@ -186,7 +190,8 @@ class Lane(asyncio.Protocol):
     def __init__(self, lanes: Lanes) -> None:
         self._lanes = lanes
         self._pipeline = Pipeline()
-        self._buffer, self._at = b"", 0
+        self._buffer = b""
+        self._at = 0
         self._replies: list[bytes] = []
         self._replies_bytes = 0
         self._is_serving = self._is_reading_paused = self._is_due = self._is_over = self._unread = False
@@ -249,7 +254,8 @@ class Lane(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if not self.scheme:  # Set here, because a TLS handshake is not over in ``connection_made``.
             self.scheme = scheme_of(self._transport)
-        self._buffer, self._at = self._buffer[self._at :] + data if self._buffer else data, 0
+        self._buffer = self._buffer[self._at :] + data if self._buffer else data
+        self._at = 0
         if not self._pipeline.is_empty:
             self._pipeline.is_used = True
         elif not self._unread:
@@ -268,10 +274,12 @@ class Lane(asyncio.Protocol):
         return True
 
     def pause_writing(self) -> None:
-        self._unread, self._since = True, self._lanes.now
+        self._unread = True
+        self._since = self._lanes.now
 
     def resume_writing(self) -> None:
-        self._unread, self._since = False, self._lanes.now
+        self._unread = False
+        self._since = self._lanes.now
         if not self._is_serving:
             self._serve_buffered()
             if self._has_ended:
@@ -297,7 +305,8 @@ class Lane(asyncio.Protocol):
 
     def _begin_next(self) -> bool:
         """Begin the next request, and return True, if it is complete, is hot, and need not wait."""
-        hot, pipeline = self._lanes.hot, self._pipeline
+        hot = self._lanes.hot
+        pipeline = self._pipeline
         if self._is_reserved and not self._move_in():
             return False
         if hot is None:
@@ -308,7 +317,8 @@ class Lane(asyncio.Protocol):
                 return True
             pipeline.waiting.appendleft(exchange)
             return False
-        buffer, at = self._buffer, self._at
+        buffer = self._buffer
+        at = self._at
         if not buffer:
             return False
         body_at = buffer.find(_END, at) + len(_END)
@@ -350,7 +360,9 @@ class Lane(asyncio.Protocol):
 
         Always returns False, like ``_leave_lane``.
         """
-        lanes, hot, buffer = self._lanes, self._lanes.hot, self._buffer
+        lanes = self._lanes
+        hot = self._lanes.hot
+        buffer = self._buffer
         body_at = buffer.find(_END) + len(_END)
         head = lanes.heads.read(buffer[:body_at]) if body_at <= HEAD_BYTES_MAX else None
         if hot is None or head is None or len(buffer) < body_at + head.content_length:
@@ -375,7 +387,8 @@ class Lane(asyncio.Protocol):
     # ---- replies
 
     def ended(self) -> None:
-        pipeline, hot = self._pipeline, self._lanes.hot
+        pipeline = self._pipeline
+        hot = self._lanes.hot
         assert hot is not None, "a pipeline has requests, but there is no hot path to answer them"
         while (request := pipeline.next_answered()) is not None:
             self._add_reply(request.head, hot.response_to(request))
@@ -423,7 +436,9 @@ class Lane(asyncio.Protocol):
             self.close()  # The buffer holds at most a partial request.
 
     def _write(self) -> None:
-        replies, self._replies, self._replies_bytes = self._replies, [], 0
+        replies = self._replies
+        self._replies = []
+        self._replies_bytes = 0
         if replies and not self._transport.is_closing():
             self._transport.write(replies[0] if len(replies) == 1 else b"".join(replies))
 
@@ -431,7 +446,9 @@ class Lane(asyncio.Protocol):
 
     def _end(self) -> None:
         """Stop beginning requests and writing replies in the lane."""
-        self._is_over, self._buffer, self._at = True, b"", 0
+        self._is_over = True
+        self._buffer = b""
+        self._at = 0
         self._pipeline.waiting.clear()
 
     def fail(self, error: Exception) -> None:
@@ -490,7 +507,8 @@ class Lane(asyncio.Protocol):
 
     def check_timeouts(self, now: float) -> None:
         """Close or hand over the connection if it has been idle or stuck for too long."""
-        waited_s, limits = now - self._since, self._lanes.limits
+        waited_s = now - self._since
+        limits = self._lanes.limits
         if self in self._lanes.reserved:
             if _END in self._buffer.lstrip():  # It has waited for this sweep.
                 self._serve_buffered()

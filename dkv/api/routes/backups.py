@@ -85,7 +85,9 @@ class BackupRoutes:
     """The handler of ``GET /v1/backup``, which limits the number of backups in progress."""
 
     def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
-        self._operations, self._envelope, self._limits = operations, envelope, limits
+        self._operations = operations
+        self._envelope = envelope
+        self._limits = limits
         self._preparing = 0
         self._sending: set[asyncio.Task[None]] = set()
 

@@ -79,7 +79,8 @@ class KeyValueRoutes:
     ) -> None:
         self._ids = ids
         self._bulk = bulk
-        self._store, self._guard = store, guard
+        self._store = store
+        self._guard = guard
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
         self.command = self._handler(COMMAND)
@@ -166,7 +167,8 @@ class KeyValueRoutes:
             return None if plan.has_gets else keys.write_queue(plan.commands, group)
         if plan.forms is not None and any(form.meta for form in plan.forms):
             return None
-        level, is_sharded = plan.level, (plan.min_index > 0 or plan.level is _WEAK) and keys.view().shards > 0
+        level = plan.level
+        is_sharded = (plan.min_index > 0 or plan.level is _WEAK) and keys.view().shards > 0
         if is_sharded and (level is _WEAK or level is _NONE):  # A sharded cluster serves these at another level.
             return None
         if is_log_read or level is _WEAK or level is _STRONG:
@@ -207,7 +209,8 @@ class KeyValueRoutes:
             rows = batch_replies(plan.commands, ends, plan.forms)
             check_reply_size(rows, applied=True)
             return self._envelope.reply(exchange, encode(rows))
-        (command,), (result,) = plan.commands, results
+        (command,) = plan.commands
+        (result,) = results
         tag = ""
         if exchange.argument:  # The request is for /v1/kv/{key}, not for "/".
             if plan.condition and fails(plan.condition, command, result):

@@ -173,9 +173,14 @@ class LockRoutes:
         long_requests: LongRequests,
         clock: Clock,
     ) -> None:
-        self._ids, self._bulk = ids, bulk
-        self._store, self._envelope, self._long_requests, self._clock = store, envelope, long_requests, clock
-        self._guard, self._timeout_s = guard, limits.request_timeout_s
+        self._ids = ids
+        self._bulk = bulk
+        self._store = store
+        self._envelope = envelope
+        self._long_requests = long_requests
+        self._clock = clock
+        self._guard = guard
+        self._timeout_s = limits.request_timeout_s
         self._overlaps: dict[tuple[str, str], _Overlap] = {}
         self._room = long_requests.room("wait for locks", WAITERS_MAX)
         self._abandoned = long_requests.room("wait for locks without a caller", WAITERS_MAX)
@@ -208,7 +213,8 @@ class LockRoutes:
     async def _list(self, exchange: Exchange) -> Response:
         """``GET /v1/locks?prefix=&after=&limit=``: the locks that are held, in the order of their names."""
         exchange.parse_parameters(LIST_PARAMETERS)
-        prefix, after = exchange.parameters.get("prefix", ""), exchange.parameters.get("after", "")
+        prefix = exchange.parameters.get("prefix", "")
+        after = exchange.parameters.get("after", "")
         limit = exchange.integer("limit")
         if limit is not None and not 1 <= limit <= PAGE_LOCKS_MAX:
             raise BadRequest(
@@ -238,7 +244,8 @@ class LockRoutes:
     async def _put(self, exchange: Exchange) -> Response:
         """``PUT /v1/locks/{lock}?id=&ttl=&wait=&label=`` asks for a lock. With ``token`` it renews one."""
         exchange.parse_parameters(PUT_PARAMETERS)
-        name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
+        name = parse_key(exchange.argument)
+        id = exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
         ttl_ms = _ttl_ms(exchange)
         overlap = self._enter(name, id, ttl_ms)
@@ -250,7 +257,8 @@ class LockRoutes:
     async def _renew_several(self, exchange: Exchange) -> Response:
         """``POST /v1/locks``. A lock that is lost does not keep the others from being renewed."""
         exchange.parse_parameters(RENEW_PARAMETERS)
-        deadline, key = exchange.deadline(self._timeout_s), exchange.header(IDEMPOTENCY_KEY) or ""
+        deadline = exchange.deadline(self._timeout_s)
+        key = exchange.header(IDEMPOTENCY_KEY) or ""
         renewals = _parse_renewals(await exchange.body(self._store.keys.check_leader))
         await exchange.wait_for_share(self._bulk, costs.of_renewals(len(renewals)), self._timeout_s)
         commands = [
@@ -293,7 +301,8 @@ class LockRoutes:
     async def _ask_or_renew(self, exchange: Exchange, name: str, id: str, ttl_ms: int, overlap: _Overlap) -> HeldReply:
         token = exchange.integer("token")
         wait_s = exchange.may_wait_s = parse_wait("wait", exchange.parameters.get("wait", "0"), TIMEOUT_S_MAX)
-        command_id, submitted_at = exchange.header(IDEMPOTENCY_KEY) or "", self._clock.now()
+        command_id = exchange.header(IDEMPOTENCY_KEY) or ""
+        submitted_at = self._clock.now()
         deadline = exchange.deadline(self._timeout_s)
         if token is not None:
             if wait_s or "label" in exchange.parameters:
@@ -319,7 +328,9 @@ class LockRoutes:
 
     async def _wait(self, exchange: Exchange, overlap: _Overlap, until: float) -> bool:
         """Wait for the grant if the client is in the lock's queue, and return whether it was. Raises ``Locked``."""
-        waiters, term, now = self._store.keys.locks(), self._store.keys.view().term, self._clock.now()
+        waiters = self._store.keys.locks()
+        term = self._store.keys.view().term
+        now = self._clock.now()
         until = min(until, now + waiters.wait_left_s(overlap.name, overlap.id))
         if until <= now:
             return False
@@ -335,7 +346,8 @@ class LockRoutes:
         return True
 
     async def _sleep(self, request: LongRequest, overlap: _Overlap, until: float) -> None:
-        waiters, wake = self._store.keys.locks(), request.wake
+        waiters = self._store.keys.locks()
+        wake = request.wake
         waiters.add(overlap.name, overlap.id, wake)
         try:
             if not _is_held_by(waiters.get(overlap.name), overlap.id):
@@ -369,7 +381,8 @@ class LockRoutes:
         def is_unwanted() -> bool:
             return has_waited and exchange.is_abandoned
 
-        name, now = overlap.name, self._clock.now()
+        name = overlap.name
+        now = self._clock.now()
         if not is_unwanted():
             timeout_s = min(self._timeout_s, max(AFTER_WAIT_S, exchange.deadline(self._timeout_s) - now))
             result = await self._write_as_leader(locks.renew_lock(name, overlap.id, overlap.ttl_ms, token), timeout_s)
@@ -408,7 +421,8 @@ class LockRoutes:
     async def _delete(self, exchange: Exchange) -> Response:
         """``DELETE /v1/locks/{lock}?id=``. Releasing a lock that is not held is no error, so retries are safe."""
         exchange.parse_parameters(DELETE_PARAMETERS)
-        name, id = parse_key(exchange.argument), exchange.parameters.get("id", "")
+        name = parse_key(exchange.argument)
+        id = exchange.parameters.get("id", "")
         exchange.grant.check_write(name)
         command = locks.unlock(name, id, exchange.header(IDEMPOTENCY_KEY) or "")
         result = await self._write(exchange, command, exchange.deadline(self._timeout_s))
@@ -417,7 +431,9 @@ class LockRoutes:
     async def _revoke(self, exchange: Exchange) -> Response:
         """``POST /v1/unlock/{lock}?token=&now``. Revoking a free lock is no error."""
         exchange.parse_parameters(UNLOCK_PARAMETERS)
-        name, token, at_once = parse_key(exchange.argument), exchange.integer("token"), exchange.flag("now")
+        name = parse_key(exchange.argument)
+        token = exchange.integer("token")
+        at_once = exchange.flag("now")
         command = locks.revoke_lock(name, token, at_once=at_once, command_id=exchange.header(IDEMPOTENCY_KEY) or "")
         result = await self._write(exchange, command, exchange.deadline(self._timeout_s))
         if result.code is Code.CAS_MISMATCH:
@@ -444,7 +460,8 @@ class LockRoutes:
 
     def _held(self, exchange: Exchange, name: str, lock: Lock, submitted_at: float) -> HeldReply:
         """Reply that the client holds the lock. The request's last entry was submitted at ``submitted_at``."""
-        left_ms, now = self._store.keys.locks().left_ms(lock), self._clock.now()
+        left_ms = self._store.keys.locks().left_ms(lock)
+        now = self._clock.now()
         ttl_s, waited_s = promise(left_ms, arrived_at=_arrived_at(exchange), submitted_at=submitted_at, now=now)
         return HeldReply(name, lock.token, ttl_s, waited_s)
 

@@ -93,7 +93,8 @@ class ScanRoutes:
         self._ids = ids
         self._bulk = bulk
         self._cache = ItemCache()
-        self._store, self._guard = store, guard
+        self._store = store
+        self._guard = guard
         self._envelope = envelope
         self._timeout_s = limits.request_timeout_s
 

@@ -26,7 +26,9 @@ class ShardRoutes:
     """The handlers of these routes, which call the node's ``Operations``."""
 
     def __init__(self, operations: Operations, envelope: Envelope, limits: Limits) -> None:
-        self._operations, self._envelope, self._timeout_s = operations, envelope, limits.admin_timeout_s
+        self._operations = operations
+        self._envelope = envelope
+        self._timeout_s = limits.admin_timeout_s
 
     def resources(self) -> list[Resource]:
         return [

@@ -69,7 +69,10 @@ class TokenRoutes:
 
     def __init__(self, store: Store, guard: Guard, ids: WriteIds, envelope: Envelope, limits: Limits) -> None:
         self._ids = ids
-        self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
+        self._store = store
+        self._guard = guard
+        self._envelope = envelope
+        self._timeout_s = limits.request_timeout_s
 
     def resources(self) -> list[Resource]:
         by_name = {"PUT": self._create, "PATCH": self._update, "DELETE": self._revoke}
@@ -83,7 +86,8 @@ class TokenRoutes:
         return self._envelope.json(exchange, TokensReply([_shown(name, rows[name]) for name in sorted(rows)]))
 
     async def _create(self, exchange: Exchange) -> Response:
-        name, asked = _name(exchange), _parse(await exchange.body(), NewToken)
+        name = _name(exchange)
+        asked = _parse(await exchange.body(), NewToken)
         others = token_rows(await self._system(exchange))
         others.pop(name, None)
         if len(others) >= TOKENS_MAX:
@@ -97,7 +101,8 @@ class TokenRoutes:
         return self._envelope.json(exchange, _shown(name, row, None if asked.sha256 else token))
 
     async def _update(self, exchange: Exchange) -> Response:
-        name, rights = _name(exchange), _parse(await exchange.body(), Rights)
+        name = _name(exchange)
+        rights = _parse(await exchange.body(), Rights)
         system = await self._system(exchange)
         before = token_rows(system).get(name)
         if before is None:

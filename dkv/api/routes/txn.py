@@ -179,7 +179,10 @@ class TxnRoutes:
     ) -> None:
         self._ids = ids
         self._bulk = bulk
-        self._store, self._guard, self._envelope, self._timeout_s = store, guard, envelope, limits.request_timeout_s
+        self._store = store
+        self._guard = guard
+        self._envelope = envelope
+        self._timeout_s = limits.request_timeout_s
 
     def resource(self) -> Resource:
         return Resource(TXN_TARGET, {"POST": self._transact}, need=Need.TOKEN)

@@ -41,8 +41,11 @@ class WaitRoutes:
     def __init__(
         self, waits: KeyWaits, guard: Guard, envelope: Envelope, limits: Limits, long_requests: LongRequests
     ) -> None:
-        self._waits, self._guard, self._envelope = waits, guard, envelope
-        self._timeout_s, self._long_requests = limits.request_timeout_s, long_requests
+        self._waits = waits
+        self._guard = guard
+        self._envelope = envelope
+        self._timeout_s = limits.request_timeout_s
+        self._long_requests = long_requests
         self._room = long_requests.room("wait for keys", WAITS_MAX)
 
     def resource(self) -> Resource:
@@ -50,7 +53,8 @@ class WaitRoutes:
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
-        key, holds = get_command(parse_key(exchange.argument)).key, _condition(exchange)
+        key = get_command(parse_key(exchange.argument)).key
+        holds = _condition(exchange)
         exchange.may_wait_s = parse_wait("timeout", exchange.parameters.get("timeout", str(WAIT_S)), WAIT_S_MAX)
         deadline = exchange.deadline(self._timeout_s)
         until = min(exchange.started + exchange.may_wait_s, deadline - LAST_READ_S)

@@ -74,8 +74,11 @@ class Stream(asyncio.Protocol):
     __slots__ = ("_is_chunked", "_is_writable", "_streams", "_transport", "authorization", "cohort", "plan")
 
     def __init__(self, streams: Streams, transport: asyncio.Transport, plan: WatchPlan, caller: Caller) -> None:
-        self.plan, self.authorization, self._is_chunked = plan, caller.authorization, caller.takes_chunks
-        self._streams, self._transport = streams, transport
+        self.plan = plan
+        self.authorization = caller.authorization
+        self._is_chunked = caller.takes_chunks
+        self._streams = streams
+        self._transport = transport
         self._is_writable = True
         self.cohort: Cohort | None = None
 
@@ -117,13 +120,16 @@ class Streams:
     """All streams of one node. It schedules their writes and heartbeats on the event loop, in short slices."""
 
     def __init__(self, guard: Guard, clock: Clock, room: Room[Stream]) -> None:
-        self._guard, self._grants, self._clock = guard, guard.grants(), clock
+        self._guard = guard
+        self._grants = guard.grants()
+        self._clock = clock
         self.places = Places(0)
         """The limits on connections. This is a placeholder, which the server replaces when it starts listening."""
         self._watchers: Watchers | None = None
         self._wording: EventStream
         self._feed: Feed
-        self._room, self._open = room, room.open
+        self._room = room
+        self._open = room.open
         self._relayed: dict[Stream, tuple[asyncio.Task[None], asyncio.Event]] = {}
         """The streams that are relayed from another node, each with its task, and an event that is set when the client
         reads.
@@ -136,7 +142,8 @@ class Streams:
 
     def listen(self, places: Places) -> None:
         """Take the limits of the server's connections."""
-        self.places, self._room.limit = places, places.watchers_limit
+        self.places = places
+        self._room.limit = places.watchers_limit
 
     def check_room(self, *, for_relay: bool = False) -> None:
         """Raise ``Busy`` or ``ShuttingDown`` if no further watch can begin."""
@@ -211,7 +218,8 @@ class Streams:
 
     def _serve(self, stream: Stream, feed: Feed, place: Offsets) -> None:
         if self._watchers is None:
-            self._feed, self._wording = feed, EventStream(feed.token)
+            self._wording = EventStream(feed.token)
+            self._feed = feed
             self._watchers = Watchers(feed.merge, self._wording)
             feed.follow(self._follow, self.__len__)
         feed.catch_up()
@@ -321,9 +329,14 @@ class WatchRoutes:
         *,
         forwards: bool,
     ) -> None:
-        self._store, self._operations, self._envelope = store, operations, envelope
-        self._guard, self._timeout_s = guard, limits.request_timeout_s
-        self._clock, self._egress, self._forwards = clock, egress, forwards
+        self._store = store
+        self._operations = operations
+        self._envelope = envelope
+        self._guard = guard
+        self._timeout_s = limits.request_timeout_s
+        self._clock = clock
+        self._egress = egress
+        self._forwards = forwards
         self.streams = Streams(guard, clock, long_requests.room("watch", 0))
         self.feed: Feed | None = None
         """The node's feed of changes, which is set before its store is opened."""

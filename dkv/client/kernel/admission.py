@@ -64,8 +64,11 @@ class Ticket:
     __slots__ = ("deadline", "is_admitted", "is_waiting", "timeout_s", "wake")
 
     def __init__(self, now: float, timeout_s: float, wake: Callable[[], object]) -> None:
-        self.deadline, self.timeout_s, self.wake = now + timeout_s, timeout_s, wake
-        self.is_waiting, self.is_admitted = True, False
+        self.deadline = now + timeout_s
+        self.timeout_s = timeout_s
+        self.wake = wake
+        self.is_waiting = True
+        self.is_admitted = False
 
     def restart(self, now: float) -> None:
         """Count the timeout from ``now``, but give the call no more than twice its timeout in all."""
@@ -80,7 +83,9 @@ class Queue:
     """Counts one client's calls of one kind to one Raft group, and holds those that wait for admission."""
 
     def __init__(self, limit: int, *, is_large: bool = False) -> None:
-        self.limit, self.in_progress, self._is_large = limit, 0, is_large
+        self.limit = limit
+        self.in_progress = 0
+        self._is_large = is_large
         self.waiting: deque[Ticket] = deque()
         self._usual_s = 0.0
         self._set_aside = 0
@@ -124,7 +129,8 @@ class Queue:
             except IndexError:  # A call made in a signal handler has taken the last ticket.
                 break
             if ticket.has_chance(now, LARGE_TIME_LEFT_FACTOR * self._usual_s if self._is_large else 0.0):
-                ticket.is_waiting, ticket.is_admitted = False, True
+                ticket.is_waiting = False
+                ticket.is_admitted = True
                 ticket.wake()
                 return
         self.in_progress -= 1

@@ -42,8 +42,12 @@ class Attempt:
     """
 
     def __init__(self, call: Call[Any], send: Send, sent_at: float, late_s: float, elections: int) -> None:
-        self.call, self.send, self.node = call, send, send.node
-        self.sent_at, self.late_s, self.elections = sent_at, late_s, elections
+        self.call = call
+        self.send = send
+        self.node = send.node
+        self.sent_at = sent_at
+        self.late_s = late_s
+        self.elections = elections
         self.is_superseded = False
         """Whether the call has been sent again in another form, so that this attempt's answer is ignored."""
         self.blocked_s = 0.0
@@ -59,7 +63,9 @@ class Attempts:
     """The attempts of ``call``. ``open`` has those without an outcome, oldest first."""
 
     def __init__(self, call: Call[Any], retry: Retry, deadline: float) -> None:
-        self._call, self.retry, self.deadline = call, retry, deadline
+        self._call = call
+        self.retry = retry
+        self.deadline = deadline
         self.open: list[Attempt] = []
         self.newest: Attempt | None = None
         self.count = 0

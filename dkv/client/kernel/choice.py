@@ -31,7 +31,10 @@ class NodeChoice:
     """The nodes as one call has found them. If ``only`` is given, no other node is asked."""
 
     def __init__(self, call: Call[Any], nodes: Nodes, probes: Probes, only: str | None) -> None:
-        self._nodes, self._probes, self._at_leader, self.only = nodes, probes, call.at_leader, only
+        self._nodes = nodes
+        self._probes = probes
+        self._at_leader = call.at_leader
+        self.only = only
         self.slot: int | None = None
         """The slot by which the call is routed, once the cluster is known to be sharded."""
         self.hops = 0
@@ -57,7 +60,8 @@ class NodeChoice:
         if unanswered:
             avoid = avoid + [attempt.node for attempt in unanswered]
         if self._is_long and not any_speed:  # Waits need room rather than speed, so they spread over all sound nodes.
-            avoid, any_speed = self._unsound(avoid), True
+            avoid = self._unsound(avoid)
+            any_speed = True
         return self._nodes.choose(
             now,
             at_leader=self._at_leader,
@@ -90,7 +94,9 @@ class NodeChoice:
 
     def second(self, unanswered: list[Attempt], now: float) -> str | None:
         """Return the node for another request beside the ``unanswered`` ones, or None to keep waiting."""
-        nodes, last, latency = self._nodes, unanswered[-1], self._latency
+        nodes = self._nodes
+        last = unanswered[-1]
+        latency = self._latency
         age_s = now - last.sent_at - last.blocked_s
         if age_s < last.late_s:
             return None

@@ -101,8 +101,10 @@ class _Pause:
     """A call's latest pause, which was its ``number``-th. ``leader_changes`` is the client's count when it began."""
 
     def __init__(self, number: int, seconds: float, now: float, leader_changes: int) -> None:
-        self.number, self.leader_changes = number, leader_changes
-        self._ends_at, self._left_s = now + seconds, seconds
+        self.number = number
+        self.leader_changes = leader_changes
+        self._ends_at = now + seconds
+        self._left_s = seconds
 
     def is_over(self, now: float) -> bool:
         return self._left_s <= 0 or now >= self._ends_at
@@ -121,7 +123,10 @@ class _Encounter:
     """A stranger's ``reply`` to an attempt, and the survey that it has caused, which has last ``asked`` a node."""
 
     def __init__(self, attempt: Attempt, reply: Reply, survey: strangers.Survey) -> None:
-        self.attempt, self.reply, self.survey, self.asked = attempt, reply, survey, attempt.node
+        self.attempt = attempt
+        self.reply = reply
+        self.survey = survey
+        self.asked = attempt.node
 
 
 class Operation(Generic[T]):
@@ -146,7 +151,9 @@ class Operation(Generic[T]):
     ) -> None:
         self._new_credentials = new_credentials
         self._call = self._whole_call = call
-        self._nodes, self._probes, self._rng = nodes, probes or Probes(nodes), rng
+        self._nodes = nodes
+        self._probes = probes or Probes(nodes)
+        self._rng = rng
         self.state: State = _AWAITING_ANSWER
         self._attempts = Attempts(call, retry, deadline)
         self._mark = CallMark(nodes.marks) if call.has_ids or ID_HEADER in call.request.headers else None
@@ -167,8 +174,11 @@ class Operation(Generic[T]):
 
     def start(self, now: float) -> Step[T]:
         """Return the first step."""
-        nodes, choice, left_s = self._nodes, self._choice, self._attempts.deadline - now
-        self._began_at, choice.slot = now, nodes.slot(self._call.routed_by)
+        nodes = self._nodes
+        choice = self._choice
+        left_s = self._attempts.deadline - now
+        choice.slot = nodes.slot(self._call.routed_by)
+        self._began_at = now
         self._attempts.start(now)
         nodes.latencies.earn()
         if now >= self._probes.members_at and choice.only is None:
@@ -236,7 +246,8 @@ class Operation(Generic[T]):
         if (wait_s := mark.wait_s(left_s)) is not None:
             self.state = State.AWAITING_MARK
             return Wait(wait_s)
-        self.state, self._nodes.marks.is_asked_for = State.FETCHING_MARK, True
+        self.state = State.FETCHING_MARK
+        self._nodes.marks.is_asked_for = True
         mark.asked.append(node)
         return self._ask_for_headers(node, left_s)
 
@@ -265,7 +276,9 @@ class Operation(Generic[T]):
         return self._send(self._choice.next(self._attempts.open, now), now)
 
     def _send(self, node: str, now: float) -> Step[T]:
-        self.state, attempts, mark = _AWAITING_ANSWER, self._attempts, self._mark
+        self.state = _AWAITING_ANSWER
+        attempts = self._attempts
+        mark = self._mark
         if attempts.open and self._call.mutation:
             self._before_overlap(attempts.open[0])
         if not attempts.allow_another(now):
@@ -285,7 +298,10 @@ class Operation(Generic[T]):
             self._parts.note_unknown()
 
     def _begin_attempt(self, node: str, left_s: float, now: float) -> Send:
-        call, nodes, attempts, choice = self._call, self._nodes, self._attempts, self._choice
+        call = self._call
+        nodes = self._nodes
+        attempts = self._attempts
+        choice = self._choice
         may_retry = choice.only is None and call.resendable and attempts.retry.allows(attempts.count + 1)
         may_overlap = may_retry and hedging.may_overlap(call)
         # Give the attempt half of the time left, so that a retry is possible if the node is silent. With only one
@@ -318,7 +334,8 @@ class Operation(Generic[T]):
             cluster=nodes.cluster if call.mutation else "",
             wait_s=call.wait_s,
         )
-        attempt, self._node = Attempt(call, send, now, late_s, nodes.elections), node
+        attempt = Attempt(call, send, now, late_s, nodes.elections)
+        self._node = node
         attempts.begin(attempt)
         choice.began(attempt, may_be_copied=may_overlap and attempts.count == 1)
         return send
@@ -329,7 +346,8 @@ class Operation(Generic[T]):
         request = self._call.request
         headers = {**request.headers, "X-DKV-Timeout": f"{timeout_s:.3f}"}
         if (self._choice.only is None or self._call.mutation) and self._nodes.cluster:
-            headers[CLUSTER_HEADER], headers[STRICT_HEADER] = self._nodes.cluster, "1"
+            headers[CLUSTER_HEADER] = self._nodes.cluster
+            headers[STRICT_HEADER] = "1"
         if self._mark is not None:
             headers[MARK_HEADER] = str(self._mark.value)
         return Request(request.method, request.path, request.body, headers)
@@ -355,7 +373,8 @@ class Operation(Generic[T]):
         return self._on_reply(attempt, event, now)
 
     def _on_reply(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
-        nodes, choice = self._nodes, self._choice
+        nodes = self._nodes
+        choice = self._choice
         if reply.headers.get(strangers.HEADER) != nodes.cluster:
             if (choice.only is None or self._call.mutation) and not nodes.is_of_own_cluster(reply.headers):
                 return self._on_stranger(attempt, reply, now)
@@ -425,7 +444,8 @@ class Operation(Generic[T]):
         may_renew = not is_in_doubt or (self._has_earliest_mark() and parts.is_settled)
         has_expired = _first_expired(answers) is not None
         if may_renew and has_expired and error is not None and self._renew_mark(attempt, error, now):
-            self._call, self._partial_reply = part_of(self._whole_call, parts.narrow()), reply
+            self._call = part_of(self._whole_call, parts.narrow())
+            self._partial_reply = reply
             self._choice.slot = self._nodes.slot(self._call.routed_by)
             return self._send_to_next(now)
         if parts.is_settled or not self._call.resendable:
@@ -439,7 +459,8 @@ class Operation(Generic[T]):
 
     def _renew_mark(self, attempt: Attempt, error: DkvError, now: float) -> bool:
         """Take the new mark in the refusal of ``attempt`` if that is safe, and return whether it was taken."""
-        mark, attempts = self._mark, self._attempts
+        mark = self._mark
+        attempts = self._attempts
         if mark is None or not mark.renew(error.details.get("mark"), error.details.get("reach_s", IDS_KEPT_S), now):
             return False
         if attempts.open:  # Their refusals would concern the old mark.
@@ -511,7 +532,9 @@ class Operation(Generic[T]):
 
     def _on_survey(self, event: Reply | Failed, now: float) -> Step[T]:
         """Ask one address after the other, as long as the client's cluster may have been wiped."""
-        met, left_s, self.state = self._encounter, self._attempts.deadline - now, _AWAITING_ANSWER
+        met = self._encounter
+        left_s = self._attempts.deadline - now
+        self.state = _AWAITING_ANSWER
         assert met is not None, "a survey began without a stranger"
         may_be_wiped = met.survey.note(met.asked, event) and met.survey.candidate() is not None
         if self._nodes.follow_wipe(met.survey):
@@ -525,7 +548,8 @@ class Operation(Generic[T]):
         return self._ask_for_headers(met.asked, left_s)
 
     def _leave_stranger(self, attempt: Attempt, reply: Reply, now: float) -> Step[T]:
-        held, met = self._nodes.cluster, strangers.label_in(reply.headers)
+        held = self._nodes.cluster
+        met = strangers.label_in(reply.headers)
         error = cluster_header.refusal(held, met)
         is_refused = reply.status == WrongCluster.status or parse_refusal(reply).error.outcome is Outcome.NOT_APPLIED
         if self._call.mutation and not is_refused:  # It must not be applied in the client's own cluster as well.
@@ -586,7 +610,8 @@ class Operation(Generic[T]):
         """
         if self._has_moved_on():
             return self._wait(now)
-        attempts, pauses = self._attempts, self._pause.number
+        attempts = self._attempts
+        pauses = self._pause.number
         most_s = attempts.deadline - now - 2 * attempts.least_s  # Twice, since a busy machine may oversleep.
         seconds = max(min(attempts.retry.pause_s(pauses, self._rng), most_s), retry_after_s or 0.0)
         if awaits_leader and seconds <= EXCLUSION_S and most_s > 0:
@@ -612,7 +637,8 @@ class Operation(Generic[T]):
 
     def _resume(self, now: float) -> Step[T]:
         """Go on after a pause, or after waiting for another call's mark."""
-        self.state, self._choice.hops = _AWAITING_ANSWER, 0
+        self.state = _AWAITING_ANSWER
+        self._choice.hops = 0
         if self._mark is not None:
             self._mark.asked = []
         return self._retry_at(self._choice.next(self.unanswered, now, any_speed=self._pause.number > 0), now)

@@ -72,7 +72,8 @@ def may_overlap(call: Call[Any]) -> bool:
 
 def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: float) -> str | None:
     """Return the node for another request, now that the last ``unanswered`` one is late; None to keep waiting."""
-    last, asked = unanswered[-1], [attempt.node for attempt in unanswered]
+    last = unanswered[-1]
+    asked = [attempt.node for attempt in unanswered]
     if last.call.at_leader:
         return _new_leader(nodes, last, asked, slot, now)
     other = nodes.choose(now, at_leader=False, slot=slot, avoid=asked, kind=last.call.kind)
@@ -80,7 +81,8 @@ def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: 
         return None
     if last.call.wait_s:
         return other
-    age_s, latency = now - last.sent_at, nodes.latencies.of_node(other)
+    age_s = now - last.sent_at
+    latency = nodes.latencies.of_node(other)
     is_silent = nodes.latencies.of_node(last.node).measured_at <= last.sent_at
     if is_silent and nodes.elections != last.elections:
         return other

@@ -68,7 +68,8 @@ class NodeLatency:
         return max(READ_LATE_S_MIN, LATE_FACTOR * self.usual_s) if self.usual_s else FIRST_LATE_S
 
     def record(self, took_s: float, now: float) -> None:
-        self.usual_s, self.measured_at = _smoothed(self.usual_s, took_s), now
+        self.usual_s = _smoothed(self.usual_s, took_s)
+        self.measured_at = now
 
 
 class CallLatency:
@@ -82,7 +83,8 @@ class CallLatency:
         return max(CALL_LATE_S_MIN, LATE_FACTOR * self.usual_s) if self.usual_s else FIRST_LATE_S
 
     def record(self, took_s: float, now: float) -> None:
-        self.usual_s, self.measured_at = _smoothed(self.usual_s, took_s), now
+        self.usual_s = _smoothed(self.usual_s, took_s)
+        self.measured_at = now
 
 
 class Latencies:
@@ -119,7 +121,8 @@ class Latencies:
         trusted = [node for node in nodes if not self.of_node(node).is_suspect] or nodes
         expected_s = [self.of_node(node).expected_s(now) for node in trusted]
         limit_s = SLOWER_FACTOR * min(expected_s) + SLOWER_BY_S
-        self._limit_s, self._limit_until = limit_s, now + SLOWER_BY_S
+        self._limit_s = limit_s
+        self._limit_until = now + SLOWER_BY_S
         return [node for place, node in enumerate(trusted) if expected_s[place] <= limit_s]
 
     def earn(self) -> None:

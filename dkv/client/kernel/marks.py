@@ -65,12 +65,14 @@ class Marks:
                 self.served(now)
             return
         if text != self._text:
-            mark, cluster = marks.parse(text), headers.get(_CLUSTER, "")
+            mark = marks.parse(text)
+            cluster = headers.get(_CLUSTER, "")
             if mark is None:
                 return
             # Keep the greater mark, since a node may lag. But marks of different clusters cannot be compared.
             self.newest = max(self.newest, mark) if cluster == self._cluster else mark
-            self._text, self._cluster = text, cluster
+            self._text = text
+            self._cluster = cluster
         self._fresh_until = now + REST_S
 
     def served(self, now: float) -> None:
@@ -136,5 +138,6 @@ class CallMark:
             return False
         self._client.newest = mark  # Even if lower: the old mark may be from another cluster.
         self._renewals += 1
-        self.value, self._sent_at = mark, now
+        self.value = mark
+        self._sent_at = now
         return True

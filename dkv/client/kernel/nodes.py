@@ -136,7 +136,8 @@ class Nodes:
         self.leader: str | None = None
         self.spreads_reads = spreads_reads
         """Whether the client ignores invitations."""
-        self._inviter, self._invited_until = "", -math.inf
+        self._inviter = ""
+        self._invited_until = -math.inf
         self.cluster = ""
         """The ``X-DKV-Cluster`` of the cluster that has served this client (``dkv.protocol.cluster_header``)."""
 
@@ -211,7 +212,8 @@ class Nodes:
     def hear_invitation(self, node: str, headers: Mapping[str, str], now: float) -> None:
         """Record whether ``node`` has sent an invitation with the value of a linearizable get."""
         if _INVITATION in headers and not self.spreads_reads:
-            self._inviter, self._invited_until = node, now + invitations.VALID_S
+            self._inviter = node
+            self._invited_until = now + invitations.VALID_S
         elif node == self._inviter:
             self._invited_until = -math.inf
 
@@ -288,7 +290,9 @@ class Nodes:
             return False
         if self.cluster == survey.held:  # Otherwise another call has been quicker.
             self.cluster, self._known, self.routes, self.leader = met, list(self.given), Routes(), None
-            self._term, self._term_text, self._excluded_until = 0, "", {}
+            self._term = 0
+            self._term_text = ""
+            self._excluded_until = {}
         return True
 
     def hear_term(self, headers: Mapping[str, str]) -> bool:
@@ -308,7 +312,8 @@ class Nodes:
         if self._term >= 0:
             self.elections += 1
             self.leader = None
-        self._term, self._term_text = int(text), text
+        self._term = int(text)
+        self._term_text = text
         return True
 
     def hear_leader(self, address: str, headers: Mapping[str, str]) -> None:
@@ -318,7 +323,8 @@ class Nodes:
         """
         elections = self.elections
         if self.hear_term(headers) and (self.is_direct or address in self._known):
-            self.is_direct, self.leader = True, self.admit(address)
+            self.leader = self.admit(address)
+            self.is_direct = True
             if self.leader is not None and self.elections != elections:
                 self._excluded_until.pop(self.leader, None)
 

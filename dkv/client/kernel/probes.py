@@ -94,13 +94,15 @@ class Probes:
     """The background requests of one client. ``credentials`` are the headers with its access token."""
 
     def __init__(self, nodes: Nodes, credentials: Mapping[str, str] | None = None) -> None:
-        self._nodes, self._credentials = nodes, credentials or {}
+        self._nodes = nodes
+        self._credentials = credentials or {}
         self.due: list[Probe] = []
         self.members_at = -math.inf
         """When ``want_members`` is next due."""
         self.on_members: Callable[[Reply], None] | None = None
         """Is given each list of members too."""
-        self._leader_pace, self._table_pace = _Pace(), _Pace()
+        self._leader_pace = _Pace()
+        self._table_pace = _Pace()
         self._busy_until: dict[str, float] = {}
         """The deadline of the open probe at each node."""
         self._missed_at: dict[str, float] = {}

@@ -88,5 +88,7 @@ def _is_final(answer: Answer | DkvError) -> bool:
 def unknown(last: DkvError) -> UnknownOutcome:
     """Return the error for a change that may have been applied."""
     error = UnknownOutcome(f"{last.message} The change may have taken effect, or may yet: read before you write again.")
-    error.node, error.leader, error.__cause__ = last.node, last.leader, last
+    error.node = last.node
+    error.leader = last.leader
+    error.__cause__ = last
     return error

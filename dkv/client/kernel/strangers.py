@@ -69,7 +69,9 @@ class Survey:
     """
 
     def __init__(self, held: str, given: Collection[str], known: Collection[str]) -> None:
-        self.held, self._given, self._known = held, given, known
+        self.held = held
+        self._given = given
+        self._known = known
         self._strangers: dict[str, str] = {}
         self._vacant: set[str] = set()
 

@@ -75,7 +75,10 @@ class Registration:
         access: Access | None = None,
     ) -> None:
         self._access = access or Access(None)
-        self.key, self._value, self.ttl_s, self._new_id = key, value, ttl_s, new_id
+        self.key = key
+        self._value = value
+        self.ttl_s = ttl_s
+        self._new_id = new_id
         self.revision = 0
         """The revision of this program's last write of the key; 0 while none is known."""
         self.is_over = self.is_lost = self.is_removal_pending = False
@@ -198,7 +201,9 @@ class Registration:
             if isinstance(result, CasMismatch):
                 self._note_other(result.details.get("revision", 0))
             else:
-                self.revision, self._value, write.is_applied = result.revision, write.value, True
+                self.revision = result.revision
+                self._value = write.value
+                write.is_applied = True
             self._unsettled = None
 
 
@@ -208,8 +213,10 @@ class _KeyLease:
     def __init__(self, registration: Registration, on_lost: Callable[[], None] | None, late_run: Run) -> None:
         self.key: str | None = registration.key
         self.name = registration.key
-        self.ttl_s, self.late_run = registration.ttl_s, late_run
-        self._registration, self._on_lost = registration, on_lost
+        self.ttl_s = registration.ttl_s
+        self.late_run = late_run
+        self._registration = registration
+        self._on_lost = on_lost
         self._is_failing = False
 
     def renewing(self) -> Steps:
@@ -222,7 +229,8 @@ class _KeyLease:
         if error is not None and not self._is_failing:
             log_warning(f"dkv: the ephemeral key {self.key!r} is not renewed; still trying. {error.message}")
         self._is_failing = error is not None
-        interval_s, grid_s = self._registration.ttl_s / 3, min(GRID_S, self._registration.ttl_s / 10)
+        interval_s = self._registration.ttl_s / 3
+        grid_s = min(GRID_S, self._registration.ttl_s / 10)
         if error is None:
             return (now + interval_s) // grid_s * grid_s
         may_pass = error.retryable or error.outcome is Outcome.UNKNOWN
@@ -248,9 +256,12 @@ class _Block:
         self, key: str, value: str | bytes, ttl: Duration, timeout_s: float, renewals: Renewals, access: Access | None
     ) -> None:
         self._access = access
-        self.key, self._value, self._ttl_s = arguments.text("key", key), value, arguments.ttl("ttl", ttl)
+        self.key = arguments.text("key", key)
+        self._value = value
+        self._ttl_s = arguments.ttl("ttl", ttl)
         calls.put(self.key, value, cas=None, ttl_s=self._ttl_s, id="")  # Only to validate the arguments early.
-        self._timeout_s, self._renewals = timeout_s, renewals
+        self._timeout_s = timeout_s
+        self._renewals = renewals
         self._registration: Registration | None = None
         self._lease: _KeyLease | None = None
         self._pid = 0
@@ -279,7 +290,8 @@ class _Block:
         pid = os.getpid()
         if self._open.setdefault(pid, registration) is not registration:
             raise BadArgument(f"This object keeps the key {self.key!r} already; make one for each block.")
-        self._registration, self._pid = registration, pid
+        self._registration = registration
+        self._pid = pid
 
     def _close_if_over(self, registration: Registration) -> None:
         """Let the object be entered again, if the registration has failed or was removed."""
@@ -324,7 +336,8 @@ class Ephemeral(_Block):
         access: Access | None = None,
     ) -> None:
         super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(run)), access)
-        self._run, self._on_lost = run, for_thread(on_lost)
+        self._run = run
+        self._on_lost = for_thread(on_lost)
 
     def set(self, value: str | bytes) -> int:
         """Change the key's value, and return its new revision. Raises ``CasMismatch`` if the key ``is_lost``."""
@@ -385,7 +398,9 @@ class AsyncEphemeral(_Block):
         access: Access | None = None,
     ) -> None:
         super().__init__(key, value, ttl, timeout_s, renewals or new_renewals(lambda: Runner(*blocking())), access)
-        self._run, self._blocking, self._on_lost = run, blocking, for_loop(on_lost)
+        self._run = run
+        self._blocking = blocking
+        self._on_lost = for_loop(on_lost)
 
     async def set(self, value: str | bytes) -> int:
         """Change the key's value, and return its new revision. Raises ``CasMismatch`` if the key ``is_lost``."""

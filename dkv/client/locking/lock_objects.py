@@ -49,7 +49,8 @@ class BaseLock:
     """The base of ``Lock`` and ``AsyncLock``: whose turn it is, and what a holder can ask about its lock."""
 
     def __init__(self, terms: Terms, renewals: Renewals) -> None:
-        self._terms, self._renewals = terms, renewals
+        self._terms = terms
+        self._renewals = renewals
         self._entries_by_pid: dict[int, Entries] = {}
         """The object and its handles share these. A forked child starts with an empty queue of its own."""
         self._handle_of: Entry | None = None
@@ -285,7 +286,8 @@ class Lock(BaseLock):
     ) -> None:
         super().__init__(terms, renewals or new_renewals(lambda: Runner(run)))
         self._waits = waits
-        self._run, self._on_lost = run, for_thread(on_lost)
+        self._run = run
+        self._on_lost = for_thread(on_lost)
 
     def acquire(self, blocking: bool | None = None, timeout: Duration | None = None) -> Self:
         """Wait for the lock, and return the grant's handle. Release the handle, or enter it by ``with``.
@@ -388,7 +390,9 @@ class AsyncLock(BaseLock):
     ) -> None:
         super().__init__(terms, renewals or new_renewals(lambda: Runner(*blocking())))
         self._resources = resources
-        self._run, self._blocking, self._on_lost = run, blocking, for_loop(on_lost)
+        self._run = run
+        self._blocking = blocking
+        self._on_lost = for_loop(on_lost)
 
     def acquire(self, blocking: bool | None = None, timeout: Duration | None = None) -> Coroutine[Any, Any, Self]:
         """Wait for the lock as ``Lock.acquire`` does, and return the grant's handle. Await the result."""
@@ -426,7 +430,8 @@ class AsyncLock(BaseLock):
 
         resources = None if self._resources is None else await self._resources()
         waits, sleep = (Waits(), None) if resources is None else (resources.waits, resources.sleep)
-        loop, woken = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        woken = asyncio.Event()
 
         def wake() -> None:
             loop.call_soon_threadsafe(woken.set)
@@ -511,7 +516,8 @@ class Election(Generic[L, S]):
 
     def __init__(self, name: str, lock: Callable[..., L], leader: Callable[[], S]) -> None:
         self.name = name
-        self._lock, self._leader = lock, leader
+        self._lock = lock
+        self._leader = leader
 
     def campaign(
         self,

@@ -161,7 +161,8 @@ def give_back(name: str, id: str, command_id: str = "") -> Call[bool]:
 
     Without ``command_id``, a repetition finds the lock released already, and says no.
     """
-    parse, headers = parser(_ReleaseReply), {"Idempotency-Key": command_id} if command_id else None
+    parse = parser(_ReleaseReply)
+    headers = {"Idempotency-Key": command_id} if command_id else None
     return _call("DELETE", name, {"id": id}, lambda reply: parse(reply).found, headers)
 
 
@@ -298,7 +299,8 @@ class Tenure:
             try:
                 yield from self._asking(waiting)
             except DkvError as error:
-                self.token, self._ends_at = 0, -math.inf
+                self.token = 0
+                self._ends_at = -math.inf
                 if not isinstance(error, LockLost):
                     raise
                 with suppress(DkvError):  # The grant ran out, or was revoked, before it was used.
@@ -306,7 +308,9 @@ class Tenure:
                 self.id = self._new_id()  # A delayed copy of that release must not end the next grant.
 
     def _asking(self, waiting: Waiting) -> Steps:
-        terms, asked_at, wait_s = self.terms, self.now(), waiting.within(POLL_S)
+        terms = self.terms
+        asked_at = self.now()
+        wait_s = waiting.within(POLL_S)
         ttl_s = min(terms.ttl_s, WAITING_TTL_S) if wait_s else terms.ttl_s
         call = ask(terms.name, self.id, ttl_s, wait_s, self.label, self._new_id())
         # The timeout leaves time for a second wait at another node, if the first node is silent.
@@ -324,7 +328,8 @@ class Tenure:
 
     def renewing(self, waiting: Waiting | None = None) -> Steps:
         """Renew the lock once. ``waiting`` is given if that is the last step of a wait."""
-        asked_at, call = self.now(), renew(self.terms.name, self.id, self.terms.ttl_s, self.token)
+        asked_at = self.now()
+        call = renew(self.terms.name, self.id, self.terms.ttl_s, self.token)
         timeout_s = min(max(self._ends_at - asked_at, RETRY_S), WAITING_TTL_S)
         grant = yield (call, timeout_s) if waiting is None else waiting.step(call, timeout_s)
         if waiting is not None or asked_at + grant.waited >= self._renewed_at:  # Else a later copy has overtaken it.
@@ -342,7 +347,9 @@ class Tenure:
             self.is_release_pending = False
 
     def _hold(self, grant: GrantReply, asked_at: float, ttl_s: float) -> None:
-        self.token, self._renewed_at, self._ttl_s = grant.token, asked_at + grant.waited, ttl_s
+        self.token = grant.token
+        self._renewed_at = asked_at + grant.waited
+        self._ttl_s = ttl_s
         self._ends_at = self._renewed_at + grant.ttl
 
 
@@ -390,8 +397,11 @@ class LockLease:
     key: str | None = None
 
     def __init__(self, tenure: Tenure, on_lost: Callable[[], None], late_run: Run) -> None:
-        self._tenure, self._on_lost = tenure, on_lost
-        self.name, self.ttl_s, self.late_run = tenure.terms.name, tenure.terms.ttl_s, late_run
+        self._tenure = tenure
+        self._on_lost = on_lost
+        self.name = tenure.terms.name
+        self.ttl_s = tenure.terms.ttl_s
+        self.late_run = late_run
 
     def renewing(self) -> Steps:
         return self._tenure.renewing()

@@ -128,14 +128,16 @@ class _Queue:
     """Leases that wait for ``work``."""
 
     def __init__(self, work: Callable[[list[Lease]], None], crew: _Crew) -> None:
-        self.work, self.crew = work, crew
+        self.work = work
+        self.crew = crew
         self.leases: deque[Lease] = deque()
         self.workers = 0
         self.busy_since: dict[object, float] = {}
         """When each worker began its present work, on ``time.monotonic``."""
 
     def workers_lacking(self, now: float) -> int:
-        crew, starting = self.crew, self.workers - len(self.busy_since)
+        crew = self.crew
+        starting = self.workers - len(self.busy_since)
         hanging = sum(now - since >= crew.hangs_after_s for since in self.busy_since.values())
         allowed = min(crew.usual + hanging, crew.most)
         return min((1 if crew.is_batched else len(self.leases)) - starting, allowed - self.workers)
@@ -145,7 +147,8 @@ class Renewals:
     """The leases of one client. ``open_runner`` is called for the first lease, and its runner closed after the last."""
 
     def __init__(self, open_runner: Callable[[], Runner], clock: Callable[[], float]) -> None:
-        self._open_runner, self._clock = open_runner, clock
+        self._open_runner = open_runner
+        self._clock = clock
         self._resetting: dict[int, threading.RLock] = {}
         """By process id, the lock under which one thread of a forked child resets this object."""
         self._reset()
@@ -296,7 +299,8 @@ class Renewals:
     def _renew(self, leases: list[Lease]) -> None:
         with self._lock:
             self._renewing.difference_update([lease for lease in leases if lease not in self._due])
-            leases, runner = [lease for lease in leases if lease in self._renewing], self._runner
+            leases = [lease for lease in leases if lease in self._renewing]
+            runner = self._runner
         for lease, error in renew_together(leases, runner.run) if runner is not None else ():
             with self._lock:
                 if isinstance(error, MethodNotAllowed):
@@ -334,7 +338,8 @@ def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvEr
                 yield lease, error
             else:
                 assert call is not None, "a renewal asks for a pause"
-                asked[lease], timeout_s = call, min(timeout_s, own_s)
+                timeout_s = min(timeout_s, own_s)
+                asked[lease] = call
         results = dict(zip(asked, _results_of(leases[0], list(asked.values()), run, timeout_s), strict=True))
 
 

@@ -67,7 +67,9 @@ class Kind(StrEnum):
     OTHER = "a status, or a change of the cluster or its tokens"
 
 
-_READ, _LEADER_READ, _WRITE = Kind.READ, Kind.LEADER_READ, Kind.WRITE
+_READ = Kind.READ
+_LEADER_READ = Kind.LEADER_READ
+_WRITE = Kind.WRITE
 """The kinds of the frequent calls. Python 3.11 is slow to look up a member of an enum."""
 
 
@@ -126,7 +128,8 @@ Its driver runs each call, and sends the result into the generator, or throws th
 
 def get(key: str, level: str, *, meta: bool = False) -> Call[Answer]:
     """Read one key. A missing key gives ``ABSENT``. ``meta`` also asks for ``created`` and ``ttl``."""
-    key, level = arguments.text("key", key), arguments.text("level", level)
+    key = arguments.text("key", key)
+    level = arguments.text("level", level)
     command: Command = {"cmd": "get", "key": key, "level": level}
     return _get(key, command | {"meta": True} if meta else command)
 
@@ -185,14 +188,16 @@ def wait(key: str, condition: Mapping[str, str | int], wait_s: float) -> Call[An
 
 def renew(key: str, ttl_s: Duration, *, cas: int | None, id: str) -> Call[Answer]:
     """Give a key a new time to live. A missing key gives ``ABSENT``. Histories leave this call out."""
-    key, cas = arguments.text("key", key), None if cas is None else arguments.revision("cas", cas)
+    key = arguments.text("key", key)
+    cas = None if cas is None else arguments.revision("cas", cas)
     command = _slim({"cmd": "renew", "key": key, "ttl": arguments.ttl("ttl", ttl_s), "cas": cas, "id": id})
     return _mutation(command, bool(id), parse_refused=parse_absence)
 
 
 def delete(key: str, *, cas: int | None, id: str) -> Call[Answer]:
     """Delete one key; a missing one is ``ABSENT``."""
-    key, cas = arguments.text("key", key), None if cas is None else arguments.revision("cas", cas)
+    key = arguments.text("key", key)
+    cas = None if cas is None else arguments.revision("cas", cas)
     command = _slim({"cmd": "delete", "key": key, "cas": cas, "id": id})
     return _mutation(command, bool(id), parse_refused=parse_absence, f="delete", key=key, cas=cas)
 

@@ -32,7 +32,9 @@ _OF_AN_OUTAGE = frozenset({408, 429, *range(500, 600)})
 class Overloaded(DkvError):
     """An error that no node sends; a full queue is reported as ``Busy``. It is kept for programs that catch it."""
 
-    code, status, retryable = "OVERLOADED", 503, True
+    code = "OVERLOADED"
+    status = 503
+    retryable = True
 
 
 ERRORS: Mapping[str, type[DkvError]] = BY_CODE | {Overloaded.code: Overloaded}

@@ -84,7 +84,9 @@ class Routes:
         """Return the node to fetch a new table from, if that is due. Only one caller gets it."""
         if self._source is None or now < self._asked_at + RENEW_S:
             return None
-        source, self._source, self._asked_at = self._source, None, now
+        source = self._source
+        self._source = None
+        self._asked_at = now
         return source
 
     def adopt(self, body: bytes, known: Collection[str]) -> None:
@@ -100,7 +102,8 @@ class Routes:
         leaders = {group.id: group.leader for group in table.groups if group.leader is not None}
         self._version, self._source, self._is_stale = table.version, None, len(leaders) < len(table.groups)
         self.changes += not leaders.items() <= self._named.items()
-        self._groups, self._named = table.slots, leaders
+        self._groups = table.slots
+        self._named = leaders
         if not any(leader.rest in known for leader in leaders.values()):
             leaders = {}
         without = {

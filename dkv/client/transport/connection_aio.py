@@ -39,7 +39,9 @@ class Exchange:
     """One request and, later, its outcome. ``deadline`` is on the loop's clock. ``waiter`` is woken when it ends."""
 
     def __init__(self, send: Send, deadline: float) -> None:
-        self.send, self.deadline, self.data = send, deadline, b""
+        self.send = send
+        self.deadline = deadline
+        self.data = b""
         self.is_over = False
         """Whether it has an outcome or was abandoned. Abandoning an exchange does not disturb the others."""
         self.outcome: Reply | Failed | None = None
@@ -57,7 +59,8 @@ class Exchange:
 
     def end(self, outcome: Reply | Failed) -> None:
         if not self.is_over:
-            self.is_over, self.outcome = True, outcome
+            self.is_over = True
+            self.outcome = outcome
             waiter = self.waiter
             if waiter is not None and not waiter.done():
                 waiter.set_result(None)
@@ -74,7 +77,9 @@ class Connection(asyncio.Protocol):
     def __init__(self, target: Target, in_flight_max: int = 1, first: Send | None = None) -> None:
         self.cluster = "" if first is None else first.cluster
         self._pinging_for = first if self.cluster else None
-        self.target, self._in_flight_max, self._loop = target, in_flight_max, asyncio.get_running_loop()
+        self.target = target
+        self._in_flight_max = in_flight_max
+        self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._stream = ReplyStream()
         self._unsent: deque[Exchange] = deque()
@@ -82,7 +87,8 @@ class Connection(asyncio.Protocol):
         self._timer: asyncio.TimerHandle | None = None
         self._timer_due = _NEVER
         self._is_due = self._has_pinged = False
-        self.is_open, self.is_closed = True, False
+        self.is_open = True
+        self.is_closed = False
         self.made_at = self.idle_since_s = self._loop.time()
 
     @property
@@ -97,7 +103,8 @@ class Connection(asyncio.Protocol):
         return self.is_open and is_young and strangers.may_carry(send, self._stream.headers)
 
     def begin(self, exchange: Exchange, data: bytes) -> None:
-        exchange.connection, exchange.data = self, data
+        exchange.connection = self
+        exchange.data = data
         if self.is_closed:
             exchange.end(Failed(Failure.NOT_SENT, "the server hung up"))
             return
@@ -121,7 +128,8 @@ class Connection(asyncio.Protocol):
 
     def fail(self, reason: str, sent: Failure = Failure.LOST) -> None:
         """Close the connection. Exchanges that were sent end with the failure ``sent``, others with ``NOT_SENT``."""
-        self.is_open, self.is_closed = False, True
+        self.is_open = False
+        self.is_closed = True
         while self._sent:
             self._sent.popleft().end(Failed(sent, reason))
         while self._unsent:
@@ -134,7 +142,8 @@ class Connection(asyncio.Protocol):
         self._transport = self._timer = None
 
     def _send(self) -> None:
-        self._is_due, transport = False, self._transport
+        self._is_due = False
+        transport = self._transport
         if transport is None:
             return
         if transport.is_closing():
@@ -184,11 +193,15 @@ class Connection(asyncio.Protocol):
         # One timer per connection, even if it sometimes fires needlessly, costs less than one timer per exchange.
         if self._timer is not None:
             self._timer.cancel()
-        self._timer, self._timer_due = self._loop.call_at(due, self._ring), due
+        self._timer = self._loop.call_at(due, self._ring)
+        self._timer_due = due
 
     def _ring(self) -> None:
-        now, due, is_late = max(self._loop.time(), self._timer_due), _NEVER, False
-        self._timer, self._timer_due = None, _NEVER
+        now = max(self._loop.time(), self._timer_due)
+        due = _NEVER
+        is_late = False
+        self._timer = None
+        self._timer_due = _NEVER
         for exchanges, failure in ((self._sent, Failure.SILENT), (self._unsent, Failure.NOT_SENT)):
             for exchange in exchanges:
                 if exchange.deadline <= now:
@@ -211,7 +224,9 @@ class Connection(asyncio.Protocol):
             self._send()
 
     def data_received(self, data: bytes) -> None:
-        transport, sent, stream = self._transport, self._sent, self._stream
+        transport = self._transport
+        sent = self._sent
+        stream = self._stream
         pinging_for = self._pinging_for
         if transport is None or (not sent and pinging_for is None):
             self.fail("the server hung up" if not data else "the server spoke out of turn")

@@ -43,7 +43,8 @@ class Target:
 
 def encoded(target: Target, request: Request, more: str = "") -> bytes:
     """Encode a request. ``more`` has the connection's own header lines, each ending with CRLF."""
-    headers, lines = request.headers, ""
+    headers = request.headers
+    lines = ""
     for name in headers:
         lines += f"{name}: {headers[name]}\r\n"
     head = (
@@ -71,8 +72,11 @@ class ReplyStream:
     """
 
     def __init__(self, body_bytes_max: int = REPLY_BYTES_MAX) -> None:
-        self.keeps_alive, self.is_closed_in_order = True, False
-        self._body_bytes_max, self._body_bytes, self._fed_bytes = body_bytes_max, 0, 0
+        self.keeps_alive = True
+        self.is_closed_in_order = False
+        self._body_bytes_max = body_bytes_max
+        self._body_bytes = 0
+        self._fed_bytes = 0
         self._status = self._awaited = 0
         self._says_more = False
         self._has_surplus = False
@@ -129,7 +133,8 @@ class ReplyStream:
         if len(self._replies) == self._awaited or not self.keeps_alive:
             self._has_surplus = True
             raise ConnectionError("a reply too many")  # Stop the parser, or the next request would get it.
-        self._headers, self._status = {}, 0
+        self._headers = {}
+        self._status = 0
 
     def on_header(self, name: bytes, value: bytes) -> None:
         self._headers[_USUAL_NAMES.get(name) or name.decode("latin-1").lower()] = value.decode("latin-1").rstrip()
@@ -146,8 +151,12 @@ class ReplyStream:
         if self._status >= 200:
             self._check_size()
             self._replies.append(Reply(self._status, self._headers, b"".join(self._body)))
-            self.keeps_alive, self.is_closed_in_order = self._says_more, not self._says_more
-            self._body, self._status, self._body_bytes, self._fed_bytes = [], 0, 0, 0
+            self.keeps_alive = self._says_more
+            self.is_closed_in_order = not self._says_more
+            self._body = []
+            self._status = 0
+            self._body_bytes = 0
+            self._fed_bytes = 0
 
 
 class ReplyReader:
@@ -203,7 +212,9 @@ class StreamedReply:
 
     def take(self) -> bytes:
         """Return the part of the body that has arrived since the last call."""
-        body, self._body, self.unread_bytes = self._body, [], 0
+        body = self._body
+        self._body = []
+        self.unread_bytes = 0
         return b"".join(body)
 
     def whole(self) -> Reply:

@@ -36,7 +36,9 @@ class Lookup:
     """One call of ``getaddrinfo``. Until it has ended, ``addresses`` has the previous lookup's result."""
 
     def __init__(self, host: str, port: int, addresses: Addresses) -> None:
-        self._host, self._port, self.addresses = host, port, addresses
+        self._host = host
+        self._port = port
+        self.addresses = addresses
         self._pid = os.getpid()
         self._is_done = False
         self._error = "the name server is too slow"
@@ -75,7 +77,8 @@ class Lookup:
         """Like ``wait``, in an event loop."""
         import asyncio  # Imported here to keep the blocking client's import fast.
 
-        loop, done = asyncio.get_running_loop(), asyncio.Event()
+        loop = asyncio.get_running_loop()
+        done = asyncio.Event()
 
         def wake() -> None:
             loop.call_soon_threadsafe(done.set)

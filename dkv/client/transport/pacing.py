@@ -92,7 +92,8 @@ class AsyncPermits:
     def __init__(self, loop: AbstractEventLoop) -> None:
         import asyncio  # Imported here to keep the blocking client's import fast.
 
-        self._free, self._loop = asyncio.Semaphore(PERMITS), loop
+        self._free = asyncio.Semaphore(PERMITS)
+        self._loop = loop
 
     async def take(self, timeout_s: float) -> float | None:
         """Wait for a permit, for a request with this timeout. Returns when it was given, or None if none came."""

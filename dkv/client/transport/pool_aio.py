@@ -109,7 +109,9 @@ class Pool:
     """
 
     def __init__(self, tls: ssl.SSLContext | None, make_socket: SocketFactoryType) -> None:
-        self.tls, self._make_socket, self._loop = tls, make_socket, asyncio.get_running_loop()
+        self.tls = tls
+        self._make_socket = make_socket
+        self._loop = asyncio.get_running_loop()
         self._nodes: defaultdict[str, _Node] = defaultdict(partial(_Node, self._loop))
         self._busy: set[Connection] = set()
         self._shared: dict[Connection, asyncio.Task[None]] = {}
@@ -140,7 +142,8 @@ class Pool:
 
     def begin(self, send: Send) -> Exchange:
         """Start a request. The caller must pass it to ``next_end`` until it has ended, or to ``abandon``."""
-        node, exchange = self._nodes[send.node], Exchange(send, self._loop.time() + send.timeout_s)
+        node = self._nodes[send.node]
+        exchange = Exchange(send, self._loop.time() + send.timeout_s)
         node.calls += 1
         if node.calls > UNSHARED_CALLS_MAX and send.group and len(send.request.body) <= SHARED_BODY_BYTES_MAX:
             if not node.in_flight_max and not node.heard.is_set():
@@ -299,7 +302,8 @@ class Pool:
 
     async def _dial_for(self, exchange: Exchange, node: _Node) -> None:
         """Make a connection for the exchange, or for a later one if ``_reuse`` has given it another meanwhile."""
-        send, is_awaited = exchange.send, True
+        send = exchange.send
+        is_awaited = True
         try:
             if send.is_long:
                 check_spare_files(node.calls)
@@ -352,7 +356,8 @@ class Pool:
         return exchange.has_place and self._loop.time() < exchange.deadline
 
     def _release(self, exchange: Exchange) -> None:
-        node, connection = self._nodes[exchange.send.node], exchange.connection
+        node = self._nodes[exchange.send.node]
+        connection = exchange.connection
         node.calls -= 1
         exchange.connecting = exchange.waiter = None
         if connection is not None and exchange.is_shared:
@@ -397,7 +402,8 @@ class Pool:
         It does not if the node has refused the request on a shared connection (421), or a proxy has closed the
         connection after its ping. The request is then sent on a connection of its own.
         """
-        send, connection = exchange.send, exchange.connection
+        send = exchange.send
+        connection = exchange.connection
         node = self._nodes[send.node]
         if outcome is CLOSED_AFTER_PING and connection is not None:
             self._busy.discard(connection)
@@ -447,7 +453,8 @@ class Pool:
         self._shared = {}
 
     def _take_idle(self, send: Send) -> Connection | None:
-        node, now = self._nodes[send.node], self._loop.time()
+        node = self._nodes[send.node]
+        now = self._loop.time()
         for idle in (node.idle, node.idle_long):
             while idle and idle[0].idle_since_s < now - IDLE_S_MAX:
                 idle.popleft().close()

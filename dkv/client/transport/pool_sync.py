@@ -155,7 +155,9 @@ class Exchange:
     __slots__ = ("connection", "deadline", "is_abandoned", "outcome", "send", "sending")
 
     def __init__(self, send: Send, connection: Connection | None) -> None:
-        self.send, self.connection, self.deadline = send, connection, time.monotonic() + send.timeout_s
+        self.send = send
+        self.connection = connection
+        self.deadline = time.monotonic() + send.timeout_s
         self.outcome: Reply | Failed | None = None
         self.sending: threading.Lock | None = None
         """Held while a thread connects and sends. Until then the connection belongs to that thread."""
@@ -224,7 +226,8 @@ class Pool:
             time.sleep(timeout_s)
             return None
         now = time.monotonic()
-        until, has_waited = now + timeout_s, False
+        until = now + timeout_s
+        has_waited = False
         while True:
             wait_until = until
             for exchange in exchanges:
@@ -238,7 +241,8 @@ class Pool:
             if has_waited and now >= until:
                 return None
             self._wait(exchanges, max(wait_until - now, 0.0))
-            now, has_waited = time.monotonic(), True
+            now = time.monotonic()
+            has_waited = True
 
     def abandon(self, exchanges: list[Exchange]) -> None:
         """Stop waiting for ``exchanges``. A request that was sent may still take effect."""

@@ -20,7 +20,8 @@ class Stream(asyncio.Protocol):
     """A streamed reply, for one reader at a time. Its methods raise ``OSError``. The owner must call ``close``."""
 
     def __init__(self) -> None:
-        self._reply, self._loop = StreamedReply(), asyncio.get_running_loop()
+        self._reply = StreamedReply()
+        self._loop = asyncio.get_running_loop()
         self._transport: asyncio.Transport | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._failure: str | None = None
@@ -50,7 +51,9 @@ class Stream(asyncio.Protocol):
 
     def close(self, reason: str = "the client was closed") -> None:
         """Abort the connection. Idempotent. An orderly end of TLS would wait up to 30 s for the node."""
-        transport, self._transport, self._failure = self._transport, None, self._failure or reason
+        transport = self._transport
+        self._transport = None
+        self._failure = self._failure or reason
         self._reply.close()
         if not self._loop.is_closed():
             if transport is not None:

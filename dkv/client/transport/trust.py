@@ -77,7 +77,8 @@ def has_newer(tls: ssl.SSLContext, failed: ssl.SSLContext) -> bool:
     source = _sources.get(tls)
     if source is not None and (version := _version_of(source.path)) not in (None, source.version):
         with suppress(OSError, ValueError):
-            source.successor, source.version = trusting(source.path), version
+            source.successor = trusting(source.path)
+            source.version = version
     return newest(tls) is not failed
 
 

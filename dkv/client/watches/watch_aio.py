@@ -52,8 +52,11 @@ class AsyncWatch:
 
         The watch closes itself after ``timeout_s``.
         """
-        self._watching, self._lock, self._clock = watching, lock, clock
-        self._resources, self._on_data = resources, on_data
+        self._watching = watching
+        self._lock = lock
+        self._clock = clock
+        self._resources = resources
+        self._on_data = on_data
         self._step: asyncio.Task[None] | None = None
         self._response: Stream | None = None
         self._ends_at = time.monotonic() + timeout_s
@@ -206,7 +209,8 @@ class AsyncWatch:
                 if is_stream(reply):
                     with self._lock:
                         self._watching.opened(self._clock(), reply.headers)
-                    self._response, self._reader = stream, StreamReader()
+                    self._reader = StreamReader()
+                    self._response = stream
                     return
                 if reply.status >= 300:
                     reply = await stream.whole()

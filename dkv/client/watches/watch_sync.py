@@ -73,8 +73,13 @@ class Watch:
 
         The watch closes itself after ``timeout_s``. ``turns`` returns the permits to dial a node; its name is released.
         """
-        self._on_data, self._heard_at, self._permits = on_data, 0.0, turns
-        self._watching, self._lock, self._clock, self._tls = watching, lock, clock, tls
+        self._on_data = on_data
+        self._heard_at = 0.0
+        self._permits = turns
+        self._watching = watching
+        self._lock = lock
+        self._clock = clock
+        self._tls = tls
         self._is_closed = False
         self._pause = threading.Lock()
         """A pause waits on this lock, which ``close`` releases. An ``Event`` can deadlock in a signal handler."""
@@ -204,7 +209,8 @@ class Watch:
             while (reply := response.head) is None:
                 response.feed(sock.recv(READ_BYTES))
             if is_stream(reply):
-                self._response, self._reader = response, StreamReader()
+                self._reader = StreamReader()
+                self._response = response
                 with self._lock:
                     self._watching.opened(self._clock(), reply.headers)
                 self._heard_at = time.monotonic()

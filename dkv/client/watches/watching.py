@@ -233,11 +233,14 @@ class Watching:
         self.token = "" if token is None else arguments.text("token", token)
         if token is not None and not token:
             raise BadArgument("The token is empty; leave it out to watch from now on. Nothing was sent.")
-        self._nodes, self._retry, self._rng = nodes, retry, rng
+        self._nodes = nodes
+        self._retry = retry
+        self._rng = rng
         self._probes = probes or Probes(nodes)
         self._deadline = now + first_s
         self._unused_since: float | None = now
-        self._asked_at, self._opened_before = now, nodes.watches_opened
+        self._asked_at = now
+        self._opened_before = nodes.watches_opened
         self._was_excluded = False
         nodes.watches.add(self)
         self._sent_to: str | None = None
@@ -246,7 +249,8 @@ class Watching:
         self._must_wait = False
         self._retry_after_s = 0.0
         self._error: DkvError | None = None
-        self._cluster, self._clusters_seen = "", ClustersSeen()
+        self._cluster = ""
+        self._clusters_seen = ClustersSeen()
         self._survey: Survey | None = nodes.survey()
         """A watch that has not begun follows a cluster that was wiped, as any call does. None once it has begun."""
         self._trouble: DkvError | None = None
@@ -263,7 +267,8 @@ class Watching:
 
     def next_step(self, now: float) -> Connect | Wait | Raise:
         if self._unused_since is not None:  # An asynchronous watch may be read long after it was made.
-            self._deadline, self._unused_since = self._deadline + now - self._unused_since, None
+            self._deadline = self._deadline + now - self._unused_since
+            self._unused_since = None
         if self._survey is not None and self._nodes.follow_wipe(self._survey):
             self._survey, self._clusters_seen, self._must_wait = self._nodes.survey(), ClustersSeen(), False
         if strangers := self._clusters_seen.strangers(self._nodes.known, now):
@@ -273,10 +278,14 @@ class Watching:
         if self._must_wait:
             self._must_wait = False
             pause_s = max(self._retry.pause_s(self._pauses, self._rng), self._retry_after_s)
-            self._pauses, self._retry_after_s = self._pauses + 1, 0.0
+            self._pauses = self._pauses + 1
+            self._retry_after_s = 0.0
             return Wait(min(pause_s, max(self._deadline - now, 0.0)))
-        node, self._sent_to = self._sent_to or self._nodes.choose(now, at_leader=False, kind=Kind.WATCH), None
-        self._asked, self._asked_at, self._opened_before = node, now, self._nodes.watches_opened
+        node = self._sent_to or self._nodes.choose(now, at_leader=False, kind=Kind.WATCH)
+        self._sent_to = None
+        self._asked = node
+        self._asked_at = now
+        self._opened_before = self._nodes.watches_opened
         self._was_excluded = self._nodes.is_excluded(node, now, kind=Kind.WATCH)
         asked = {"prefix": self._prefix, "key": self._key, "from": self.token}
         query = urlencode({name: text for name, text in asked.items() if text})
@@ -321,7 +330,9 @@ class Watching:
         self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
         self._nodes.answered(self._asked, at_leader=False, kind=Kind.WATCH)
         self._nodes.watches_opened += 1
-        self._error, self._opened_at, self._hops = None, now, 0
+        self._error = None
+        self._opened_at = now
+        self._hops = 0
 
     def hung_up(self, now: float) -> None:
         """Record that the client has dropped the stream by itself, so that no node is at fault."""
@@ -339,16 +350,20 @@ class Watching:
         self._probes.miss(self._asked, now)
         self._clusters_seen.note(self._asked, None, now)
         self._fail(Unreachable(f"{self._asked} does not serve this watch ({reason})."), now)
-        opened_at, self._opened_at, self._must_wait = self._opened_at, None, True
+        opened_at = self._opened_at
+        self._opened_at = None
+        self._must_wait = True
         if opened_at is not None:
             self._deadline = now + AWAY_S
             if now - opened_at >= STEADY_S:
-                self._pauses, self._must_wait = 0, False
+                self._pauses = 0
+                self._must_wait = False
 
     def refused(self, reply: Reply, now: float) -> DkvError | None:
         """Record a node's refusal. If it is final, return the error that ends the watch."""
         refusal = parse_refusal(reply)
-        error, rule = in_python(refusal.error), rule_for(refusal.error)
+        error = in_python(refusal.error)
+        rule = rule_for(refusal.error)
         error.node = self._asked
         self._note(reply)
         is_ours = self._is_ours(reply, error)
@@ -394,7 +409,8 @@ class Watching:
         error.node = self._asked
         self._error = in_python(error)
         if self._failing_since is None or self._is_well(now):
-            self._failing_since, self._trouble = now, None
+            self._failing_since = now
+            self._trouble = None
         elif now - self._failing_since >= TROUBLE_S:
             self._trouble = error
 

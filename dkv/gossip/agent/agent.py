@@ -127,16 +127,27 @@ class Agent:
         - ``on_name_lost`` is called when we lose a name conflict. The agent then goes silent; Serf's agent would exit.
         - ``version`` is shown by ``serf info``. ``new_nonce`` returns 12 bytes that never repeat under one key.
         """
-        self._name, self._options, self._tags, self._own_tags = name, options, dict(tags), set(tags)
-        self._clock, self._rng, self._new_nonce, self._version = clock, rng, new_nonce, version
-        self._on_change, self._on_departed, self._on_name_lost = on_change, on_departed, on_name_lost
-        self._tasks, self._tally, self._views = Tasks(spawn), Tally(), Views()
+        self._name = name
+        self._options = options
+        self._tags = dict(tags)
+        self._own_tags = set(tags)
+        self._clock = clock
+        self._rng = rng
+        self._new_nonce = new_nonce
+        self._version = version
+        self._on_change = on_change
+        self._on_departed = on_departed
+        self._on_name_lost = on_name_lost
+        self._tasks = Tasks(spawn)
+        self._tally = Tally()
+        self._views = Views()
         # The log's rate limit uses the real clock, so that an injected clock fault cannot stall it.
         self._journal = Journal(time.monotonic, wall_s, self._show)
         self._links = None if faults is None else FaultyLinks(faults, rng)
         self._memory = Memory(options.directory, files, self._clocks, self._log_error)
         self._roster_version = -1
-        self._leaving, self._departed = False, asyncio.Event()
+        self._leaving = False
+        self._departed = asyncio.Event()
         self._calls: Calls
         self._kernel: Kernel | None = None
         self._driver: Driver | None = None
@@ -233,7 +244,8 @@ class Agent:
     # --- start --------------------------------------------------------------------------------------------------------
 
     async def _begin(self, sockets: Sockets) -> None:
-        options, self._address = self._options, self._options.advertise or sockets.address
+        options = self._options
+        self._address = self._options.advertise or sockets.address
         snapshot, keyring = await self._memory.recall()
         self._kernel = self._new_kernel(keyring or options.keyring, snapshot.clocks)
         if keyring is not None and keyring != options.keyring:

@@ -69,9 +69,11 @@ class Contacts:
 
     def __init__(self, known: Mapping[str, Address], rng: random.Random, now: float) -> None:
         self._known = dict(known)
-        self._rng, self._began = rng, now
+        self._rng = rng
+        self._began = now
         self._rounds = 0
-        self._line_due, self._line_pause_s = now + LINES_S, LINES_S
+        self._line_due = now + LINES_S
+        self._line_pause_s = LINES_S
         self._was_alone = True
 
     @property
@@ -133,9 +135,15 @@ class Calls:
         journal: Journal,
         spawn: Callable[[Coroutine[Any, Any, None]], object],
     ) -> None:
-        self._name, self._seeds, self._hosts, self._spawn = name, options.join, options.hosts, spawn
-        self._kernel, self._clock, self._views = kernel, clock, views
-        self._driver, self._journal = driver, journal
+        self._name = name
+        self._seeds = options.join
+        self._hosts = options.hosts
+        self._spawn = spawn
+        self._kernel = kernel
+        self._clock = clock
+        self._views = views
+        self._driver = driver
+        self._journal = journal
         self._joins: dict[int, Address] = {}
         self._looking_up: set[Address] = set()
         self._refusals: dict[str, str] = {}

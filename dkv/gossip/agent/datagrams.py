@@ -39,7 +39,10 @@ class Datagrams:
     def __init__(
         self, sock: socket.socket, tally: Tally, take: Callable[[bytes, Address], None], after: Callable[[], None]
     ) -> None:
-        self._socket, self._tally, self._take, self._after = sock, tally, take, after
+        self._socket = sock
+        self._tally = tally
+        self._take = take
+        self._after = after
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def open(self) -> None:

@@ -56,8 +56,13 @@ class Driver:
         refused: Callable[[str, Address, str], None],
         links: FaultyLinks | None,
     ) -> None:
-        self._kernel, self._profile, self._clock, self._spawn = kernel, profile, clock, spawn
-        self._deliver, self._settle, self._links = deliver, settle, links
+        self._kernel = kernel
+        self._profile = profile
+        self._clock = clock
+        self._spawn = spawn
+        self._deliver = deliver
+        self._settle = settle
+        self._links = links
         self._listener = sockets.tcp
         self._reception = Reception(tally)
         self._datagrams = Datagrams(sockets.udp, tally, self._arrive, self.pump)

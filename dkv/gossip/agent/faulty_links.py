@@ -36,7 +36,8 @@ class FaultyLinks:
     """Drops and delays one member's gossip traffic according to the injected faults."""
 
     def __init__(self, faults: LinkFaults, rng: random.Random) -> None:
-        self._faults, self._rng = faults, rng
+        self._faults = faults
+        self._rng = rng
         self._names: dict[Address, str] = {}
         self._shapers: dict[tuple[str, Direction], Shaper] = {}
 

@@ -50,9 +50,14 @@ class Journal:
 
     def __init__(self, now: Callable[[], float], wall_s: Callable[[], float], watch: Callable[[LogLine], None]) -> None:
         self.tail = LogTail()
-        self._now, self._wall_s, self._watch = now, wall_s, watch
-        self._room, self._counted_at, self._missing = float(BURST_LINES), now(), 0
-        self._refused, self._refusal_due = 0, float("-inf")
+        self._now = now
+        self._wall_s = wall_s
+        self._watch = watch
+        self._room = float(BURST_LINES)
+        self._counted_at = now()
+        self._missing = 0
+        self._refused = 0
+        self._refusal_due = float("-inf")
 
     def write(self, level: Level, text: str, **fields: Any) -> None:
         """Write a line. ``fields`` appear only in the node's log."""
@@ -61,7 +66,8 @@ class Journal:
     def member(self, event: MemberEvent) -> None:
         """Log a change of a member's status or tags."""
         verb, serfs_name = _CHANGES[event.change]
-        name, address = event.member.node, event.member.address
+        name = event.member.node
+        address = event.member.address
         level = Level.WARN if event.change is MemberChange.FAILED else Level.INFO
         self._put(
             level,

@@ -47,8 +47,10 @@ class Memory:
     def __init__(
         self, directory: Path, files: Files, get_clocks: Callable[[], Clocks], complain: Callable[[str], None]
     ) -> None:
-        self._directory, self._files = directory, files
-        self._get_clocks, self._log_error = get_clocks, complain
+        self._directory = directory
+        self._files = files
+        self._get_clocks = get_clocks
+        self._log_error = complain
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-files")
         self._news = asyncio.Event()
         self._snapshot = SnapshotFile()
@@ -165,7 +167,8 @@ class Memory:
 
     def _begin_anew(self, data: bytes) -> Writable:
         """Replace the snapshot atomically and durably, and return the file, open for appending."""
-        path, draft = self._directory / SNAPSHOT, self._directory / f"{SNAPSHOT}.compact"
+        path = self._directory / SNAPSHOT
+        draft = self._directory / f"{SNAPSHOT}.compact"
         file = self._files.create(draft)
         try:
             file.write(data)

@@ -29,7 +29,8 @@ class Reception:
     """Reads and decodes stream messages. All connections of a member share one instance, and so share its limits."""
 
     def __init__(self, tally: Tally) -> None:
-        self._tally, self._closed = tally, False
+        self._tally = tally
+        self._closed = False
         self._large = asyncio.Semaphore(LARGE_MAX)
         # One thread is enough, because decoding holds the GIL.
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="gossip-decoding")
@@ -37,7 +38,8 @@ class Reception:
     async def read(self, reader: asyncio.StreamReader, envelope: Envelope, *, dialling: bool) -> StreamMessage:
         """Read one message, without a timeout. Raises ``BadPacket``, or ``OSError`` if the connection ends."""
         message = StreamReader(envelope, dialling=dialling)
-        size_bytes, done = 0, None
+        size_bytes = 0
+        done = None
         while done is None and size_bytes <= LARGE_BYTES:
             data = await self._chunk(reader, size_bytes)
             size_bytes += len(data)

@@ -52,9 +52,15 @@ class RpcPort:
         spawn: Callable[[Coroutine[Any, Any, None]], object],
         wake: Callable[[], None],
     ) -> None:
-        self._kernel, self._clock, self._tally = kernel, clock, tally
-        self._log_tail, self._stats, self._token, self._own_tags = log_tail, stats, token, own_tags
-        self._spawn, self._wake = spawn, wake
+        self._kernel = kernel
+        self._clock = clock
+        self._tally = tally
+        self._log_tail = log_tail
+        self._stats = stats
+        self._token = token
+        self._own_tags = own_tags
+        self._spawn = spawn
+        self._wake = wake
         self._server: asyncio.Server | None = None
         self._connections: set[_Connection] = set()
         self.address: Address | None = None
@@ -131,7 +137,8 @@ class RpcPort:
         self._wake()
 
     async def _resolve_join(self, connection: _Connection, pending_join: PendingJoin) -> None:
-        addresses, failures = list[Address](), dict[str, str]()
+        addresses = list[Address]()
+        failures = dict[str, str]()
         with contained(connection.transport):
             for place in pending_join.places:
                 try:
@@ -147,8 +154,12 @@ class _Connection:
     """One RPC client's connection. ``news`` is set when there may be output, and ``over`` once it is closed."""
 
     def __init__(self, session: RpcSession, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.session, self.news, self.over = session, asyncio.Event(), asyncio.Event()
-        self._reader, self._writer, self.transport = reader, writer, writer.transport
+        self.session = session
+        self.news = asyncio.Event()
+        self.over = asyncio.Event()
+        self._reader = reader
+        self._writer = writer
+        self.transport = writer.transport
         self._written = asyncio.Event()
         writer.transport.set_write_buffer_limits(0)
 

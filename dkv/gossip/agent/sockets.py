@@ -54,7 +54,8 @@ def bind(address: Address) -> Sockets:
 
 
 def _bind_both(family: int, host: str, port: int) -> Sockets:
-    tcp, udp = socket.socket(family, socket.SOCK_STREAM), socket.socket(family, socket.SOCK_DGRAM)
+    tcp = socket.socket(family, socket.SOCK_STREAM)
+    udp = socket.socket(family, socket.SOCK_DGRAM)
     try:
         tcp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if host == "::":  # Accept IPv4 as well, whatever the system's default is.

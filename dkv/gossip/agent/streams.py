@@ -49,8 +49,11 @@ class Dialling:
         links: FaultyLinks | None,
     ) -> None:
         self._source = None if is_wildcard(host) else (host, 0)
-        self._reception, self._tally = reception, tally
-        self._get_envelope, self._new_nonce, self._links = get_envelope, new_nonce, links
+        self._reception = reception
+        self._tally = tally
+        self._get_envelope = get_envelope
+        self._new_nonce = new_nonce
+        self._links = links
         self._room = asyncio.Semaphore(DIALS_MAX)
 
     async def ask(self, request: StreamRequest, timeout_s: float) -> StreamMessage:
@@ -117,9 +120,15 @@ class Listening:
         timeout_s: float,
         links: FaultyLinks | None,
     ) -> None:
-        self._reception, self._tally, self._answer = reception, tally, answer
-        self._get_envelope, self._new_nonce, self._refused = get_envelope, new_nonce, refused
-        self._spawn, self._timeout_s, self._links = spawn, timeout_s, links
+        self._reception = reception
+        self._tally = tally
+        self._answer = answer
+        self._get_envelope = get_envelope
+        self._new_nonce = new_nonce
+        self._refused = refused
+        self._spawn = spawn
+        self._timeout_s = timeout_s
+        self._links = links
         self._server: asyncio.Server | None = None
         self._writers: dict[asyncio.StreamWriter, None] = {}
 

@@ -100,7 +100,8 @@ class Tally(msgspec.Struct):
 
 def figures_of(kernel: Kernel, tally: Tally, rpc_sessions: int) -> GossipFigures:
     """Combine the counters of the gossip state machine (``kernel``) with those of the sockets (``tally``)."""
-    swim, stats = kernel.swim, kernel.serf.stats()
+    swim = kernel.swim
+    stats = kernel.serf.stats()
     statuses = [member.status for member in kernel.serf.members()]
     return GossipFigures(
         members={status.name.lower(): statuses.count(status) for status in _STATUSES},

@@ -112,8 +112,12 @@ class Claims:
     ) -> None:
         self._name = ourselves.node
         self._profile = profile
-        self._members, self._broadcasts, self._timers, self._awareness = members, broadcasts, timers, awareness
-        self._emit, self._moves = emit, moves
+        self._members = members
+        self._broadcasts = broadcasts
+        self._timers = timers
+        self._awareness = awareness
+        self._emit = emit
+        self._moves = moves
         self._inquiring = False
         self._suspicions: dict[str, Suspicion] = {}
         self.leaving = False

@@ -75,8 +75,13 @@ class Exchanges:
         local_state: Callable[[bool], bytes],
         emit: Callable[[Event], None],
     ) -> None:
-        self._profile, self._members, self._claims, self._requests = profile, members, claims, requests
-        self._timers, self._local_state, self._emit = timers, local_state, emit
+        self._profile = profile
+        self._members = members
+        self._claims = claims
+        self._requests = requests
+        self._timers = timers
+        self._local_state = local_state
+        self._emit = emit
 
     def tick(self, now: float) -> None:
         """Start the periodic push/pull with a random alive member, and schedule the next."""

@@ -18,7 +18,10 @@ class _Broadcast:
     __slots__ = ("data", "name", "number", "transmits")
 
     def __init__(self, name: str | None, data: bytes, number: int) -> None:
-        self.name, self.data, self.number, self.transmits = name, data, number, 0
+        self.name = name
+        self.data = data
+        self.number = number
+        self.transmits = 0
 
     def rank(self) -> tuple[int, int, int]:
         return self.transmits, -len(self.data), -self.number
@@ -119,8 +122,10 @@ class Outbox:
         transmits_max: Callable[[], int],
     ) -> None:
         self.envelope = envelope
-        self._broadcasts, self._get_broadcasts = broadcasts, get_broadcasts
-        self._new_nonce, self._transmits_max = new_nonce, transmits_max
+        self._broadcasts = broadcasts
+        self._get_broadcasts = get_broadcasts
+        self._new_nonce = new_nonce
+        self._transmits_max = transmits_max
         self._packets: list[tuple[bytes, Address]] = []
 
     def send(self, *messages: Message, address: Address) -> None:

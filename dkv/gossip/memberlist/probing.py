@@ -29,7 +29,8 @@ from dkv.gossip.wire.messages import Ack, IndirectPing, Nack, Ping, Suspect
 from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, State
 
-_TCP_PINGS_SINCE, _NACKS_SINCE = 3, 4
+_TCP_PINGS_SINCE = 3
+_NACKS_SINCE = 4
 """The first memberlist protocol versions with TCP pings and with nacks."""
 
 
@@ -61,9 +62,16 @@ class Prober:
         suspect: Callable[[Suspect, float], None],
         emit: Callable[[Event], None],
     ) -> None:
-        self._name, self._profile = name, profile
-        self._members, self._timers, self._outbox, self._requests = members, timers, outbox, requests
-        self._awareness, self._our_ping, self._suspect, self._emit = awareness, our_ping, suspect, emit
+        self._name = name
+        self._profile = profile
+        self._members = members
+        self._timers = timers
+        self._outbox = outbox
+        self._requests = requests
+        self._awareness = awareness
+        self._our_ping = our_ping
+        self._suspect = suspect
+        self._emit = emit
         self._probe: _Probe | None = None
         self._overdue = False
         self.failures = 0
@@ -179,7 +187,10 @@ class Relays:
     """
 
     def __init__(self, profile: Profile, timers: Timers, outbox: Outbox, our_ping: Callable[[str], Ping]) -> None:
-        self._profile, self._timers, self._outbox, self._our_ping = profile, timers, outbox, our_ping
+        self._profile = profile
+        self._timers = timers
+        self._outbox = outbox
+        self._our_ping = our_ping
         self._relays: dict[int, _Relay] = {}
 
     def __len__(self) -> int:

@@ -81,14 +81,20 @@ class Swim:
         _check_meta(meta)
         self.counters = Counters()
         self.awareness = Awareness(profile.awareness_max_multiplier)
-        self._profile, self._rng, self._name, self._address = profile, rng, name, address
-        self._ack_payload, self._identity_in = ack_payload, identity_in
+        self._profile = profile
+        self._rng = rng
+        self._name = name
+        self._address = address
+        self._ack_payload = ack_payload
+        self._identity_in = identity_in
         self._has_broadcasts = has_broadcasts
         self._silent_since: float | None = None
         """The time of the last gossip round while gossip is paused for lack of broadcasts, else None."""
         self._events: deque[Event] = deque()
         self._sequence = rng.getrandbits(31)
-        self._timers, self._members, self._broadcasts = Timers(), Members(rng), Broadcasts()
+        self._timers = Timers()
+        self._members = Members(rng)
+        self._broadcasts = Broadcasts()
         self._requests = Requests(self._timers)
         self._outbox = Outbox(envelope, self._broadcasts, get_broadcasts, new_nonce, self._transmits_max)
         ourselves = NodeState(
@@ -260,7 +266,10 @@ class Swim:
     # --- internals ------------------------------------------------------------------------------------------------
 
     def _compose(self, ourselves: NodeState, local_state: Callable[[bool], bytes], now: float) -> None:
-        profile, members, timers, emit = self._profile, self._members, self._timers, self._events.append
+        profile = self._profile
+        members = self._members
+        timers = self._timers
+        emit = self._events.append
         moves = Moves(self._identity_in, self._ping_namesake)
         self._claims = Claims(ourselves, profile, members, self._broadcasts, timers, self.awareness, emit, moves, now)
         self._exchanges = Exchanges(profile, members, self._claims, self._requests, timers, local_state, emit)
@@ -363,7 +372,8 @@ class Swim:
 
         It uses TCP, which loses nothing and fails at once if the port is closed.
         """
-        ping, deadline = self._our_ping(self._name), now + self._profile.probe_interval_s
+        ping = self._our_ping(self._name)
+        deadline = now + self._profile.probe_interval_s
         self._requests.open(address, ping, deadline, lambda answer, _, now: then(isinstance(answer, Ack), now))
 
     def _transmits_max(self) -> int:

@@ -30,7 +30,8 @@ class KeyTally:
     """
 
     def __init__(self, nodes: int, *, lists: bool) -> None:
-        self._nodes, self._lists = nodes, lists
+        self._nodes = nodes
+        self._lists = lists
         self._responses = self._errors = 0
         self._messages: dict[str, str] = {}
         self._keys = Counter[str]()
@@ -89,7 +90,9 @@ class RpcInquiries:
     """
 
     def __init__(self, serf: Serf, answer: Callable[[int, str, bytes], None], record: Callable[[bytes], None]) -> None:
-        self._serf, self._answer, self._record = serf, answer, record
+        self._serf = serf
+        self._answer = answer
+        self._record = record
         self._asked: dict[QueryKey, int] = {}
         self._tallies: dict[QueryKey, tuple[int, KeyTally]] = {}
 

@@ -167,7 +167,8 @@ class RequestReader:
 
     def __init__(self) -> None:
         self._data = bytearray()
-        self._offset, self._pending = 0, 1
+        self._offset = 0
+        self._pending = 1
         self._header: tuple[int, str] | None = None
 
     def feed(self, data: bytes) -> list[Request]:
@@ -180,7 +181,8 @@ class RequestReader:
                 break
             fields = fields_of(bytes(self._data[: self._offset]))
             del self._data[: self._offset]
-            self._offset, self._pending = 0, 1
+            self._offset = 0
+            self._pending = 1
             if (request := self._take(fields)) is not None:
                 requests.append(request)
         if len(self._data) > STRUCT_BYTES_MAX:
@@ -190,7 +192,8 @@ class RequestReader:
     def _take(self, fields: Fields) -> Request | None:
         """Handle one struct, which is a header or the last header's body. Return the request if it is complete."""
         if self._header is None:
-            sequence, command = fields["Seq"].integer(U64_MAX), fields["Command"].text(NAME_BYTES_MAX)
+            sequence = fields["Seq"].integer(U64_MAX)
+            command = fields["Command"].text(NAME_BYTES_MAX)
             if command in _WITHOUT_BODY:
                 return Request(sequence, _WITHOUT_BODY[command])
             if command not in _BODIES:

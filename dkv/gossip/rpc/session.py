@@ -60,7 +60,8 @@ from dkv.gossip.wire.particulars import Address
 def select(members: Iterable[Member], wanted: Members) -> list[Member]:
     """Return the members whose tags, status and name match ``wanted``, in order. Raises ``BadExpression``."""
     tags = {tag: _anchored(pattern) for tag, pattern in wanted.tags.items()}
-    status, name = _anchored(wanted.status), _anchored(wanted.name)
+    status = _anchored(wanted.status)
+    name = _anchored(wanted.name)
     return [
         member
         for member in members
@@ -116,10 +117,16 @@ class RpcSession:
         Clients must present ``token``, unless it is empty. Operators may not change the tags in ``own_tags``.
         """
         self.closed = False
-        self._kernel, self._serf, self._log_tail, self._stats = kernel, kernel.serf, log_tail, stats
-        self._token, self._own_tags = token, own_tags
-        self._reader, self._subscriptions = RequestReader(), Subscriptions()
-        self._has_handshake, self._authenticated = False, not token
+        self._kernel = kernel
+        self._serf = kernel.serf
+        self._log_tail = log_tail
+        self._stats = stats
+        self._token = token
+        self._own_tags = own_tags
+        self._reader = RequestReader()
+        self._subscriptions = Subscriptions()
+        self._has_handshake = False
+        self._authenticated = not token
         self._output = bytearray()
         self._pending_joins: list[PendingJoin] = []
         self._joins: dict[int, tuple[int, Mapping[str, str]]] = {}
@@ -185,7 +192,8 @@ class RpcSession:
     # --- requests -----------------------------------------------------------------------------------------------------
 
     def _serve(self, request: Request, now: float) -> None:
-        sequence, command = request.sequence, request.command
+        sequence = request.sequence
+        command = request.command
         refusal = self._refusal(request)
         if refusal:
             self._answer(sequence, refusal)
@@ -214,7 +222,8 @@ class RpcSession:
         return ""
 
     def _perform(self, request: Request, now: float) -> None:
-        sequence, command = request.sequence, request.command
+        sequence = request.sequence
+        command = request.command
         match command:
             case Handshake():
                 self._has_handshake = True
@@ -241,7 +250,8 @@ class RpcSession:
 
     def _perform_with_body(self, request: Request, now: float) -> None:
         """Perform a command whose response has a body, comes later, or is followed by records."""
-        sequence, command = request.sequence, request.command
+        sequence = request.sequence
+        command = request.command
         match command:
             case Members():
                 self._answer(sequence, "", rpc_responses.members_body(select(self._serf.members(), command)))

@@ -51,7 +51,9 @@ STREAMS_MAX: Final = 64
 KINDS_MAX: Final = 64
 """The most event kinds in the request for one stream."""
 
-_USER, _QUERY, _ALL = "user", "query", "*"
+_USER = "user"
+_QUERY = "query"
+_ALL = "*"
 _NAMED: Final = (_USER, _QUERY)
 _KINDS: Final = frozenset({*MemberChange, *_NAMED, _ALL})
 

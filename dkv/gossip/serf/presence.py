@@ -68,7 +68,8 @@ class Departure:
     """
 
     def __init__(self) -> None:
-        self.stage, self._due = Stage.STAYING, math.inf
+        self.stage = Stage.STAYING
+        self._due = math.inf
 
     @property
     def staying(self) -> bool:
@@ -80,7 +81,8 @@ class Departure:
 
     def begin(self, now: float) -> None:
         assert self.staying, f"leaving twice: {self.stage.value}"
-        self.stage, self._due = Stage.INTENT, now + BROADCAST_TIMEOUT_S
+        self.stage = Stage.INTENT
+        self._due = now + BROADCAST_TIMEOUT_S
 
     def advance(self, now: float, *, intent_is_broadcast: bool, death_is_broadcast: bool) -> Stage | None:
         """Move to the next stage if the current one is complete or timed out. Return the new stage, or None."""
@@ -119,9 +121,12 @@ class Presence:
         self.name = name
         self.clock = LamportClock()
         self.roster = Roster(name, prune_delay_s=BROADCAST_TIMEOUT_S + PROPAGATE_DELAY_S)
-        self._rng, self._outflow, self._emit = rng, outflow, emit
+        self._rng = rng
+        self._outflow = outflow
+        self._emit = emit
         self._departure = Departure()
-        self._reap_due, self._reconnect_due = now + REAP_INTERVAL_S, now + RECONNECT_INTERVAL_S
+        self._reap_due = now + REAP_INTERVAL_S
+        self._reconnect_due = now + RECONNECT_INTERVAL_S
 
     @property
     def stage(self) -> Stage:

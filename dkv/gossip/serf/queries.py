@@ -299,7 +299,8 @@ class Vote:
     """
 
     def __init__(self, key: QueryKey, address: Address) -> None:
-        self.key, self._address = key, address
+        self.key = key
+        self._address = address
         self._responses = self._matching = 0
 
     def count(self, payload: bytes) -> None:
@@ -342,9 +343,15 @@ class Inquiries:
         self.clock = LamportClock()
         self.ring = QueryRing(self.clock)
         self.keyring = keyring
-        self._name, self._address, self._rng, self._profile = name, address, rng, profile
-        self._roster, self._outflow, self._emit = roster, outflow, emit
-        self._open, self._pending = OpenQueries(), PendingQueries()
+        self._name = name
+        self._address = address
+        self._rng = rng
+        self._profile = profile
+        self._roster = roster
+        self._outflow = outflow
+        self._emit = emit
+        self._open = OpenQueries()
+        self._pending = PendingQueries()
         self._vote: Vote | None = None
 
     # --- asking -------------------------------------------------------------------------------------------------------

@@ -147,7 +147,8 @@ class Roster:
     """Serf's member list. ``name`` is our own. A leaving member is pruned only after ``prune_delay_s``."""
 
     def __init__(self, name: str, prune_delay_s: float) -> None:
-        self._name, self._prune_delay_s = name, prune_delay_s
+        self._name = name
+        self._prune_delay_s = prune_delay_s
         self._entries: dict[str, Entry] = {}
         self._recent = RecentIntents()
         self._prune_due: dict[str, float] = {}
@@ -174,7 +175,9 @@ class Roster:
 
     def joined(self, reported: events.Member) -> list[MemberEvent]:
         """Handle SWIM's report that a member has joined or is back. Its intent may have arrived earlier."""
-        entry, status, happened = self._entries.get(reported.name), Status.ALIVE, list[MemberEvent]()
+        entry = self._entries.get(reported.name)
+        status = Status.ALIVE
+        happened = list[MemberEvent]()
         if entry is None:
             happened += self._make_room()
             intent = self._recent.newest(reported.name)
@@ -182,7 +185,8 @@ class Roster:
                 status = Status.LEAVING
             entry = Entry(_read(reported, status), intent.ltime if intent else 0)
             self._entries[reported.name] = entry
-        entry.member, entry.gone_since = _read(reported, status), 0.0
+        entry.member = _read(reported, status)
+        entry.gone_since = 0.0
         self.version += 1
         self._prune_due.pop(reported.name, None)
         return [*happened, MemberEvent(MemberChange.JOIN, entry.member)]

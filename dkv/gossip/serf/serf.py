@@ -333,7 +333,9 @@ class Serf:
         self._inquiries.ring.skip_before(clocks.queries + 1)
 
     def _conflict(self, conflict: events.NameConflict, now: float) -> None:
-        name, ours, other = conflict.existing.name, conflict.existing.address, conflict.other.address
+        name = conflict.existing.name
+        ours = conflict.existing.address
+        other = conflict.other.address
         if (name, other) != self._last_conflict:  # Log a conflict once, although gossip repeats it.
             text = f"name conflict: {name} is at {ours.host}:{ours.port} and at {other.host}:{other.port}"
             self._events.append(Note(Level.WARN, text))

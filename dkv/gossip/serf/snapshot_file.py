@@ -74,7 +74,8 @@ class SnapshotFile:
         Unlike in Serf, a failed member is kept. It may only be cut off, and if both sides restarted during the
         partition, neither would contact the other again.
         """
-        name, address = event.member.node, event.member.address
+        name = event.member.node
+        address = event.member.address
         if event.change is MemberChange.FAILED:
             return ""
         if event.change in (MemberChange.JOIN, MemberChange.UPDATE):

@@ -65,7 +65,8 @@ class EventRing:
     def take(self, event: UserEvent) -> bool:
         """Store an event, and return whether it is new. The clock advances beyond its time in any case."""
         self._clock.witness(event.ltime)
-        size, past = _size(event), PastEvent(event.name, event.payload)
+        size = _size(event)
+        past = PastEvent(event.name, event.payload)
         if event.ltime < self._oldest() or size > EVENT_ACCEPTED_BYTES_MAX:
             return False
         slot = self._slot(event.ltime)

@@ -22,7 +22,8 @@ KEY_BYTES: Final = (16, 24, 32)
 KEYS_MAX = 16
 """The most keys in a keyring. It bounds the work for a packet that cannot be decrypted, as every key is tried."""
 
-_PADDED, _UNPADDED = 0, 1
+_PADDED = 0
+_UNPADDED = 1
 _BLOCK_BYTES = 16
 
 
@@ -92,7 +93,8 @@ class Keyring:
             raise NotOurKey("an unknown version of encryption, or none at all")
         if len(sealed) < SEALED_OVERHEAD_BYTES + (_BLOCK_BYTES if version == _PADDED else 0):
             raise NotOurKey("too short to be encrypted")
-        nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
+        nonce = sealed[1 : 1 + NONCE_BYTES]
+        ciphertext = sealed[1 + NONCE_BYTES :]
         for cipher in self._ciphers:
             try:
                 plain = cipher.decrypt(nonce, ciphertext, associated)

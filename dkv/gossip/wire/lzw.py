@@ -10,8 +10,10 @@ from dkv.gossip.wire.limits import (
     BadPacket,
 )
 
-_CLEAR, _END = 256, 257
-_WIDTH_MIN, _WIDTH_MAX = 9, 12
+_CLEAR = 256
+_END = 257
+_WIDTH_MIN = 9
+_WIDTH_MAX = 12
 _CODE_MAX = (1 << _WIDTH_MAX) - 1
 
 _LITERALS = [bytes((byte,)) for byte in range(256)] + [b"", b""]
@@ -23,7 +25,9 @@ def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
 
     A code may refer to the table entry that it is about to create. A full table stays as it is until a clear code.
     """
-    table, width, last = _LITERALS.copy(), _WIDTH_MIN, b""
+    table = _LITERALS.copy()
+    width = _WIDTH_MIN
+    last = b""
     output: list[bytes] = []
     output_bytes = bits = bit_count = 0
     for byte in data:
@@ -35,7 +39,9 @@ def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
         bits >>= width
         bit_count -= width
         if code == _CLEAR:
-            table, width, last = _LITERALS.copy(), _WIDTH_MIN, b""
+            table = _LITERALS.copy()
+            width = _WIDTH_MIN
+            last = b""
             continue
         if code == _END:
             return b"".join(output)

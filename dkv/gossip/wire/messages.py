@@ -135,21 +135,29 @@ def encode(message: Message) -> bytes:
         case User():
             return bytes((MessageType.USER,)) + message.payload
         case Ping():
-            kind, values = MessageType.PING, _write_ping(message)
+            kind = MessageType.PING
+            values = _write_ping(message)
         case IndirectPing():
-            kind, values = MessageType.INDIRECT_PING, _write_indirect_ping(message)
+            kind = MessageType.INDIRECT_PING
+            values = _write_indirect_ping(message)
         case Ack():
-            kind, values = MessageType.ACK, _write_ack(message)
+            kind = MessageType.ACK
+            values = _write_ack(message)
         case Nack():
-            kind, values = MessageType.NACK, {"SeqNo": integer(message.sequence)}
+            kind = MessageType.NACK
+            values = {"SeqNo": integer(message.sequence)}
         case Suspect():
-            kind, values = MessageType.SUSPECT, _write_accusation(message)
+            kind = MessageType.SUSPECT
+            values = _write_accusation(message)
         case Alive():
-            kind, values = MessageType.ALIVE, _write_alive(message)
+            kind = MessageType.ALIVE
+            values = _write_alive(message)
         case Dead():
-            kind, values = MessageType.DEAD, _write_accusation(message)
+            kind = MessageType.DEAD
+            values = _write_accusation(message)
         case ErrorReply():
-            kind, values = MessageType.ERROR, {"Error": text(message.error)}
+            kind = MessageType.ERROR
+            values = {"Error": text(message.error)}
     return bytes((kind,)) + msgpack.fields(values)
 
 

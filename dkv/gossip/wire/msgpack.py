@@ -132,7 +132,9 @@ class Value:
     __slots__ = ("_data", "_name", "_offset")
 
     def __init__(self, data: bytes, offset: int, name: str) -> None:
-        self._data, self._offset, self._name = data, offset, name
+        self._data = data
+        self._offset = offset
+        self._name = name
 
     def is_nil(self) -> bool:
         """Return whether the value is nil. A missing field is nil too."""
@@ -215,7 +217,8 @@ class Value:
         count, offset = self._container(0x80, _MAP, "a map", length_max)
         pairs = []
         for _ in range(count):
-            key, offset = Value(self._data, offset, self._name), end_of(self._data, offset)
+            key = Value(self._data, offset, self._name)
+            offset = end_of(self._data, offset)
             pairs.append((key, Value(self._data, offset, self._name)))
             offset = end_of(self._data, offset)
         return pairs
@@ -223,7 +226,9 @@ class Value:
     def fields(self) -> Fields:
         """Index a struct; nil gives one in which every field has its zero value."""
         count, offset = self._container(0x80, _MAP, "a map", FIELDS_MAX)
-        data, size, index = self._data, len(self._data), dict[bytes, int]()
+        data = self._data
+        size = len(self._data)
+        index = dict[bytes, int]()
         for _ in range(count):
             key = value_at(data, offset, "a field's name")._text(None)
             offset = end_of(data, offset)
@@ -256,11 +261,14 @@ class Value:
         """Return a container's number of entries, and the offset of the first."""
         head = self._data[self._offset]
         if head == 0xC0:
-            count, size = 0, 1
+            count = 0
+            size = 1
         elif head & 0xF0 == fixed:
-            count, size = head & 0x0F, 1
+            count = head & 0x0F
+            size = 1
         elif head in widths:
-            count, size = self._length(widths[head]), 1 + widths[head]
+            count = self._length(widths[head])
+            size = 1 + widths[head]
         else:
             raise self._wrong(kind)
         if count > length_max:
@@ -274,7 +282,9 @@ class Fields:
     __slots__ = ("_data", "_index", "end")
 
     def __init__(self, data: bytes, index: dict[bytes, int], end: int) -> None:
-        self._data, self._index, self.end = data, index, end
+        self._data = data
+        self._index = index
+        self.end = end
 
     def __getitem__(self, name: str) -> Value:
         """Return a field's value, or nil if it was not sent. Of duplicate fields the last counts, as in Go."""
@@ -289,7 +299,8 @@ class Fields:
 
 NIL = b"\xc0"
 
-_HEAD_16, _HEAD_32 = struct.Struct(">BH"), struct.Struct(">BI")
+_HEAD_16 = struct.Struct(">BH")
+_HEAD_32 = struct.Struct(">BI")
 
 integer: Final[Callable[[int], bytes]] = msgspec.msgpack.encode
 """Encode an integer in its shortest form, which is unsigned unless the integer is negative."""

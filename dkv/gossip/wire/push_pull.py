@@ -191,7 +191,8 @@ def decode_state(user_state: bytes) -> SerfState:
     status_ltimes = dict(entry for pair in ltimes if (entry := _read_ltime(*pair)) is not None)
     left_members = tuple(name for value in left if (name := _read_left(value)) is not None)
     events = tuple(past for slot in slots if (past := _read_events(slot)) is not None)
-    sent, kept = len(ltimes) + len(left) + len(slots), len(status_ltimes) + len(left_members) + len(events)
+    sent = len(ltimes) + len(left) + len(slots)
+    kept = len(status_ltimes) + len(left_members) + len(events)
     return SerfState(
         ltime=fields["LTime"].integer(U64_MAX),
         event_ltime=fields["EventLTime"].integer(U64_MAX),

@@ -27,7 +27,8 @@ from dkv.gossip.wire.particulars import (
     read_name_or_nothing,
 )
 
-_NODE, _TAG = 0, 1
+_NODE = 0
+_TAG = 1
 """The first byte of a query's encoded filter, which selects members by name or by tag."""
 
 
@@ -177,17 +178,24 @@ def encode(message: SerfMessage) -> bytes:
     rest = b""
     match message:
         case JoinIntent():
-            kind, values = SerfType.JOIN, {"LTime": integer(message.ltime), "Node": text(message.node)}
+            kind = SerfType.JOIN
+            values = {"LTime": integer(message.ltime), "Node": text(message.node)}
         case LeaveIntent():
-            kind, values = SerfType.LEAVE, _write_leave(message)
+            kind = SerfType.LEAVE
+            values = _write_leave(message)
         case UserEvent():
-            kind, values = SerfType.USER_EVENT, _write_event(message)
+            kind = SerfType.USER_EVENT
+            values = _write_event(message)
         case Query():
-            kind, values = SerfType.QUERY, _write_query(message)
+            kind = SerfType.QUERY
+            values = _write_query(message)
         case QueryResponse():
-            kind, values = SerfType.QUERY_RESPONSE, _write_response(message)
+            kind = SerfType.QUERY_RESPONSE
+            values = _write_response(message)
         case Relay():
-            kind, values, rest = SerfType.RELAY, _write_relay(message), message.message
+            kind = SerfType.RELAY
+            values = _write_relay(message)
+            rest = message.message
     return bytes((kind,)) + msgpack.fields(values) + rest
 
 

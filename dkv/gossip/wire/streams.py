@@ -126,7 +126,8 @@ class _Buffer:
 
     def fields(self, bytes_max: int = STRUCT_BYTES_MAX) -> Reading[Fields]:
         """Consume the next struct, which may have at most ``bytes_max`` bytes."""
-        begin, (end, pending) = self._offset, skim(self.data, self._offset, 1)
+        begin = self._offset
+        end, pending = skim(self.data, self._offset, 1)
         while pending and len(self.data) - begin <= bytes_max:
             yield from self._more()
             end, pending = skim(self.data, end, pending)

@@ -55,7 +55,8 @@ NO_DELETION = KeySet(prefix=SYSTEM_PREFIX)
 
 def key_set_of(commands: Iterable[Command], compares: Sequence[Compare] = (), id: str = "") -> KeySet:
     """The key set of a request. System keys and the names of locks belong to no slot, and are left out."""
-    reads, writes = {compare.key for compare in compares}, set()
+    reads = {compare.key for compare in compares}
+    writes = set()
     for command in commands:
         if command.op in KEYED:
             if not command.key.startswith(SYSTEM_PREFIX):

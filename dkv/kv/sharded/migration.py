@@ -58,7 +58,8 @@ class Migration:
     """
 
     def __init__(self, rows: Rows, answered: IdempotencyTable, ownership: Ownership) -> None:
-        self._rows, self._answered = rows, answered
+        self._rows = rows
+        self._answered = answered
         self.journal: dict[str, int] = {}
         self._has_arrived = False
         self.barrier: Barrier | None = None
@@ -77,7 +78,8 @@ class Migration:
 
     def sweep(self, clock_ms: int, count_max: int) -> None:
         """Remove expired rows of owned slots, and postpone the expiry of the others."""
-        rows, owned = self._rows, self.ownership.owned
+        rows = self._rows
+        owned = self.ownership.owned
         due = rows.expiries.take(clock_ms, count_max)
         rows.expire([key for key in due if owned[slot_of(key)]])
         for key in due:
@@ -213,7 +215,8 @@ class Migration:
         until = CopyProgress(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
         is_caught_up = has_all_ids and len(rows) == len(newer)
         is_last = is_caught_up and self.ownership.phase is Phase.FROZEN
-        epoch, ids = self.ownership.epoch, self._answered
+        epoch = self.ownership.epoch
+        ids = self._answered
         if not ids.has_marks_or_runs:  # A member may still run a version that does not know ``MarkedCopy``.
             return Copy(epoch, since, until, rows, answers, is_last), is_caught_up
         fields = (epoch, since, until, rows, answers, is_last, runs, ids.floor, ids.newest_mark, ids.reach_ms(clock_ms))
@@ -257,7 +260,9 @@ class Migration:
         for group, group_bytes in self._answered.groups_after(index):
             if group.index != index and (count >= NAMES_MAX or size_bytes > COPY_BYTES_MAX):
                 return answers, runs, index, False
-            index, count, size_bytes = group.index, count + len(group.answers), size_bytes + group_bytes
+            index = group.index
+            count = count + len(group.answers)
+            size_bytes = size_bytes + group_bytes
             answers += [each for each in group.answers if self.moving.issuperset(each.fingerprint[FINGERPRINT_BYTES:])]
             if group.run is not None and (run := id_runs.in_slots(group.run, self.moving)) is not None:
                 runs.append(run)

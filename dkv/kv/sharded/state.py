@@ -50,7 +50,8 @@ class Shard:
     """The slots that one group owns, and the keys that transactions hold in it."""
 
     def __init__(self, rows: Rows, answered: IdempotencyTable) -> None:
-        self._rows, self._answered = rows, answered
+        self._rows = rows
+        self._answered = answered
         self.migration = Migration(rows, answered, Ownership())
         self.prepared = Prepared()
 
@@ -209,7 +210,8 @@ class Shard:
         return transactions.repeated(earlier, command, machine.get)
 
     def _finish(self, step: Finish, machine: Machine) -> Placed | None:
-        record, branch = self.prepared.records.get(step.txn), step.verdict.branch
+        record = self.prepared.records.get(step.txn)
+        branch = step.verdict.branch
         if record is None:
             return None
         assert branch is Branch.NONE or record.vote.kind is VoteKind.READY, f"{step.txn} commits against a vote"
@@ -218,7 +220,8 @@ class Shard:
         commands = {Branch.NONE: [], Branch.THEN: part.then, Branch.OTHERWISE: part.otherwise or []}[branch]
         answered = dict(record.results)
         results = [(place, self._result_of(each, answered.get(place), machine)) for place, each in commands]
-        history, number = self._rows.history, step.verdict.cleared
+        history = self._rows.history
+        number = step.verdict.cleared
         history.add_bytes(sum([utf8_bytes(command.key) + utf8_bytes(command.value) for _, command in commands]))
         if number:
             self.migration.barrier = Cleared(number, record.groups, commands[0][1].key, history.withdraw_clear())
@@ -248,7 +251,8 @@ class Shard:
         """Return what the shard adds to the state's digest (hash). A move's journal may be long, so only its size and
         last number count.
         """
-        migration, prepared = self.migration, self.prepared
+        migration = self.migration
+        prepared = self.prepared
         records = list(prepared.records.values())
         parts = (migration.ownership, prepared.floors, records, len(migration.journal), migration.last_change)
         return hash_part(msgspec.msgpack.encode(parts))

@@ -31,7 +31,8 @@ def divide(commands: Sequence[Command], owner: Callable[[int], int], groups: Col
         parts = {group: Part(then=[(0, replace(first, id=""))]) for group in (HOME, *groups)}
         keeper = HOME
     elif first.op is Op.TXN:
-        parts, keeper = _by_keys(transaction_of(first), owner), owner(anchor_slot(first))
+        parts = _by_keys(transaction_of(first), owner)
+        keeper = owner(anchor_slot(first))
     else:
         return _by_keys(Transaction([], list(commands)), owner)  # Each command of a batch has its own id.
     if first.id:

@@ -133,7 +133,9 @@ class Records:
 
     def feed(self, chunk: bytes) -> list[memoryview]:
         """Return the records that end in ``chunk``. Raises ``CheckpointCorrupt``."""
-        data, offset, found = memoryview(self._pending + chunk), 0, []
+        data = memoryview(self._pending + chunk)
+        offset = 0
+        found = []
         while (start := offset + RECORD.size) <= len(data):
             length, crc = RECORD.unpack_from(data, offset)
             if not 0 < length <= RECORD_BYTES_MAX:  # Zeros would pass for empty records with the right checksum.
@@ -236,7 +238,9 @@ class FileCheckpoints:
     ) -> None:
         self._files = files or files_of(faults)
         self._hit: Hit = pass_by if faults is None else faults.points.hit
-        self._directory, self._cluster, self._group = directory, cluster, group
+        self._directory = directory
+        self._cluster = cluster
+        self._group = group
         self._complete_name = re.compile(rf"checkpoint-{group}-(\d+)")
         self._part_numbers = itertools.count()
         for name in self._files.names(directory):
@@ -286,7 +290,8 @@ class FileCheckpoints:
         """Delete the checkpoints at ``indexes``, and any damaged checkpoint that is older than a complete one. Files
         that are open stay readable.
         """
-        named, whole = self._indexes(), [header.last.index for header in self.headers()]
+        named = self._indexes()
+        whole = [header.last.index for header in self.headers()]
         indexes = [*indexes, *(each for each in named if each < max(whole, default=0) and each not in whole)]
         indexes = [each for each in indexes if not self._is_foreign(each)]
         if indexes:
@@ -329,7 +334,8 @@ class FileCheckpoints:
         path = self.path(header.last.index)
         if self._is_foreign(header.last.index):
             with disk_errors(path):
-                taken, name = self._files.names(self._directory), f"foreign-{path.name}"
+                taken = self._files.names(self._directory)
+                name = f"foreign-{path.name}"
                 while name in taken:
                     name = f"foreign-{name}"
                 self._files.rename(path, path.with_name(name))
@@ -411,7 +417,10 @@ class PartialCheckpoint:
         hit: Hit,
         file_format: int,
     ) -> None:
-        self._part, self._header, self._admit, self._hit = part, header, admit, hit
+        self._part = part
+        self._header = header
+        self._admit = admit
+        self._hit = hit
         self._digest = Digest(file_format)
         start = encode_start(header, file_format)
         self._digest.add(start)
@@ -445,7 +454,10 @@ class ReceivedCheckpoint:
     """A snapshot that is being received, in order; a ``contracts.SnapshotSink``. Any disk error aborts it."""
 
     def __init__(self, part: PartFile, admit: Callable[[CheckpointHeader], Path], files: Files, hit: Hit) -> None:
-        self._part, self._admit, self._files, self._hit = part, admit, files, hit
+        self._part = part
+        self._admit = admit
+        self._files = files
+        self._hit = hit
         self.received_bytes = 0
 
     def write(self, data: bytes) -> None:

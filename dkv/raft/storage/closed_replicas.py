@@ -30,7 +30,8 @@ class ClosedReplicas:
     """
 
     def __init__(self, directory: Path, files: Files) -> None:
-        self._directory, self._files = directory, files
+        self._directory = directory
+        self._files = files
         self._groups = {int(found[1]) for found in map(_MARKER_NAME.fullmatch, files.names(directory)) if found}
 
     def __contains__(self, group: GroupId) -> bool:

@@ -51,7 +51,8 @@ def merge(database: bytes, wal: bytes) -> Merged:
             break
         pages.append((number, page))
         if size:
-            used_frames, page_count = len(pages), size
+            used_frames = len(pages)
+            page_count = size
     if used_frames:
         database = _with_pages(database, dict(pages[:used_frames]), page_count, page_bytes)
     # A crash can tear only the last commit, so a commit had completed if any frame follows it.

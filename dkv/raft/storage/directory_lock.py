@@ -50,7 +50,8 @@ class DirectoryLock:
         """Take both locks. Raises ``StartupError``."""
         self.directory = directory
         self._path = str(directory)
-        self._holders, self._one_at_a_time = 1, threading.Lock()
+        self._holders = 1
+        self._one_at_a_time = threading.Lock()
         self._name_check = NameCheckTimer()
         try:
             self._directory_fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
@@ -123,7 +124,8 @@ class DirectoryLock:
     def _lock_file_again(self) -> None:
         with self._one_at_a_time:
             if self._holders and not is_named(LOCK, self._file_status, self._directory_fd):
-                former_fd, (self._file_fd, self._file_status) = self._file_fd, self._lock_file()
+                former_fd = self._file_fd
+                self._file_fd, self._file_status = self._lock_file()
                 os.close(former_fd)
 
     def _lock_file(self) -> tuple[int, os.stat_result]:
@@ -164,7 +166,9 @@ class GuardedFiles:
     """
 
     def __init__(self, files: Files, lock: DirectoryLock, base: Path) -> None:
-        self._files, self._lock, self._base = files, lock, base
+        self._files = files
+        self._lock = lock
+        self._base = base
 
     def create(self, path: Path) -> Writable:
         self._lock.check()

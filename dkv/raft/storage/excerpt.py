@@ -26,7 +26,8 @@ class Excerpt:
 
     def __init__(self, file: CheckpointFile | None, entries: list[Entry]) -> None:
         """Without a ``file`` the entries begin after ``GENESIS``. Raises ``CheckpointCorrupt`` or ``OSError``."""
-        self._file, self._entries = file, entries
+        self._file = file
+        self._entries = entries
         self._offset, self._end, self.block_count = (0, 0, 0) if file is None else blocks_span(file)
         self._records = Records()
         self.entry_count = len(entries)

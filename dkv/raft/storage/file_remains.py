@@ -24,14 +24,16 @@ class _Log:
     """
 
     def __init__(self, state: GroupState) -> None:
-        self.state, self.is_behind = state, False
+        self.state = state
+        self.is_behind = False
         self.entries: dict[int, Entry] = {}
 
     def become(self, state: GroupState, kept_index: int) -> None:
         """Advance to a later ``state``. Drop the entries after ``kept_index``, and the uncommitted entries that may
         have been replaced in between.
         """
-        before, committed = self.state, commit_index_of(self.state)
+        before = self.state
+        committed = commit_index_of(self.state)
         # If the first index has risen, the log may have been reset to a snapshot, which says nothing about the entries
         # that it replaced.
         doubtful_to = before.last_index if self.is_behind else min(before.last_index, state.first_index - 1)
@@ -41,7 +43,8 @@ class _Log:
                 del self.entries[index]
         for index in range(kept_index + 1, before.last_index + 1):
             self.entries.pop(index, None)
-        self.state, self.is_behind = state, False
+        self.state = state
+        self.is_behind = False
 
     def add(self, entries: Iterable[Entry]) -> None:
         self.entries.update({entry.index: entry for entry in entries})
@@ -90,7 +93,9 @@ def replay(
     """
     steps: dict[tuple[int, int], Segment | Record] = {(each.generation, each.serial): each for each in records}
     steps |= {(number, 0): segment for number, segment in found.items()}  # Record 0 of a generation is empty.
-    state, previous, knows_groups = _Replay(), (0, 0), False
+    state = _Replay()
+    previous = (0, 0)
+    knows_groups = False
     for (generation, serial), step in sorted(steps.items()):
         if isinstance(step, Segment):
             state.segment(step)

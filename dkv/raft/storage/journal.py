@@ -132,9 +132,11 @@ def doubt_about_end(
     before = next((record for record in records if (record.generation, record.serial) == journaled), None)
     half_bytes = len(data) // 2
     if current:
-        next_at, next_key = current[-1].end, (generation, current[-1].serial + 1)
+        next_at = current[-1].end
+        next_key = (generation, current[-1].serial + 1)
     elif before is not None:
-        next_at, next_key = _first_offset(before.offset, before.end), (generation, 0)
+        next_at = _first_offset(before.offset, before.end)
+        next_key = (generation, 0)
     else:
         return "has lost the last record that a segment names"
     places = (next_at, half_bytes + next_at)
@@ -179,10 +181,14 @@ class Journal:
     """A journal file, open for appending after the record ``last``. Writing raises ``DiskFull`` or ``FatalError``."""
 
     def __init__(self, files: Files, path: Path, salt: int, size_bytes: int, last: Record) -> None:
-        self._path, self._salt, self._half_bytes = path, salt, size_bytes // 2
-        self.generation, self.serial = last.generation, last.serial
+        self._path = path
+        self._salt = salt
+        self._half_bytes = size_bytes // 2
+        self.generation = last.generation
+        self.serial = last.serial
         """The generation and serial number of the last record that was flushed."""
-        self._last_at, self._end = last.offset, last.end
+        self._last_at = last.offset
+        self._end = last.end
         self._single = last if last.copies < 2 else None
         """The last record while it has only one intact copy, and otherwise None."""
         self._head_at = last.half * self._half_bytes + last.offset
@@ -242,5 +248,9 @@ class Journal:
             self._file.sync()
         except OSError as error:
             raise disk_error(self._path, error) from error
-        self.generation, self.serial, self._last_at, self._end = generation, serial, offset, offset + len(record)
-        self._head_at, self._head = offset, record[:_HEAD_BYTES]
+        self.generation = generation
+        self.serial = serial
+        self._last_at = offset
+        self._end = offset + len(record)
+        self._head = record[:_HEAD_BYTES]
+        self._head_at = offset

@@ -135,7 +135,8 @@ class LogBuffer:
 
     def change_kinds(self) -> list[ChangeKind]:
         """Return the kinds of change that the next commit will make, in a fixed order."""
-        now, stored = self.state, self._stored
+        now = self.state
+        stored = self._stored
         is_install = bool(self.appended) and self.appended[0].index == now.first_index
         kinds = [ChangeKind.APPEND] if self.appended and not is_install else []
         if now.term != stored.term or now.vote != stored.vote:

@@ -45,7 +45,10 @@ goes through a temporary file, because SQLite cannot allocate 2 GiB at once. So 
 built without that function, as is usual before 3.36.
 """
 
-_PAGE_BYTES_AT, _JOURNAL_MODE_AT, _VERSION_AT, _APPLICATION_AT = 16, 18, 60, 68
+_PAGE_BYTES_AT = 16
+_JOURNAL_MODE_AT = 18
+_VERSION_AT = 60
+_APPLICATION_AT = 68
 """The offsets of fields in SQLite's file header."""
 
 _NOT_CONTENT: Final = (sqlite3.SQLITE_IOERR, sqlite3.SQLITE_FULL, sqlite3.SQLITE_CANTOPEN)
@@ -70,7 +73,8 @@ class Copy:
     """A private copy of a database, which may be damaged. ``copy_of`` makes one."""
 
     def __init__(self, connection: sqlite3.Connection, path: Path | None) -> None:
-        self._connection, self._path = connection, path
+        self._connection = connection
+        self._path = path
         connection.text_factory = bytes  # Damaged text need not be UTF-8.
 
     def rows(self, query: str, *bindings: int | bytes) -> Iterator[Any]:

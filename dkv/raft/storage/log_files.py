@@ -94,13 +94,18 @@ class _Group:
     """
 
     def __init__(self, state: GroupState, entries: list[Entry], runs: list[Run]) -> None:
-        self.state, self.entries, self.runs = state, entries, runs
+        self.state = state
+        self.entries = entries
+        self.runs = runs
 
     def apply(self, change: Change) -> bool:
         """Apply a change; doing so twice is harmless. Return whether it dropped any entries that are stored in
         segments.
         """
-        state, new, kept_to, entries = change.state, change.entries, change.kept_index, self.entries
+        state = change.state
+        new = change.entries
+        kept_to = change.kept_index
+        entries = self.entries
         self.state = state
         if entries and entries[-1].index == kept_to and entries[0].index == state.first_index:
             entries.extend(new)
@@ -113,7 +118,8 @@ class _Group:
         )
         before, self.runs = self.runs, []
         for run in before:
-            first, last = max(run.first_index, state.first_index), min(run.last_index, kept_to)
+            first = max(run.first_index, state.first_index)
+            last = min(run.last_index, kept_to)
             if (first, last) == (run.first_index, run.last_index):
                 self.runs.append(run)
             elif first <= last:
@@ -127,7 +133,8 @@ class _Group:
         """Return what ``runs`` will be once the new segment ``number`` has taken over the entries from the journal and
         from the ``rewritten`` segments.
         """
-        runs, state = list(self.runs), self.state
+        runs = list(self.runs)
+        state = self.state
         first = runs[-1].last_index + 1 if runs else state.first_index
         if first <= state.last_index:
             runs.append(Run(number, first, state.last_index, segments.size_of(self.between(first, state.last_index))))
@@ -152,8 +159,12 @@ class LogFiles:
     def __init__(
         self, directory: Path, files: Files, identity: bytes, salt: int, journal_bytes: int, file_format: int
     ) -> None:
-        self._directory, self._files, self._salt, self._journal_bytes = directory, files, salt, journal_bytes
-        self._identity, self._format = identity, file_format
+        self._directory = directory
+        self._files = files
+        self._salt = salt
+        self._journal_bytes = journal_bytes
+        self._identity = identity
+        self._format = file_format
         self._groups: dict[GroupId, _Group] = {}
         self._journal: Journal | None = None
         self._number = 0
@@ -220,7 +231,9 @@ class LogFiles:
             self._delete_garbage()
 
     def write_identity(self, identity: bytes) -> None:
-        before, self._identity, self._must_roll = self._identity, identity, True
+        before = self._identity
+        self._identity = identity
+        self._must_roll = True
         try:
             self.write([])
         except DiskFull:
@@ -230,7 +243,9 @@ class LogFiles:
     def raise_format(self, to: int) -> None:
         """Raise the files' format, so that versions that know only lower formats refuse them. It never falls."""
         if to > self._format:
-            before, self._format, self._must_roll = self._format, to, True
+            before = self._format
+            self._format = to
+            self._must_roll = True
             try:
                 self.write([])
             except DiskFull:
@@ -325,7 +340,8 @@ class LogFiles:
         return {*self._bad, *segments.to_rewrite(live_bytes, file_bytes, merges=not self._is_sparing)}
 
     def _write_segment(self, rewritten: Collection[int]) -> None:
-        number, last = self._number + 1, self._journal
+        number = self._number + 1
+        last = self._journal
         runs = {group: log.runs_with(number, rewritten) for group, log in self._groups.items()}
         entries = [
             (group, log.between(run.first_index, run.last_index))
@@ -452,9 +468,11 @@ class LogFiles:
                 logged = LoggedState(log.entries, state.term, state.vote, state.commit_index, state.base_voters)
                 if (kept := repair(self._identity, group, logged)) is None:
                     raise Damaged(problem, group)
-                first, last = kept.entries[0].index, kept.entries[-1].index
+                first = kept.entries[0].index
+                last = kept.entries[-1].index
                 state = GroupState(kept.term, kept.vote, kept.commit_index, kept.base_voters, first, last)
-                self._groups[group], self._must_roll = _Group(state, kept.entries, []), True
+                self._groups[group] = _Group(state, kept.entries, [])
+                self._must_roll = True
 
 
 _MISSING: Final = "is missing or cannot be read"

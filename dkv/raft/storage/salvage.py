@@ -107,14 +107,18 @@ def _assemble(copies: Sequence[Copy], sources: Sequence[int]) -> Choice:
     headers = [(header, source) for source in sources for header in copies[source].checkpoints]
     checkpoint, checkpoint_from = max(headers, key=lambda each: each[0].last.index, default=(None, sources[0]))
     committed = GENESIS[-1] if checkpoint is None else checkpoint.last
-    entries, last_from = list[Entry](), checkpoint_from
+    entries = list[Entry]()
+    last_from = checkpoint_from
     while found := _committed_at(copies, sources, committed.index + 1):
         committed, last_from = found
         entries.append(committed)
-    last, tail = committed, list[Entry]()
+    last = committed
+    tail = list[Entry]()
     for source in sources:
         if (other := _tail(copies[source].log, committed)) and _place(other[-1]) > _place(last):
-            last, last_from, tail = other[-1], source, other
+            last = other[-1]
+            last_from = source
+            tail = other
     entries += tail
     base_voters = copies[last_from].log.state.base_voters if checkpoint is None else checkpoint.voters
     lacking = [indexes for copy in copies if (indexes := _beyond(copy, committed, last))]
@@ -168,7 +172,8 @@ def _newest_possible(copy: Copy) -> tuple[int, int]:
 
     If the log's last entry is lost, the node's term is used as an upper bound of that entry's term.
     """
-    state, last = copy.log.state, copy.log.entries.get(copy.log.state.last_index)
+    state = copy.log.state
+    last = copy.log.entries.get(copy.log.state.last_index)
     log_end = (state.term, state.last_index) if last is None else _place(last)
     return max([log_end, *(_place(header.last) for header in copy.checkpoints)])
 

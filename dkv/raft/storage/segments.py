@@ -142,7 +142,8 @@ def _places(body: bytes, entries: list[tuple[GroupId, list[Entry]]]) -> list[tup
     Each search starts where the previous command ends, so it covers only a few bytes. A short command may be found
     before its true place, which does no harm because the bytes are the same.
     """
-    runs, offset = [], 0
+    runs = []
+    offset = 0
     for group, run in entries:
         places = []
         for entry in run:
@@ -196,7 +197,8 @@ def decode_partly(data: bytes) -> Segment | None:
         return whole
     body = data[_BODY_AT:]
     index_end = len(body) - 2 * _SEAL.size
-    index_seal, body_seal = body[index_end : -_SEAL.size], body[-_SEAL.size :]
+    index_seal = body[index_end : -_SEAL.size]
+    body_seal = body[-_SEAL.size :]
     before_trailer = body[: _SEAL.unpack(body_seal)[0]]
     if _seal(before_trailer) == body_seal:
         return _decoded(before_trailer + _EMPTY_TRAILER, Segment)
@@ -239,7 +241,8 @@ def to_rewrite(live_bytes: Mapping[int, int], file_bytes: Mapping[int, int], *, 
     A segment qualifies if more than half of it is garbage or, with ``merges``, if it is small. So an idle group keeps
     at most twice the size of its own log on the disk.
     """
-    chosen, copied_bytes = [], 0
+    chosen = []
+    copied_bytes = 0
     for number, live in sorted(live_bytes.items(), key=lambda each: (each[1], each[0])):
         if copied_bytes < REWRITE_BYTES and (2 * live < file_bytes[number] or (merges and live < SMALL_BYTES)):
             chosen.append(number)

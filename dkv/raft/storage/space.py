@@ -92,7 +92,8 @@ class Space:
     def __init__(self, disk: Disk, clock: Clock) -> None:
         self.full = False
         self.checkpoint_bytes = 0
-        self._disk, self._clock = disk, clock
+        self._disk = disk
+        self._clock = clock
         self._room = Room.ALL
         self._checked_at = float("-inf")
         self._unchecked_bytes = 0
@@ -106,8 +107,11 @@ class Space:
         return Room.NONE if self.full else room
 
     def _measure(self, now: float, size_bytes: int) -> Room:
-        self._checked_at, self._unchecked_bytes, before = now, 0, self._room
-        free_bytes, reserve_bytes = self._disk.free_bytes(), self._disk.reserve_bytes
+        self._checked_at = now
+        self._unchecked_bytes = 0
+        before = self._room
+        free_bytes = self._disk.free_bytes()
+        reserve_bytes = self._disk.reserve_bytes
         self._room = room_on(free_bytes, reserve_bytes, self.checkpoint_bytes, before)
         if (before is Room.ALL) != (self._room is Room.ALL):
             self._disk.be_sparing(self._room is not Room.ALL)

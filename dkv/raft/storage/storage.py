@@ -138,7 +138,9 @@ class Storage:
 
     def checkpoints(self, cluster: str, group: GroupId, *, only_reads: bool = False) -> FileCheckpoints:
         """Return the store of the group's checkpoints, which are in the same directory as the log."""
-        directory, faults, files = self._directory, self._faults, self._files
+        directory = self._directory
+        faults = self._faults
+        files = self._files
         return FileCheckpoints(directory, cluster, group, faults=faults, files=files, only_reads=only_reads)
 
     def write_identity(self, identity: bytes) -> None:
@@ -159,7 +161,9 @@ class Storage:
 
     def begin_anew(self, identity: bytes, header: CheckpointHeader, file_format: int) -> None:
         """Atomically replace the identity and the log. The new log begins at the checkpoint of ``header``."""
-        group, previous, last = header.group, header.previous, header.last
+        group = header.group
+        previous = header.previous
+        last = header.last
         state = GroupState(last.term, None, last.index, header.voters, previous.index, last.index)
         change = Change(group, state, [previous, last])
         with self._one_at_a_time:
@@ -287,7 +291,8 @@ class Storage:
         self._open()
 
     def _open(self) -> None:
-        directory, files = self._directory, self._files
+        directory = self._directory
+        files = self._files
         drop_cache(directory / JOURNAL)  # After a failed flush, the page cache may hold records that the disk lacks.
         if log_database.is_log(_database_head(directory, files)):
             raise mixed_logs(directory, f"{DATABASE} is a log of its own, and so is {JOURNAL}")

@@ -37,9 +37,11 @@ async def main(nodes: str, tasks: int, keys: int, duration_s: float) -> dict[str
 
     async with AsyncClient(nodes) as client:
         warming = await block(WARM_S)
-        began_s, cpu_before_s = time.monotonic(), time.process_time()
+        began_s = time.monotonic()
+        cpu_before_s = time.process_time()
         completed = await block(duration_s)
-        took_s, cpu_s = time.monotonic() - began_s, time.process_time() - cpu_before_s
+        took_s = time.monotonic() - began_s
+        cpu_s = time.process_time() - cpu_before_s
     return {"completed": completed, "replies": warming + completed, "duration_s": took_s, "cpu_s": cpu_s}
 
 

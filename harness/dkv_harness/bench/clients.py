@@ -41,7 +41,8 @@ CLIENT_LOAD = Path(__file__).with_name("client_load.py")
 Rate = Callable[[Runner, DkvNodes, int], Awaitable[float]]
 """Measures a cluster's rate in the round with the given number. The nodes are paused before and after."""
 
-COMMANDS_METRIC, KEYS_METRIC = "dkv_server_proposals_applied_total", "dkv_kv_keys"
+COMMANDS_METRIC = "dkv_server_proposals_applied_total"
+KEYS_METRIC = "dkv_kv_keys"
 """The server metrics that confirm a client's count. An import is checked by KEYS_METRIC, because its keys are all new
 and one transaction of many keys counts as one command.
 """
@@ -133,7 +134,8 @@ async def _checked(
 
     Yields the leader, and a function to call with that count. Raises HarnessError if the leader's ``metric`` grew less.
     """
-    leader, claimed = await nodes.resume_all(), list[int]()
+    leader = await nodes.resume_all()
+    claimed = list[int]()
     before = await counted_at([nodes.address(leader.name)], metric, ())
     yield leader, claimed.append
     applied = await counted_at([nodes.address(leader.name)], metric, ())

@@ -91,19 +91,22 @@ class ClosedLoop:
 
     async def run(self) -> LoadResult:
         """Connect, run the load, and return its result. Raises OSError, or its subclass TimeoutError, if that fails."""
-        job, connections = self._job, list[_Connection]()
+        job = self._job
+        connections = list[_Connection]()
         try:
             async with asyncio.timeout(CONNECT_S):
                 await self._connect(connections)
             self.latencies_ns.clear()
-            cpu_before_s, began_ns = cpu_s(), time.monotonic_ns()
+            cpu_before_s = cpu_s()
+            began_ns = time.monotonic_ns()
             self.deadline_ns = began_ns + int(job.duration_s * NS_PER_S)
             for connection, window in zip(connections, divided(job.in_flight, job.connections), strict=True):
                 connection.send(window, time.monotonic_ns())
             with suppress(TimeoutError):
                 async with asyncio.timeout(job.duration_s + LAST_ANSWERS_S):
                     await _wait_idle(connections)
-            used_s, duration_s = cpu_s() - cpu_before_s, (time.monotonic_ns() - began_ns) / NS_PER_S
+            used_s = cpu_s() - cpu_before_s
+            duration_s = (time.monotonic_ns() - began_ns) / NS_PER_S
         finally:
             for connection in connections:
                 connection.close()
@@ -119,7 +122,8 @@ class ClosedLoop:
 
     async def _connect(self, connections: list[_Connection]) -> None:
         """Open the connections, and warm each up with one request, unless ``once`` requires each to be sent once."""
-        job, loop = self._job, asyncio.get_running_loop()
+        job = self._job
+        loop = asyncio.get_running_loop()
         kind: type[Wire[Any]] = pkgutil.resolve_name(job.wire)
         prepared = {address: [kind.prepare(each, address) for each in job.requests] for address in job.addresses}
         for number, address in zip(range(job.connections), itertools.cycle(job.addresses)):
@@ -141,7 +145,9 @@ class _Connection(asyncio.Protocol):
     """One connection of the generator. After a loss or a protocol error, its requests fail and it is not reopened."""
 
     def __init__(self, closed_loop: ClosedLoop, wire: Wire[Any], prepared: Sequence[Any]) -> None:
-        self._loop, self.wire, self._requests = closed_loop, wire, map(prepared.__getitem__, closed_loop.order)
+        self._loop = closed_loop
+        self.wire = wire
+        self._requests = map(prepared.__getitem__, closed_loop.order)
         self._transport: asyncio.Transport | None = None
         self._in_flight = 0
         self.idle = asyncio.Event()
@@ -152,11 +158,13 @@ class _Connection(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._loop.failed += self._in_flight
-        self._transport, self._in_flight = None, 0
+        self._transport = None
+        self._in_flight = 0
         self.idle.set()
 
     def data_received(self, data: bytes) -> None:
-        loop, now_ns = self._loop, time.monotonic_ns()
+        loop = self._loop
+        now_ns = time.monotonic_ns()
         try:
             answered = self.wire.feed(data)
         except ValueError:

@@ -161,7 +161,8 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
         raise UsageError(f"--matrix shards has no part called {unknown[0]!r}: there are {', '.join(sharding.PARTS)}")
     if len(options["build"]) > 1:
         raise UsageError("--matrix shards takes one --build: the version that one group is compared with")
-    ours, block_s = this_build(options["node_command"]), options["seconds"] if "seconds" in given else sharding.BLOCK_S
+    ours = this_build(options["node_command"])
+    block_s = options["seconds"] if "seconds" in given else sharding.BLOCK_S
     systems = dict.fromkeys((wording.ONE_GROUP, *sharding.SHAPES, wording.PER_NODE), ours)
     if options["build"]:
         (systems[wording.BEFORE],) = builds(options["build"])
@@ -181,7 +182,8 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     if useless := [name for name in ("only", "figures", "repetitions") if name in given]:
         raise UsageError(f"--matrix events takes --events, --clients, --rounds and --seconds: leave out --{useless[0]}")
-    events, title = event_rounds.parse(options["events"]), " ".join(options["events"].split())
+    events = event_rounds.parse(options["events"])
+    title = " ".join(options["events"].split())
     programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
     present, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
     systems = event_rounds.chosen(options["clients"], present)
@@ -271,7 +273,8 @@ def _already_measured(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]
 
 def _load_warning() -> Iterator[str]:
     """Yield a warning if the machine is busy. Call it before any node starts, so that only other programs count."""
-    load, processors = os.getloadavg()[0], os.cpu_count() or 1
+    load = os.getloadavg()[0]
+    processors = os.cpu_count() or 1
     if load > OTHERS_PER_PROCESSOR * processors:
         yield (
             f"this machine is busy already (load average {load:.1f} on {counted(processors, 'processor')}): "

@@ -34,7 +34,8 @@ from dkv_harness.terminal import clean, table
 
 MATTERS = 0.05
 """The smallest relative difference that is reported, however certain: two runs of one program differ by this much."""
-FAILOVER, EVENT = "failover", "event "
+FAILOVER = "failover"
+EVENT = "event "
 """FAILOVER is the prefix of the failover figures' names, and EVENT is the prefix of the labels of events' rows."""
 EVENT_FACTOR = 2.0
 EVENT_FIGURES = {
@@ -143,12 +144,14 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
 
 
 def _cells(a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[ComparedRow]:
-    cells_a, cells_b = statistics.by_cell(a), statistics.by_cell(b)
+    cells_a = statistics.by_cell(a)
+    cells_b = statistics.by_cell(b)
     for cell in [cell for cell in cells_a if cell in cells_b]:
         common = sorted(cells_a[cell].keys() & cells_b[cell].keys(), key=wording.order)
         peer = next((system for system in common if system != OURS), "") if OURS in common else ""
         for system in common:
-            before, after = cells_a[cell][system], cells_b[cell][system]
+            before = cells_a[cell][system]
+            after = cells_b[cell][system]
             if all(sample.generator == "locust" for sample in (*before, *after)):
                 yield from _load_test(wording.place(cell), system, before, after, rng)
             else:
@@ -160,7 +163,8 @@ def _cells(a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[Co
 
 
 def _load_test(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[ComparedRow]:
-    before, after = [*map(whole_runs.Stretch, a)], [*map(whole_runs.Stretch, b)]
+    before = [*map(whole_runs.Stretch, a)]
+    after = [*map(whole_runs.Stretch, b)]
     for measure in whole_runs.measures(a, b, 1 + MATTERS):
         interval = statistics.of_ratio_of_wholes(after, before, measure.of, rng)
         values = measure.of(before), measure.of(after)
@@ -191,7 +195,8 @@ def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
 
     Return None unless both runs are such searches.
     """
-    before, after = _limit(a), _limit(b)
+    before = _limit(a)
+    after = _limit(b)
     if before is None or after is None:
         return None
 
@@ -233,7 +238,8 @@ def _cell(cell: Cell, system: str, peer: str, a: Systems, b: Systems, rng: Rando
 
 
 def _figures(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
-    of_a, of_b = statistics.by_figure(a.figures), statistics.by_figure(b.figures)
+    of_a = statistics.by_figure(a.figures)
+    of_b = statistics.by_figure(b.figures)
     for key in [key for key in of_a if key in of_b and key.name != HIGHEST_RATE]:
         for system in sorted(of_a[key].keys() & of_b[key].keys(), key=wording.order):
             yield _figure(key, system, of_a[key][system], of_b[key][system], rng)
@@ -251,7 +257,8 @@ def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
     for one, other in pairs:
         are_alike = loads[0] == loads[1] and one.listed.conditions == other.listed.conditions
         for system in [system for system in one.systems if system in other.systems]:
-            before, after = one.numbers(system), other.numbers(system)
+            before = one.numbers(system)
+            after = other.numbers(system)
             if loads[0] and are_alike:
                 yield from _quiet_writes(system, one, other)
             for name in [name for name in before if name in after]:
@@ -282,7 +289,8 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
         if before is None or after is None or not are_alike:
             yield ComparedRow(what, system, unit, before or 0, after or 0, NO_INTERVAL, "", None, None, Change.FEW)
             return
-        less, verdict = min(before, after), Change.SAME
+        less = min(before, after)
+        verdict = Change.SAME
         if _is_redefined(figure, [cost for table, number in (a, b) for cost in table.costs(number, system)]):
             verdict = Change.REDEFINED
         elif max(before, after) > max(EVENT_FACTOR * less, less + margin) and not _is_chance(figure, system, a, b):
@@ -320,7 +328,9 @@ def _row(
 ) -> ComparedRow:
     a, b = values
     ratio = of_ratio_of_medians(b, a, rng)
-    judged_by, judged, median = values, ratio, None
+    judged_by = values
+    judged = ratio
+    median = None
     against: Interval | None = None
     if beside is not None:
         judged_by = beside

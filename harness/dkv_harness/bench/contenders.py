@@ -128,7 +128,9 @@ class Contender(ABC):
         A new attempt starts at each node every ``every_s``, on a new connection, even if earlier ones are still
         waiting. So attempts that hang on a dead leader do not hide the moment when writes become possible again.
         """
-        over, deadline, addresses = threading.Event(), AwakeDeadline(SERVE_S), [*map(self.address, names)]
+        over = threading.Event()
+        deadline = AwakeDeadline(SERVE_S)
+        addresses = [*map(self.address, names)]
         attempts: list[Future[float]] = []
 
         def attempt(address: str) -> float:
@@ -175,11 +177,15 @@ class Contender(ABC):
 
         Unless ``at_once`` is true, the leader must also have been unchanged for STEADY_S.
         """
-        deadline_s, since_s, last = time.monotonic() + SETTLE_S, 0.0, None
+        deadline_s = time.monotonic() + SETTLE_S
+        since_s = 0.0
+        last = None
         while time.monotonic() < deadline_s:
-            leader, now_s = await self.leader(), time.monotonic()
+            leader = await self.leader()
+            now_s = time.monotonic()
             if leader != last:
-                last, since_s = leader, now_s
+                last = leader
+                since_s = now_s
             is_steady = at_once or now_s - since_s >= STEADY_S
             if leader and is_steady and await asyncio.to_thread(self.acknowledges, self.address(leader.name)):
                 return leader
@@ -216,7 +222,8 @@ class Contender(ABC):
 
     def configuration(self) -> Mapping[str, Any]:
         """Return the version, durability and command lines for the manifest, without this machine's paths."""
-        home, commands = str(self.system.run_dir.path), {}
+        home = str(self.system.run_dir.path)
+        commands = {}
         for name, pid in self.pids().items():
             program, *words = psutil.Process(pid).cmdline()
             commands[name] = [Path(program).name, *(word.replace(home, "DIR") for word in words)]

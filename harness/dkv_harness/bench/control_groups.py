@@ -22,7 +22,8 @@ PERIOD_US = 10_000
 QUOTA_US = 1_600
 """A node's CPU time per period. On two cores, nine such nodes leave room for a light load generator."""
 SHARE = QUOTA_US / PERIOD_US
-MOUNTS, MEMBERSHIPS = Path("/proc/self/mountinfo"), Path("/proc/self/cgroup")
+MOUNTS = Path("/proc/self/mountinfo")
+MEMBERSHIPS = Path("/proc/self/cgroup")
 
 
 class NoControlGroups(Refused):
@@ -48,7 +49,8 @@ def parents(mounts: str, memberships: str) -> list[Parent]:
     found = []
     for line in mounts.splitlines():
         mount, _, file_system = line.partition(" - ")
-        (root, point), (kind, *_, options) = mount.split()[3:5], file_system.split()
+        root, point = mount.split()[3:5]
+        kind, *_, options = file_system.split()
         version = 2 if kind == "cgroup2" else 1 if kind == "cgroup" and "cpu" in options.split(",") else 0
         ours = own.get("" if version == 2 else "cpu")
         if version and ours is not None and ours.is_relative_to(root):

@@ -162,7 +162,8 @@ async def _restart(contender: Contender, last_key: str) -> float:
 
     Until it has the key, only that follower is polled, so that polling takes little CPU time from it.
     """
-    leader, system = await contender.wait_settled(), contender.system
+    leader = await contender.wait_settled()
+    system = contender.system
     follower = next(name for name in system.nodes if name != leader.name)
     await system.kill([follower])
     began_s = time.monotonic()

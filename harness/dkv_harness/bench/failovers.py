@@ -73,7 +73,8 @@ async def _kill(contender: Contender) -> float:
 
 
 CALM_CELL = Cell(operation="set", target="leader", connections=256, nodes=NODES)
-CALM_S, CALM_BLOCK_S = 600.0, 20.0
+CALM_S = 600.0
+CALM_BLOCK_S = 20.0
 
 
 async def false_elections(runner: Runner, systems: Sequence[str], rounds: int) -> None:
@@ -85,7 +86,8 @@ async def false_elections(runner: Runner, systems: Sequence[str], rounds: int) -
             rng = random.Random(f"{runner.seed} {number}")
             await contender.fill(CALM_CELL.keys, traffic.Values(CALM_CELL.value_bytes, rng))
             first = leader = await contender.wait_settled()
-            began, sets = time.monotonic(), 0
+            began = time.monotonic()
+            sets = 0
             while (left_s := CALM_S - (time.monotonic() - began)) > 0:
                 runner.progress.begin(f"{OURS}: elections under full load", left_s)
                 sets += (await load(contender, leader, CALM_CELL, rng, min(CALM_BLOCK_S, left_s + 1))).counted.completed
@@ -95,7 +97,9 @@ async def false_elections(runner: Runner, systems: Sequence[str], rounds: int) -
         runner.figure(OURS, "false-elections", number, moved, "", nodes=NODES, note=note)
 
 
-INSTALL_NODES, INSTALL_KEYS, INSTALL_VALUE_BYTES = 3, 1_000_000, 100
+INSTALL_NODES = 3
+INSTALL_KEYS = 1_000_000
+INSTALL_VALUE_BYTES = 100
 INSTALL_CELL = Cell(
     operation="set",
     target="leader",
@@ -104,7 +108,8 @@ INSTALL_CELL = Cell(
     keys=INSTALL_KEYS,
     value_bytes=INSTALL_VALUE_BYTES,
 )
-USUAL_S, INSTALL_BLOCK_S = 6.0, 1.0
+USUAL_S = 6.0
+INSTALL_BLOCK_S = 1.0
 """The duration of the baseline load before the join, and of each block of load during it. The latter are short, because
 the last one counts in full even though the join ends within it.
 """

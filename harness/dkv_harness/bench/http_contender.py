@@ -126,7 +126,8 @@ async def _work(address: str, left: Iterator[Request]) -> None:
 async def _until_acknowledged(
     request: bytes, send: Callable[[bytes], None], answered: asyncio.Queue[tuple[int, bytes]]
 ) -> None:
-    status, body = 0, b""
+    status = 0
+    body = b""
     for _ in range(ATTEMPTS):
         send(request)
         status, body = await answered.get()

@@ -46,7 +46,8 @@ class StallDetector:
     def __init__(self, directory: Path) -> None:
         self._path = directory / FILE
         self._over = threading.Event()
-        self._longest_s, self._beat = 0.0, time.monotonic()
+        self._longest_s = 0.0
+        self._beat = time.monotonic()
 
     @property
     def longest_s(self) -> float:
@@ -94,7 +95,8 @@ CELL = Cell(operation="set", target="leader", connections=BUSY)
 @asynccontextmanager
 async def calibrating(files: RunFiles) -> AsyncIterator[Callable[[], Awaitable[None]]]:
     """Start the bare server, and yield a function that measures its rate and records it. Raises HarnessError."""
-    load, rates = traffic.generate(CELL, DkvDialect(), random.Random(0)), list[float]()
+    load = traffic.generate(CELL, DkvDialect(), random.Random(0))
+    rates = list[float]()
     async with _serving() as address:
 
         async def measure() -> None:

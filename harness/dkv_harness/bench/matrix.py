@@ -22,7 +22,8 @@ BUSY = 64
 """The number of requests in flight where only one number is measured. With this many or more, the rate is limited by
 the CPU and not by the disk.
 """
-KEYS, MANY_KEYS = 1_000, 1_000_000
+KEYS = 1_000
+MANY_KEYS = 1_000_000
 KIB = 1_024
 YCSB_RECORD_BYTES = 1_000
 """The size of a YCSB record: ten fields of 100 bytes. The size is part of a cell's identity, so ``compare`` never pairs

@@ -114,7 +114,8 @@ class OpenLoop:
         """Send the load, and return its result. Raises OSError if a node cannot be reached."""
         for number in range(self._job.connections):
             self._links.append(await self._connect(number))
-        cpu_before_s, self._began = cpu_s(), time.monotonic_ns()
+        cpu_before_s = cpu_s()
+        self._began = time.monotonic_ns()
         self._free.extend((number, self._began) for number in range(self._job.connections))
         timer = PeriodicTimer(self._period_ns, self._tick)
         try:
@@ -124,7 +125,8 @@ class OpenLoop:
             pass
         finally:
             timer.close()
-        used_s, duration_s = cpu_s() - cpu_before_s, (time.monotonic_ns() - self._began) / NS_PER_S
+        used_s = cpu_s() - cpu_before_s
+        duration_s = (time.monotonic_ns() - self._began) / NS_PER_S
         for link in self._links:
             link.close()
         return self._report(used_s, duration_s)

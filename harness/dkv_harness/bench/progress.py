@@ -38,7 +38,8 @@ def medians(samples: Sequence[Sample], figures: Sequence[Figure]) -> tuple[list[
 
     Each row has the name of a workload or figure, then each system's median so far, or "" if it has none.
     """
-    cells, once = statistics.by_cell(samples), statistics.by_figure(figures)
+    cells = statistics.by_cell(samples)
+    once = statistics.by_figure(figures)
     systems = sorted({one.system for one in samples} | {one.system for one in figures}, key=order)
     rows = [(matrix.name(cell), *(_shown(row.get(one, ())) for one in systems)) for cell, row in cells.items()]
     rows += [
@@ -58,7 +59,8 @@ def _what(name: str, nodes: int, keys: int) -> str:
 def _shown(samples: Sequence[Sample]) -> str:
     if not samples:
         return ""
-    rate, p99_ms = median(one.rate_per_s for one in samples), median(one.p99_ms for one in samples)
+    rate = median(one.rate_per_s for one in samples)
+    p99_ms = median(one.p99_ms for one in samples)
     failed = sum(one.failed for one in samples)
     return f"{rate:,.0f}/s  p99 {p99_ms:.3g} ms" + (f"  {failed} failed" if failed else "")
 
@@ -96,7 +98,8 @@ class ScreenProgress:
     """Shows a growing table of medians, with the current activity below it."""
 
     def __init__(self, live: Any) -> None:
-        self._live, self._now = live, "starting"
+        self._live = live
+        self._now = "starting"
         self._samples: list[Sample] = []
         self._figures: list[Figure] = []
 

@@ -56,7 +56,8 @@ async def measure(
 
     If ``connections`` is 0, each request in flight gets its own connection.
     """
-    load, connections = traffic.generate(cell, contender.dialect, rng), connections or cell.connections
+    load = traffic.generate(cell, contender.dialect, rng)
+    connections = connections or cell.connections
     pids = contender.pids()
     load_average = os.getloadavg()[0]
     before = await asyncio.to_thread(machine.cpu_s, pids)
@@ -68,7 +69,8 @@ async def measure(
 
 def sample(contender: Contender, cell: Cell, number: int, started_s: float, measured: BlockResult) -> Sample:
     """Convert the result of a block in round ``number`` to the ``Sample`` that is stored."""
-    counted, used = measured.counted, measured.used
+    counted = measured.counted
+    used = measured.used
     latencies = histogram(counted.latencies)
     p50, p90, p99, p999, most = (latencies.get_value_at_percentile(place) / US_PER_MS for place in PERCENTILES)
     return Sample(
@@ -99,7 +101,8 @@ WARM_UP = 0
 WARM_UP_S_MAX = 2.0
 """The longest warm-up for one cell, which is enough to open connections and fill caches."""
 WITH_JIT = frozenset({"zookeeper"})
-JIT_FIRST_S, JIT_LATER_S = 40.0, 6.0
+JIT_FIRST_S = 40.0
+JIT_LATER_S = 6.0
 """The warm-ups of a system on a JVM: JIT_FIRST_S before its first cell, and JIT_LATER_S before each new operation. A
 JVM interprets code until it has run often enough, and its compilers compete for the cores. ZooKeeper's rate of sets
 still doubled after ten seconds.
@@ -183,7 +186,8 @@ def remaining(stages: Iterable[MatrixStage], taken: Collection[Taken]) -> tuple[
 
 def _remaining_of_cell(blocks: Sequence[Block], taken: Collection[Taken]) -> Iterable[Block]:
     """Yield the blocks of one cell that are still to be measured, preceded by a new warm-up."""
-    cell, systems = blocks[0].cell, [block.system for block in blocks if block.round == WARM_UP]
+    cell = blocks[0].cell
+    systems = [block.system for block in blocks if block.round == WARM_UP]
     there = {number for _, known, number in taken if known == cell}
     whole = [number for number in there if all((system, cell, number) in taken for system in systems)]
     missing = max(block.round for block in blocks) - len(whole)
@@ -260,7 +264,8 @@ async def load_settled(
 
     async def once() -> tuple[BlockResult, float, str]:
         leader = await contender.resume_all()
-        targets, started_s = contender.targets(cell, leader), runner.elapsed_s
+        targets = contender.targets(cell, leader)
+        started_s = runner.elapsed_s
         before = await contender.served(targets)
         measured = await measure(contender, leader, cell, _rng_for(runner, cell, number), seconds, connections)
         now = await contender.served(targets)
@@ -296,11 +301,10 @@ async def choose_connections(runner: Runner, contender: Contender, leader: Leade
 
     The contender must be running and have a stable leader.
     """
-    targets, load = (
-        contender.targets(cell, leader),
-        traffic.generate(cell, contender.dialect, _rng_for(runner, cell, -1)),
-    )
-    counts, rates_per_s = fairness.candidates(cell.connections, contender.connection_counts, len(targets)), {}
+    targets = contender.targets(cell, leader)
+    load = traffic.generate(cell, contender.dialect, _rng_for(runner, cell, -1))
+    counts = fairness.candidates(cell.connections, contender.connection_counts, len(targets))
+    rates_per_s = {}
     for count in counts if cell.loop is Loop.CLOSED else (cell.connections,):
         counted = await contender.load(cell, load, targets, trial_s, count)
         rates_per_s[count] = round(counted.completed / counted.duration_s)
@@ -320,7 +324,10 @@ class MatrixRun:
     def __init__(
         self, runner: Runner, stages: Sequence[MatrixStage], seconds: float, calibrate: Callable[[], Awaitable[None]]
     ) -> None:
-        self._runner, self._stages, self._seconds, self._calibrate = runner, stages, seconds, calibrate
+        self._runner = runner
+        self._stages = stages
+        self._seconds = seconds
+        self._calibrate = calibrate
         self._value_bytes: dict[str, int] = {}
         """For each system, the size of the values that its keys have now."""
         self._unmeasurable: set[tuple[str, Cell]] = set()

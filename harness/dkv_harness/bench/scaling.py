@@ -25,7 +25,8 @@ from dkv_harness.measures.statistics import p99_ms
 
 NODES = (3, 5, 7)
 SIZES = (KEYS, 100_000, MANY_KEYS)
-SECONDS, WARM_UP_S = 3.0, 2.0
+SECONDS = 3.0
+WARM_UP_S = 2.0
 FILL_S_MAX = 240.0
 """The timeout for preloading one system's keys: four times what the slowest needs for a million on two cores."""
 
@@ -59,8 +60,10 @@ async def _measure(
                 seconds = SECONDS if number else WARM_UP_S
                 measured, _ = await load_settled(runner, contender, cell, number, seconds)
                 if number:
-                    counted, size = measured.counted, {"nodes": cell.nodes, "keys": cell.keys}
-                    rate, note = counted.completed / counted.duration_s, f"p99 {p99_ms(counted.latencies):.2f} ms"
+                    counted = measured.counted
+                    size = {"nodes": cell.nodes, "keys": cell.keys}
+                    rate = counted.completed / counted.duration_s
+                    note = f"p99 {p99_ms(counted.latencies):.2f} ms"
                     runner.figure(contender.name, name, number, rate, "/s", note=note, **size)
 
 
@@ -80,7 +83,8 @@ async def _fill(runner: Runner, contender: Contender, cell: Cell) -> None:
 OFFERED_NODES = 3
 CLOSED = Cell(operation="set", target="leader", connections=matrix.BUSY, nodes=OFFERED_NODES)
 OPEN = msgspec.structs.replace(CLOSED, loop=Loop.OPEN)
-CLOSED_S, OFFERED_S = 3.0, 4.0
+CLOSED_S = 3.0
+OFFERED_S = 4.0
 SHARES = (0.25, 0.5, 0.75)
 """The offered rates, as shares of the closed-loop rate. At the full rate the queue would grow without bound."""
 APART = 1.2

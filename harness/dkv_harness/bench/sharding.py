@@ -36,7 +36,9 @@ QUESTION = "What do several Raft groups cost and bring, beside one?"
 BLOCK_S = 3
 """The default of ``--seconds``."""
 NODES = 5
-FEW_CLIENTS, CLIENTS, MANY_CLIENTS = 8, 64, 256
+FEW_CLIENTS = 8
+CLIENTS = 64
+MANY_CLIENTS = 256
 MOVED = range(0, SLOTS, 4)
 ZIPF = 1.2
 """The Zipf exponent of ``hot``. The hottest key gets a fifth of all sets, which is one node's fair share of five."""
@@ -71,7 +73,9 @@ class ShardingBenchmark:
     """Measures the parts of the matrix. ``block_s`` is the duration of a block. All parts raise HarnessError."""
 
     def __init__(self, runner: Runner, systems: Sequence[str], rounds: int, block_s: float) -> None:
-        self._runner, self._systems, self._block_s = runner, systems, block_s
+        self._runner = runner
+        self._systems = systems
+        self._block_s = block_s
         self._rounds = range(1, rounds + 1)
         self._sets = routed_work.sets(random.Random(runner.seed))
 
@@ -108,7 +112,8 @@ class ShardingBenchmark:
                 before = await nodes.wait_placed()
                 for what, difference in unevenness(before, nodes.system.nodes).items():
                     self._note(nodes, f"uneven-{what}", difference)
-                used_s, began_s = sum(nodes.cpu_s().values()), time.monotonic()
+                used_s = sum(nodes.cpu_s().values())
+                began_s = time.monotonic()
                 await asyncio.sleep(2 * self._block_s)
                 cores = (sum(nodes.cpu_s().values()) - used_s) / (time.monotonic() - began_s)
                 self._note(nodes, "idle", 100 * cores / NODES, "%")
@@ -135,7 +140,8 @@ class ShardingBenchmark:
                 self._note(nodes, "pause", percentile_ms(pauses_s, 99), "ms")
             # Under full load, a slot's slowest set has also waited for a core, which overstates the slot's pause. So
             # repeat with few clients. They write only to the slots that move, so that some set still hits each pause.
-            work, pauses_s = [each for each in self._sets if each[0] in MOVED], []
+            work = [each for each in self._sets if each[0] in MOVED]
+            pauses_s = []
             for _ in self._rounds:
                 await self._moving(nodes, work, FEW_CLIENTS, pauses_s)
             if pauses_s:

@@ -138,7 +138,9 @@ def figure_label(key: FigureKey) -> str:
     return f"{wording.figure_name(key.name).label}, {counted(key.nodes, 'node')}{keys}"
 
 
-MARKDOWN, JSON, PLOTS = "summary.md", "summary.json", "plots"
+MARKDOWN = "summary.md"
+JSON = "summary.json"
+PLOTS = "plots"
 
 QUESTION = "How fast is dkv beside its peers, on this machine, in one run?"
 INTERVALS = "In brackets stands a ratio's bootstrap interval: 95 %, or what the rounds can give."
@@ -248,7 +250,8 @@ def _usual() -> str:
 
 def abstract(run: Recording) -> str:
     """Summarise the run in a sentence or two, for the summary and for the index of all results."""
-    cells, figures = statistics.by_cell(run.samples), statistics.by_figure(run.figures)
+    cells = statistics.by_cell(run.samples)
+    figures = statistics.by_figure(run.figures)
     counts = {"cell": len(cells), "single figure": len(figures)}
     lists = tables.tables_of(run.events)
     counts["event"] = sum(len(table.listed.commands) for table in lists)
@@ -339,7 +342,8 @@ def setup(run: Recording) -> Iterator[str]:
 
 def _versions(manifest: Mapping[str, Any]) -> Any:
     """Return the manifest's versions, except those of measured systems, which are shown with their configurations."""
-    versions, measured = manifest.get("versions"), manifest.get("configurations", {})
+    versions = manifest.get("versions")
+    measured = manifest.get("configurations", {})
     if not isinstance(versions, Mapping):
         return versions
     return {name: versions[name] for name in versions if not any(what.startswith(f"{name}, ") for what in measured)}
@@ -392,5 +396,6 @@ def as_data(run: Recording) -> dict[str, Any]:
 
 
 def _numbers(values: Spread) -> dict[str, float | int]:
-    q1, q3 = values.percentile(0.25), values.percentile(0.75)
+    q1 = values.percentile(0.25)
+    q3 = values.percentile(0.75)
     return {"count": values.count, "low": values.low, "q1": q1, "median": values.median, "q3": q3, "high": values.high}

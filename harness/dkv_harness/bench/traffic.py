@@ -81,7 +81,8 @@ class Values:
 
 def generate(cell: Cell, dialect: Dialect, rng: random.Random) -> Traffic:
     """Build the requests for one block of this cell, in the given system's dialect."""
-    operation, writer = cell.operation, _TrafficBuilder()
+    operation = cell.operation
+    writer = _TrafficBuilder()
     anywhere = cell.target != "leader"
     values = Values(cell.value_bytes, rng)
 

@@ -40,7 +40,8 @@ class _Countdown:
         self.expect(b"", 0)
 
     def expect(self, pattern: bytes, watchers: int) -> None:
-        self.pattern, self.missing = pattern, watchers
+        self.pattern = pattern
+        self.missing = watchers
         self.complete: asyncio.Future[float] = asyncio.get_running_loop().create_future()
 
 
@@ -48,13 +49,16 @@ class _Watcher(asyncio.Protocol):
     """One watch stream. It is a protocol, because a hundred asyncio tasks would add more delay than the system has."""
 
     def __init__(self, countdown: _Countdown) -> None:
-        self._countdown, self._unread, self._heard = countdown, b"", b""
+        self._countdown = countdown
+        self._unread = b""
+        self._heard = b""
 
     def data_received(self, data: bytes) -> None:
         countdown = self._countdown
         self._unread += data
         if countdown.pattern != self._heard and countdown.pattern in self._unread:
-            self._unread, self._heard = b"", countdown.pattern
+            self._unread = b""
+            self._heard = countdown.pattern
             countdown.missing -= 1
             if not countdown.missing and not countdown.complete.done():
                 countdown.complete.set_result(time.perf_counter())
@@ -76,9 +80,11 @@ async def delays(runner: Runner, systems: Sequence[str], rounds: int) -> None:
 async def _round(contender: Contender) -> float:
     """Measure one round, and return its median delay in milliseconds."""
     leader = await contender.resume_all()
-    address, dialect = contender.address(leader.name), cast("FullDialect", contender.dialect)
+    address = contender.address(leader.name)
+    dialect = cast("FullDialect", contender.dialect)
     host, port = address.rsplit(":", 1)
-    countdown, loop = _Countdown(), asyncio.get_running_loop()
+    countdown = _Countdown()
+    loop = asyncio.get_running_loop()
     with ExitStack() as connections:
         for _ in range(WATCHERS):
             transport, _watcher = await loop.create_connection(partial(_Watcher, countdown), host, int(port))

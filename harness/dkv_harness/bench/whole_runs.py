@@ -28,7 +28,9 @@ TAIL_FACTOR = 2.0
 """A test's percentile is worse if it exceeds TAIL_FACTOR times that of the other test's worst stretch. This catches a
 single stall, which a bootstrap misses because a third of its resamples omit it. Equal tests differ by less.
 """
-FAILURES_FACTOR, FAILURES_POINTS, FAILURES_SIGMAS = 2.0, 0.05, 3.0
+FAILURES_FACTOR = 2.0
+FAILURES_POINTS = 0.05
+FAILURES_SIGMAS = 3.0
 """One share of failures is clearly greater if it exceeds the other by FAILURES_SIGMAS standard errors, and is also
 FAILURES_FACTOR times the other or FAILURES_POINTS above it. The second test is needed because failures come in bursts:
 the same kill may fail 15 requests in one run and 25 in the next.
@@ -47,7 +49,8 @@ class Failures(NamedTuple):
 
     def exceed(self, other: Failures) -> bool:
         """Return whether this share is clearly greater than the other's: a two-proportion test, plus a margin."""
-        more, less = self.share, other.share
+        more = self.share
+        less = other.share
         together = Failures(self.failed + other.failed, self.ended + other.ended).share
         sigma = math.sqrt(together * (1 - together) * (1 / max(1, self.ended) + 1 / max(1, other.ended)))
         return more - less > FAILURES_SIGMAS * sigma and more > min(less * FAILURES_FACTOR, less + FAILURES_POINTS)
@@ -101,7 +104,8 @@ class Measure:
 
     def is_beyond(self, one: Sequence[Stretch], other: Sequence[Stretch]) -> bool:
         """Whether ``one`` as a whole is worse by ``factor`` than even the worst stretch of ``other``."""
-        whole, stretches = self.of(one), [self.of([each]) for each in other]
+        whole = self.of(one)
+        stretches = [self.of([each]) for each in other]
         return whole * self.factor < min(stretches) if self.more_is_better else whole > self.factor * max(stretches)
 
 

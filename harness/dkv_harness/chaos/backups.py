@@ -20,7 +20,8 @@ from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
 NAME = FOLDER = "backups"
-EVERY_S, USUAL_MAX = 20.0, 10
+EVERY_S = 20.0
+USUAL_MAX = 10
 """By default a run takes one backup per ``EVERY_S``, up to ``USUAL_MAX``. Restoring and reading one takes about two
 seconds, so backups make a run at most a tenth longer.
 """
@@ -30,7 +31,8 @@ PLAIN_WORKLOADS = ("register", "watch", "pipeline", "client", "count")
 """The workloads whose histories show what each key of the store holds. With any other workload, an extra client writes
 a few keys of its own, and the backups are checked against those writes.
 """
-OWN_KEYS, WRITE_EVERY_S = 8, 0.02
+OWN_KEYS = 8
+WRITE_EVERY_S = 0.02
 
 
 def backups_for(duration_s: float) -> int:
@@ -44,7 +46,8 @@ def moments(plan: Plan, count: int) -> list[float]:
     The time lies in the second half of a fault if the part has one, and otherwise in the middle of the part. The choice
     has its own random generator, so a seed's plan is the same with any number of backups.
     """
-    rng, part_s = random.Random(f"backups {plan.seed}"), (plan.duration_s - plan.quiet_s) / count
+    rng = random.Random(f"backups {plan.seed}")
+    part_s = (plan.duration_s - plan.quiet_s) / count
     in_faults = [fault.start_s + fault.duration_s * rng.uniform(0.5, 0.9) for fault in plan.faults]
     return [
         rng.choice([time_s for time_s in in_faults if time_s // part_s == part] or [(part + 0.5) * part_s])
@@ -91,7 +94,8 @@ class BackupTaker:
 
     def assumption(self) -> Assumption:
         """Report whether all backups were taken. A node may refuse one, but the run has then tested less."""
-        sentence, held = f"{len(self._taken)} of {self.count} were taken", len(self._taken) == self.count
+        sentence = f"{len(self._taken)} of {self.count} were taken"
+        held = len(self._taken) == self.count
         if self._refusals and not held:
             sentence += f"; the last refusal: {self._refusals[-1]}"
         return Assumption(name="backups taken", held=held, sentence=sentence)
@@ -124,7 +128,8 @@ class BackupTaker:
 
         The node that is furthest behind is asked first, because its backup is the most likely to be wrong.
         """
-        file, samples = self.path / FOLDER / f"{number}.backup", self.world.survey.samples
+        file = self.path / FOLDER / f"{number}.backup"
+        samples = self.world.survey.samples
         applied = {name: sample.applied for name, sample in samples.items() if sample.role}
         nodes = sorted(self.world.system.nodes, key=lambda name: (name not in applied, applied.get(name, 0)))
         for node in itertools.cycle(nodes):

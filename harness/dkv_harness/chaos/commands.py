@@ -177,7 +177,8 @@ def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fu
 def _load_earlier_plan(run: Path, setting: Setting) -> Pair:
     """Load the plan of an earlier run. Raises UsageError if one of its faults cannot be injected here."""
     pair = load_plan(run)
-    system, means = pair[0].system, _means(pair[0].system, setting)
+    system = pair[0].system
+    means = _means(pair[0].system, setting)
     for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
         means.require(kind, f"{run} has {kind} among its faults, which cannot be injected into {system} here")
     return pair
@@ -344,7 +345,9 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
 
 
 def _shrunk(before: Plan, shrinker: Shrinker, best: Candidate) -> str:
-    first, after, runs = shrinker.kept[0], best.pair[0], counted(shrinker.trials, "run")
+    first = shrinker.kept[0]
+    after = best.pair[0]
+    runs = counted(shrinker.trials, "run")
     if after is before:
         return f"no smaller plan was found that fails as often as the whole plan, which {best.tally}; {runs}"
     whole = f"the whole plan {first.tally}; " if first.pair[0] is before else ""

@@ -93,7 +93,8 @@ def execute(
     ``make_controller``, if given, makes the ``Controller`` that paces the run.
     """
     plan = pair[0]
-    spec, is_dkv = replace(setting.cluster, system=plan.system, nodes=plan.nodes), plan.system == "dkv"
+    spec = replace(setting.cluster, system=plan.system, nodes=plan.nodes)
+    is_dkv = plan.system == "dkv"
     adapter = None if is_dkv else adapter_for(plan.system, plan.workload, spec.node_command, plan.settings)
     promise = promise_for(plan.workload, adapter, setting.promise)
     if spec.fuse or (not is_dkv and needs_disks({fault.kind for fault in plan.faults})):
@@ -108,7 +109,8 @@ def execute(
         started_in=str(Path.cwd()) if origin.relative_names(plan.system, spec.node_command) else None,
         **{name: getattr(setting, name) for name in _RECORDED},
     )
-    target, setting = replace(target, promise=promise), replace(setting, promise=promise)
+    target = replace(target, promise=promise)
+    setting = replace(setting, promise=promise)
     if not setting.as_json:
         print(opening(plan, out), file=sys.stderr, flush=True)
     is_silent = setting.as_json and not setting.shows_progress
@@ -213,7 +215,10 @@ class Trials:
     """
 
     def __init__(self, out: Path, setting: Setting, names: set[str], say: Callable[[str], None]) -> None:
-        self._out, self._setting, self._names, self._say = out, setting, names, say
+        self._out = out
+        self._setting = setting
+        self._names = names
+        self._say = say
         self._count = 0
         self._failed: list[Path] = []
 

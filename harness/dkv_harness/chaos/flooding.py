@@ -32,6 +32,7 @@ class Flooding:
     def check(self) -> Check:
         """The result is unknown if the flood died or got nothing done, since the run has then tested something else."""
         flood = self.cluster.operator.floods[-1]
-        tally, trouble = flood.tally(), flood.trouble()
+        tally = flood.tally()
+        trouble = flood.trouble()
         validity = Validity.UNKNOWN if trouble else Validity.VALID
         return Check(name=NAME, validity=validity, sentence=trouble or str(tally), detail=asdict(tally))

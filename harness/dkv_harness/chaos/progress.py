@@ -84,12 +84,14 @@ class _Sparse:
     """Prints a progress line whenever the phase changes, and every ``LINE_EVERY_S``."""
 
     def __init__(self) -> None:
-        self._phase, self._due_s = "", 0.0
+        self._phase = ""
+        self._due_s = 0.0
 
     def __call__(self, progress: Progress) -> None:
         now = time.monotonic()
         if progress.phase != self._phase or now >= self._due_s:
-            self._phase, self._due_s = progress.phase, now + LINE_EVERY_S
+            self._phase = progress.phase
+            self._due_s = now + LINE_EVERY_S
             print(line(progress), file=sys.stderr, flush=True)
 
 

@@ -130,12 +130,20 @@ class Run:
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._experiment = experiment = Experiment(target, plan, files, checker, now=now)
-        self._target, self._plan, self._operations = target, plan, operations
-        self._checker, self._watch = checker, watch
-        self._keep_going, self._hold, self._controller = keep_going, hold, controller
-        clock, recorder, world = experiment.clock, experiment.recorder, experiment.world
+        self._target = target
+        self._plan = plan
+        self._operations = operations
+        self._checker = checker
+        self._watch = watch
+        self._keep_going = keep_going
+        self._hold = hold
+        self._controller = controller
+        clock = experiment.clock
+        recorder = experiment.recorder
+        world = experiment.world
         experiment.on_progress = self._report_progress
-        world.read_at, world.press = self._read_at, self._press
+        world.read_at = self._read_at
+        world.press = self._press
         self._last_write = LastWrite()
         recorder.listeners = (*recorder.listeners, self._last_write)
         self._nemesis = Nemesis(world, plan.seed, clock, experiment.record_fault)
@@ -226,7 +234,8 @@ class Run:
         if self._counts is not None:
             await self._counts.prepare()
         if self._controller is not None:
-            self._nemesis.own_kinds, self._nemesis.prolong = self._controller.kinds, self._controller.prolong
+            self._nemesis.own_kinds = self._controller.kinds
+            self._nemesis.prolong = self._controller.prolong
             await self._controller.begin()
         if self._watchers is not None:
             await self._watchers.begin(self._group)
@@ -236,7 +245,8 @@ class Run:
 
     async def _workload(self) -> None:
         """Run the clients and the faults until both are done, or until the controller ends the run."""
-        experiment, system = self._experiment, self._target.system
+        experiment = self._experiment
+        system = self._target.system
         experiment.announce("chaos")
         reading = experiment.node_reads(NODE_READ_S).keep_reading(
             lambda: system.nodes, experiment.busy_keys, self._plan.duration_s, self._last_write
@@ -301,7 +311,8 @@ class Run:
         await experiment.finish(self._audit.finish if self._audit else None)
         if self._watchers is not None:
             experiment.announce("waiting until all watchers have caught up")
-            client, operations = self._target.system.client(READ_S), pair(experiment.events)
+            client = self._target.system.client(READ_S)
+            operations = pair(experiment.events)
             try:
                 experiment.checks.append(await self._watchers.finish(client, operations, is_sharded=bool(self._audit)))
             finally:
@@ -314,10 +325,12 @@ class Run:
             experiment.checks += await self._backups.checks(experiment.events)
 
     def _verdict(self) -> Verdict:
-        experiment, punctuality = self._experiment, self._clients.punctuality
+        experiment = self._experiment
+        punctuality = self._clients.punctuality
         due = assumptions.due(self._plan.faults, experiment.faults, experiment.elapsed_s)
         if self._plan.is_steady:
-            planned, due = len(due), [each for each in due if each[0].number not in self._nemesis.skipped]
+            planned = len(due)
+            due = [each for each in due if each[0].number not in self._nemesis.skipped]
             self._assumptions.append(assumptions.pace(planned, len(due)))
         for record in assumptions.not_begun(due):
             experiment.record_fault(record)
@@ -376,8 +389,10 @@ class Run:
         await press(partial(self._target.client_at, node), writes, size_bytes)
 
     def _report_progress(self) -> None:
-        experiment, report = self._experiment, self._checker.report
-        violations, survey = experiment.violations(), experiment.world.survey
+        experiment = self._experiment
+        report = self._checker.report
+        violations = experiment.violations()
+        survey = experiment.world.survey
         self._watch(
             Progress(
                 phase=experiment.phase,

@@ -25,7 +25,9 @@ from dkv_harness.history.records import Verdict
 from dkv_harness.report.files import TEXT
 from dkv_harness.terminal import clean
 
-ROWS, SUMMARY, JUNIT = "seeds.jsonl", "summary.md", "junit.xml"
+ROWS = "seeds.jsonl"
+SUMMARY = "summary.md"
+JUNIT = "junit.xml"
 TROUBLES_MAX = 3
 """The command stops after this many consecutive seeds that could not be run: the rest would fail in the same way."""
 WIDTH = 120

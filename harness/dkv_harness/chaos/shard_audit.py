@@ -23,10 +23,14 @@ from dkv_harness.experiment.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.supervised.dkv import DkvSystem
 
-NAME, TABLES = "marker keys", "shards.jsonl"
-POLL_S, WRITE_S, HEDGE_S = 0.3, 0.1, 0.5
+NAME = "marker keys"
+TABLES = "shards.jsonl"
+POLL_S = 0.3
+WRITE_S = 0.1
+HEDGE_S = 0.5
 REQUEST_TIMEOUT_S = 2.0
-EXPIRING_EVERY, TTL_S = 3, 3.0
+EXPIRING_EVERY = 3
+TTL_S = 3.0
 """Every third marker (EXPIRING_EVERY) has the time to live TTL_S, which lets some of them move before they expire."""
 REMEMBERED_S = 60.0
 """A marker's write is repeated only within this time. dkv remembers idempotency ids for ten minutes by its own clock,
@@ -118,10 +122,12 @@ class ShardAudit:
     async def finish(self) -> None:
         """Check, once all faults are healed, that each marker is unchanged, or has expired if it had a time to live."""
         await self._poll(self.system.nodes[0])
-        left, give_up = self._markers, self.clock() + END_S
+        left = self._markers
+        give_up = self.clock() + END_S
         async with self.system.session(self.system.nodes, END_S) as client:
             while left and self.clock() < give_up:
-                part, left = left[:BATCH], left[BATCH:]
+                part = left[:BATCH]
+                left = left[BATCH:]
                 is_read = await self._read(client, part)
                 left += [marker for marker in part if not is_read or (marker.has_ttl and not marker.is_gone)]
                 await asyncio.sleep(WRITE_S)
@@ -168,7 +174,8 @@ class ShardAudit:
             await asyncio.sleep(HEDGE_S)
             if self.clock() >= self.end_s:
                 return
-            key, nodes = f"marker/hedged/{number}", self.system.nodes
+            key = f"marker/hedged/{number}"
+            nodes = self.system.nodes
             body = {"id": key, "then": [Set(key, key), Get(f"marker/{'absent' if number % 3 else 'unset'}/{number}")]}
             answers = await self.system.transact_at([nodes[(number + step) % len(nodes)] for step in (0, 1)], body)
             if revisions := sorted(answer["replies"][0]["revision"] for answer in answers):

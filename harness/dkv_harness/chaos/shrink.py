@@ -114,7 +114,8 @@ class Shrinker:
                 self.kept = [cut] if cut.failures else []
             if cut.failures and cut.rate == 1:
                 return
-        whole, shorter = Candidate("the whole plan", pair), self.kept
+        whole = Candidate("the whole plan", pair)
+        shorter = self.kept
         while whole.runs < (self.reruns if self.kept else WHOLE * self.reruns) and self._run(whole):
             if whole.failures:
                 self.kept = [whole, *(each for each in shorter if each.rate >= whole.rate)]
@@ -143,7 +144,8 @@ class Shrinker:
 
         Returns whether it was kept. Its runs stop as soon as it can no longer reach that rate.
         """
-        candidate, passes_max = Candidate(name, pair), self.reruns * (1 - self.kept[-1].rate)
+        candidate = Candidate(name, pair)
+        passes_max = self.reruns * (1 - self.kept[-1].rate)
         confirming_s = min(CONFIRMATIONS * self._needs_s(candidate), CONFIRMING_SHARE_MAX * self.time_s)
         while candidate.runs < self.reruns:
             if not self._run(candidate, confirming_s):

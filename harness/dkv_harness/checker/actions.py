@@ -70,7 +70,11 @@ class Action:
     def __init__(
         self, operation: Operation, kind: Kind, need: Any = None, gives: Any = None, known: bool = True
     ) -> None:
-        self.operation, self.kind, self.need, self.gives, self.known = operation, kind, need, gives, known
+        self.operation = operation
+        self.kind = kind
+        self.need = need
+        self.gives = gives
+        self.known = known
 
 
 Translate = Callable[[Operation], Action | None]

@@ -35,7 +35,8 @@ STEPS_MAX = 3_000_000
 """The most search steps for one key, which take 10 to 30 s. The budget is per key, so that a key that is hard to decide
 cannot hide a violation on another.
 """
-FIRST_ROUND, GROWTH = 2_000, 4
+FIRST_ROUND = 2_000
+GROWTH = 4
 
 
 class KeyJudge:
@@ -69,7 +70,8 @@ class KeyJudge:
 
     def settle(self, steps_max: int) -> KeyVerdict:
         """Search with growing budgets until the key is decided or ``steps_max`` steps are spent."""
-        allowance, spent = FIRST_ROUND, 0
+        allowance = FIRST_ROUND
+        spent = 0
         while self.validity is None and spent < steps_max:
             allowance = min(allowance, steps_max - spent)
             self.advance(allowance)
@@ -162,7 +164,8 @@ class Checker:
     ) -> None:
         self._model = starting_with(MODELS[model], initial) if isinstance(model, str) else model
         self._initial = initial
-        self._steps_max, self._cut_after = steps_max, cut_after
+        self._steps_max = steps_max
+        self._cut_after = cut_after
         self._pairing = Pairing()
         self._keys: dict[str | None, _KeyState] = {}
 
@@ -216,7 +219,8 @@ class Checker:
                 _cut(model.at(key.key), key, self._cut_after)
             judge = KeyJudge(model, key.key, key.recent if self._model else key.all, key.start if self._model else None)
             key.verdict = replace(judge.settle(steps_max or self._steps_max), operations=len(key.all))
-            key.touched, key.searched = judge.validity is None, judge.search is not None
+            key.touched = judge.validity is None
+            key.searched = judge.search is not None
         return Judgement(model.name, {name: key.verdict for name, key in self._keys.items() if key.verdict})
 
 

@@ -26,7 +26,8 @@ def model_of(rules: Any) -> Model:
     name = type(rules).__name__
     if not callable(getattr(rules, "step", None)):
         raise HistoryError(f"{name} has no method step(self, state, operation)")
-    initial, by_key = getattr(rules, "initial", None), getattr(rules, "by_key", True)
+    initial = getattr(rules, "initial", None)
+    by_key = getattr(rules, "by_key", True)
     initial = _hashable(name, initial() if callable(initial) else initial)
     whole = None if by_key else lambda _: True
     return Model(f"{type(rules).__module__}:{name}", initial, {}, machine=partial(_Custom, rules), is_whole=whole)

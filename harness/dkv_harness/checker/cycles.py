@@ -97,19 +97,27 @@ class Graph:
                     came[end] = (node, label)
                     (waiting.append if end < self._members else waiting.appendleft)(end)
         steps: list[Step] = []
-        end, labels = start, list[Any]()
+        end = start
+        labels = list[Any]()
         node = start
         while not steps or steps[0][0] != start:
             node, label = came[node]
             labels.insert(0, label)
             if node < self._members:
                 steps.insert(0, (node, end, labels))
-                end, labels = node, []
+                end = node
+                labels = []
         return steps
 
 
-NEXT, SAW, MISSED, ENDED = "next", "saw", "missed", "ended"
-ITSELF, THIN_AIR, DIVERGED, LOST = "itself", "thin air", "diverged", "lost"
+NEXT = "next"
+SAW = "saw"
+MISSED = "missed"
+ENDED = "ended"
+ITSELF = "itself"
+THIN_AIR = "thin air"
+DIVERGED = "diverged"
+LOST = "lost"
 
 
 class Link(NamedTuple):
@@ -217,7 +225,8 @@ class _Lists:
             if longer[: len(shorter)] != shorter:
                 raise _FlawFound(DIVERGED, (self._longest_reader[key], index), key)
             if value is longer:
-                self.longest[key], self._longest_reader[key] = value, index
+                self.longest[key] = value
+                self._longest_reader[key] = index
         for key, elements in self.longest.items():
             self._check(key, elements)
             for reader, length in self.reads[key].items():
@@ -247,7 +256,8 @@ class _Lists:
 
     def _check(self, key: Any, elements: Sequence[Any]) -> None:
         """Check that every element was appended and occurs once, and that each transaction's appends are in order."""
-        by, reader = self.by[key], self._longest_reader[key]
+        by = self.by[key]
+        reader = self._longest_reader[key]
         shown: dict[int, list[Any]] = {}
         for element in elements:
             if element not in by:
@@ -281,7 +291,8 @@ def _add_real_time_edges(graph: Graph, actions: Sequence[Action]) -> None:
 
 def _add_list_edges(graph: Graph, lists: _Lists, key: Any, by: Mapping[Any, int]) -> None:
     """Add the edges that the list of one key reveals."""
-    elements, reads = lists.longest.get(key, ()), lists.reads.get(key, {})
+    elements = lists.longest.get(key, ())
+    reads = lists.reads.get(key, {})
     makers = [by[element] for element in elements]
     for first, second, element in zip(makers, makers[1:], elements[1:], strict=False):
         if first != second:

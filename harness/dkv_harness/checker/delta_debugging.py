@@ -17,9 +17,11 @@ def minimize(items: Sequence[T], suffice: Callable[[Sequence[T]], bool]) -> list
 
     It tries to remove halves, then quarters, and finally single items.
     """
-    kept, size = list(items), len(items)
+    kept = list(items)
+    size = len(items)
     while size:
-        size, start = (min(size, len(kept)) + 1) // 2, 0
+        size = (min(size, len(kept)) + 1) // 2
+        start = 0
         while start < len(kept):
             fewer = kept[:start] + kept[start + size :]
             if suffice(fewer):

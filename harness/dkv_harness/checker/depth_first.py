@@ -68,7 +68,8 @@ class DepthFirst:
 
     def __init__(self, problem: Problem, remembered_max: int = REMEMBERED_MAX) -> None:
         assert problem.final, "the depth-first search needs the history up to its end"
-        self._problem, self._left = problem, remembered_max
+        self._problem = problem
+        self._left = remembered_max
         self.outcome = Outcome.RUNNING
         self.steps = 0
         known = [index for index in range(len(problem.actions)) if problem.known[index]]
@@ -169,7 +170,8 @@ class DepthFirst:
 
         It is advanced past each next return for as long as the returning action has already taken effect.
         """
-        kind, need = self._problem.kind, self._problem.need
+        kind = self._problem.kind
+        need = self._problem.need
         while True:
             stage = self._stage(done)
             if stage is None:
@@ -186,7 +188,8 @@ class DepthFirst:
 
     def _next(self, place: Place) -> Iterator[Place]:
         """Yield the nodes that one more change leads to, beginning with the change whose deadline is nearest."""
-        problem, stage = self._problem, self._stage(place.done)
+        problem = self._problem
+        stage = self._stage(place.done)
         assert stage is not None
         done, state, placed, used = place
         twins = set()
@@ -204,15 +207,18 @@ class DepthFirst:
 
     def _after(self, index: int, state: int) -> int | None:
         """Return the state after an action, or None if the action cannot take effect in ``state``."""
-        kind, need = self._problem.kind[index], self._problem.need[index]
+        kind = self._problem.kind[index]
+        need = self._problem.need[index]
         if (kind is SWAPS and state != need) or (kind is ENDS and state == need):
             return None
         return self._problem.step(state, index) if kind is STEPS else self._problem.gives[index]
 
     def _unknown(self, place: Place, stage: _Stage) -> Iterator[tuple[int, int]]:
         """Yield the actions of unknown outcome whose result an open action may need next (rule 7)."""
-        problem, state = self._problem, place.state
-        wanted, anything = [], problem.stepped
+        problem = self._problem
+        state = place.state
+        wanted = []
+        anything = problem.stepped
         for index, bit in (*stage.observers, *stage.changes):
             if not place.placed & bit and problem.need[index] >= 0:
                 if problem.kind[index] in (SEES, SWAPS):

@@ -63,7 +63,8 @@ def of_actions(model: Model, key: str | None, shown_: Sequence[Action], operatio
 
 def of_ranks(model: Model, key: str | None, found: Refutation, operations: Sequence[Operation]) -> str:
     """Describe a violation that ``ranks`` found in a list or a set."""
-    first, second = found.first, found.second
+    first = found.first
+    second = found.second
     who = answerer(first.operation)
     if found.flaw is Flaw.THIN_AIR:
         return _thin_air(key, found, operations)
@@ -157,7 +158,8 @@ def _concurrent_holder(culprit: Action, others: Sequence[Action]) -> Action | No
 
 def _two_from_one(key: str | None, first: Action, second: Action) -> str:
     if first.operation.f in LOCKING:
-        did, undo = LOCKING[first.operation.f], _opposite(first.operation)
+        did = LOCKING[first.operation.f]
+        undo = _opposite(first.operation)
         both = f"{answerer(first.operation)} and {answerer(second.operation)} both"
         return f"{both} {did} {locked(key)}, without a {undo} between them"
     return (
@@ -234,7 +236,8 @@ def _missing(culprit: Action, others: Sequence[Action]) -> str | None:
         done = other.kind is Kind.STEPS and other.known and other.operation.returned < began
         if done and other.gives not in culprit.need:
             gap = interval(other.operation, culprit.operation)
-            asked, observer = other.operation.f, culprit.operation.f
+            asked = other.operation.f
+            observer = culprit.operation.f
             return (
                 f"although the {asked} of {shown(other.gives)} had been acknowledged {gap}before the {observer} began"
             )
@@ -247,7 +250,8 @@ def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
     if not observers or culprit.kind is Kind.SEES_NOT:
         return None
     last = max(observers, key=lambda action: action.operation.returned)
-    gap, returned = interval(last.operation, culprit.operation), shown(last.need)
+    gap = interval(last.operation, culprit.operation)
+    returned = shown(last.need)
     return f"although {answerer(last.operation)} had returned {returned} {gap}before the {culprit.operation.f} began"
 
 
@@ -255,7 +259,8 @@ def _seen(culprit: Action, others: Sequence[Action]) -> str | None:
 
 
 def _answer(action: Action, key: str | None) -> str:
-    who, where = answerer(action.operation), named(key)
+    who = answerer(action.operation)
+    where = named(key)
     if action.operation.f in LOCKING:
         return f"{who} {LOCKING[action.operation.f]} {locked(key)}"
     if action.kind is Kind.SWAPS:
@@ -315,7 +320,8 @@ def explain_transactions(model: Model, key: str | None, operations: Sequence[Ope
     if are_lists(actions):
         found = cycles.contradiction(actions)
         assert found is not None, "the transactions to explain have no contradiction"
-        members, sentence = [actions[index] for index in found.members], _of_lists(found, actions)
+        members = [actions[index] for index in found.members]
+        sentence = _of_lists(found, actions)
     else:
         members = _minimal_transactions(model, actions)
         sentence = _of_registers(members)
@@ -329,7 +335,8 @@ def explain_transactions(model: Model, key: str | None, operations: Sequence[Ope
 
 def _of_lists(found: Contradiction, actions: Sequence[Action]) -> str:
     who = [answerer(actions[index].operation) for index in found.members]
-    where, value = f"key {shown(found.key)}", shown(found.value)
+    where = f"key {shown(found.key)}"
+    value = shown(found.value)
     if found.flaw == cycles.ITSELF:
         return f"{who[0]} read a list of {where} that does not fit what the same transaction had read and appended"
     if found.flaw == cycles.THIN_AIR:
@@ -346,7 +353,8 @@ def _of_lists(found: Contradiction, actions: Sequence[Action]) -> str:
 
 def _stale(link: Link, actions: Sequence[Action]) -> str:
     """Describe a stale read, which is the most common cycle."""
-    late, early = actions[link.before].operation, actions[link.after].operation
+    late = actions[link.before].operation
+    early = actions[link.after].operation
     whose = "it" if early.process == late.process else answerer(early)
     return (
         f"{answerer(late)} read key {shown(link.key)} without {shown(link.value)}, which {whose} had appended in a "
@@ -355,8 +363,12 @@ def _stale(link: Link, actions: Sequence[Action]) -> str:
 
 
 def _link(link: Link, actions: Sequence[Action]) -> str:
-    first, second = actions[link.before].operation, actions[link.after].operation
-    a, b, where, value = answerer(first), answerer(second), f"key {shown(link.key)}", shown(link.value)
+    first = actions[link.before].operation
+    second = actions[link.after].operation
+    a = answerer(first)
+    b = answerer(second)
+    where = f"key {shown(link.key)}"
+    value = shown(link.value)
     if link.why == cycles.ENDED:
         return f"{a} had been acknowledged {interval(first, second)}before {b} began"
     if link.why == cycles.MISSED:
@@ -376,11 +388,14 @@ def _minimal_transactions(model: Model, actions: Sequence[Action]) -> list[Actio
     """
     search = Serial(actions, model.initial, initials=model.initials)
     search.advance(SEARCH_STEPS_MAX)
-    moment, size = search.reached(), 4
+    moment = search.reached()
+    size = 4
     here = next((place for place, action in enumerate(actions) if action.operation.invoked > moment), len(actions))
     while True:
-        first, last = max(0, here - size), here + size
-        kept, gone = list(actions[first:last]), [*actions[:first], *actions[last:]]
+        first = max(0, here - size)
+        last = here + size
+        kept = list(actions[first:last])
+        gone = [*actions[:first], *actions[last:]]
         if not gone or _refuted(model, kept, gone):
             break
         size *= 2
@@ -481,7 +496,8 @@ def refuted(model: Model, operations: Sequence[Operation]) -> bool:
 def _proof(refutation: Refutation, actions: Sequence[Action]) -> list[Action]:
     """Return the actions of a refutation. If two reads diverged, include the additions of the differing elements."""
     parts = [refutation.first, refutation.second, refutation.witness]
-    first, second = refutation.first, refutation.second
+    first = refutation.first
+    second = refutation.second
     if refutation.flaw is ranks.Flaw.DIVERGED and second is not None:
         apart = divergence(first.need, second.need)
         parts += [action for action in actions if action.kind is Kind.STEPS and action.gives in apart]

@@ -53,7 +53,8 @@ class FencedLock(Machine):
             self._tokens[operation] = token
 
     def flaw(self) -> Finding | None:
-        grants, highest = dict[int, Operation](), dict[str, Operation]()
+        grants = dict[int, Operation]()
+        highest = dict[str, Operation]()
         coming = sorted(self._tokens, key=lambda each: -each.returned)
         for operation, token in self._tokens.items():
             while coming[-1].returned < operation.invoked:

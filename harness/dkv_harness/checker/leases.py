@@ -56,7 +56,8 @@ class Leases:
         if lease.until_s <= now_s:
             return
         self._count += 1
-        holders, newest = self._open.setdefault(lease.lock, {}), self._newest.get(lease.lock, lease)
+        holders = self._open.setdefault(lease.lock, {})
+        newest = self._newest.get(lease.lock, lease)
         for other in holders.values():
             if (other.holder != lease.holder or other.token < lease.token) and other.until_s > now_s:
                 self._note(lease, other, f"was promised it for {other.until_s - lease.answered_s:.3f} s more")
@@ -86,5 +87,6 @@ class Leases:
             f"{lease.node or 'a node'} promised lock {lease.lock!r} to token {lease.token} for the next "
             f"{lease.until_s - lease.answered_s:.3f} s, although {who}, with token {other.token}, {what}"
         )
-        time_s, span_s = self.clock(), lease.answered_s - min(lease.sent_s, other.sent_s)
+        time_s = self.clock()
+        span_s = lease.answered_s - min(lease.sent_s, other.sent_s)
         self._overlaps.append(Overlap(time_s - span_s, time_s, sentence))

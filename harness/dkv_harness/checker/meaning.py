@@ -124,7 +124,10 @@ def _surprises(events: Iterable[Event]) -> tuple[str | int | None, bool]:
     Return the first value that was read before any write of it was invoked, and whether a read returned nil after an
     acknowledged write.
     """
-    unwritten, lost, written, asked = None, False, False, set[str | int]()
+    unwritten = None
+    lost = False
+    written = False
+    asked = set[str | int]()
     for event in events:
         if event.f not in READS and event.type is EventType.INVOKE:
             new = event.value[-1:] if event.f == "cas" and isinstance(event.value, list | tuple) else [event.value]

@@ -61,7 +61,8 @@ class Reduction:
     """Shrinks the actions of one key. Its methods name actions by their indices."""
 
     def __init__(self, model: Model, actions: Sequence[Action]) -> None:
-        self._model, self._actions = model, actions
+        self._model = model
+        self._actions = actions
         self._stepped = any(action.kind is Kind.STEPS for action in actions)
         self._trials = self._steps = 0
         self._needs = self._dependencies()
@@ -99,7 +100,8 @@ class Reduction:
 
         A suffix is tried first because recent operations explain a violation best.
         """
-        count, size = len(self._actions), 4
+        count = len(self._actions)
+        size = 4
         while size < count:
             end = self.closed(set(range(count - size, count)))
             if self.refuted(end):
@@ -154,7 +156,8 @@ class Reduction:
             for index in changes
             if self._actions[index].known
         )
-        latest, newest = [], -1
+        latest = []
+        newest = -1
         for _, invoked in known:
             newest = max(newest, invoked)
             latest.append(newest)

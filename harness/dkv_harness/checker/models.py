@@ -67,7 +67,8 @@ def _cas(operation: Operation) -> Action | None:
     value = operation.value
     if not isinstance(value, (list, tuple)) or len(value) != 2:
         raise HistoryError(f"a cas needs [expected, new], not {value!r:.60}")
-    expected, new = value_of(value[0]), value_of(value[1])
+    expected = value_of(value[0])
+    new = value_of(value[1])
     if operation.type is EventType.FAIL:
         return Action(operation, Kind.SEES_NOT, need=expected)
     _unchanged(operation)

@@ -96,7 +96,9 @@ class Orders:
         awaited: Awaited | None = None,
         weight: int = 1,
     ) -> None:
-        self._initial, self._awaited, self._weight = initial, awaited, weight
+        self._initial = initial
+        self._awaited = awaited
+        self._weight = weight
         self._required = sorted((move for move in moves if move.times is Times.ONCE), key=lambda move: move.deadline)
         self._optional = [move for move in moves if move.times is not Times.ONCE]
         self._place = {move: place for place, move in enumerate(self._required)}
@@ -125,7 +127,8 @@ class Orders:
             else:
                 self._continue()
         if self.outcome is not Outcome.RUNNING:
-            self._seen, self._waiting = {}, []
+            self._seen = {}
+            self._waiting = []
         return self.outcome
 
     @property
@@ -188,20 +191,24 @@ class Orders:
         return False
 
     def _with(self, at: _Configuration, move: Move, state: Any) -> _Configuration:
-        first, placed = at.first, at.placed | 1 << self._place[move] - at.first
+        first = at.first
+        placed = at.placed | 1 << self._place[move] - at.first
         while placed & 1:
-            first, placed = first + 1, placed >> 1
+            first = first + 1
+            placed = placed >> 1
         return _Configuration(first, placed, state, max(at.latest, move.operation.invoked), at.used, at.twice)
 
     def _offer(self, cost: int, at: _Configuration) -> None:
-        used, rivals = at.used & self._counted, self._seen.setdefault(at[:3], [])
+        used = at.used & self._counted
+        rivals = self._seen.setdefault(at[:3], [])
         self.steps += len(rivals) // 32
         if any(not rival & ~used for rival in rivals):
             return
         rivals.append(used)
         self._held += 1
         if at.first > self._furthest:
-            self._furthest, self.last_states = at.first, []
+            self._furthest = at.first
+            self.last_states = []
         if at.first == self._furthest and len(self.last_states) < STATES_SHOWN_MAX and at.state not in self.last_states:
             self.last_states.append(at.state)
         heappush(self._waiting, (cost, next(self._ticket), False, at))
@@ -214,7 +221,8 @@ def _open_at_deadlines(moves: Sequence[Move]) -> list[list[int]]:
     ``moves`` is sorted by deadline.
     """
     coming = sorted(range(len(moves)), key=lambda place: -moves[place].operation.invoked)
-    found, open_ = [], list[int]()
+    found = []
+    open_ = list[int]()
     for place, move in enumerate(moves):
         begun = []
         while coming and moves[coming[-1]].operation.invoked < move.deadline:

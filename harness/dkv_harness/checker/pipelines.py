@@ -69,7 +69,8 @@ def _wrong_gets(sender: Sender) -> Iterator[tuple[float, str]]:
             elif step.end is EventType.INFO:
                 doubtful.add((step.key, sent))
         elif step.end is EventType.OK and (step.key, step.number) not in doubtful:
-            found, last = f"a get of {step.key} by {sender.name} found {step.number}", acknowledged.get(step.key, 0)
+            found = f"a get of {step.key} by {sender.name} found {step.number}"
+            last = acknowledged.get(step.key, 0)
             if step.number > sent:
                 yield step.time_s, f"{found}, which was set after it on its connection"
             elif step.number != last:

@@ -49,7 +49,8 @@ def idle_actions(actions: Sequence[Action], initial: Collection[Any], used: Coll
     invocations = [action.operation.invoked for action in witnesses]
     found = set()
     for mismatch in mismatches:
-        began, ended = mismatch.operation.invoked, mismatch.operation.returned
+        began = mismatch.operation.invoked
+        ended = mismatch.operation.returned
         ends = [maker.returned for maker in makers.get(mismatch.need, ()) if maker.invoked < ended]
         if mismatch.need in initial:
             ends.append(BEGINNING)
@@ -166,7 +167,8 @@ class Stays:
     def _chain(self, following: dict[int, int], states: list[int]) -> None:
         later = set(following.values())
         for root in (*(state for state in states if state not in later), *states):
-            chain, state = [], root
+            chain = []
+            state = root
             while state >= 0 and self.cluster[state] == NONE:
                 self.cluster[state] = root
                 chain.append(state)
@@ -186,7 +188,9 @@ class Stays:
             if certain and kind is not SEES_NOT
         )
         ends = [returned for returned, _, _ in ended]
-        first, second = (NONE, NONE), (NONE, NONE)  # The latest invocation, and the latest one in another cluster.
+        # The latest invocation, and the latest one in another cluster.
+        first = (NONE, NONE)
+        second = (NONE, NONE)
         latest = [(first, second)]
         for _, invoked, member in ended:
             if invoked > first[0]:
@@ -233,7 +237,9 @@ class Problem:
         steps = [action.gives for action in actions if action.kind is STEPS]
         if model is COUNTER and all(step >= 0 for step in steps):
             model = RISING
-        self.model, self.horizon, self.final = model, horizon, horizon == NEVER
+        self.model = model
+        self.horizon = horizon
+        self.final = horizon == NEVER
         self.stepped = bool(steps)
         self.grows = model.precedes is not None
         self.values: list[Any] = [None]
@@ -428,7 +434,8 @@ class Prospects:
 
     def _expect(self, index: int) -> None:
         problem = self._problem
-        kind, need = problem.kind[index], problem.need[index]
+        kind = problem.kind[index]
+        need = problem.need[index]
         self._future_waiting[need] += self._waits(index)
         self._future_observers += self._is_due_read(index)
         self.negatives += kind is SEES_NOT or kind is ENDS
@@ -453,7 +460,8 @@ class Prospects:
     def begin(self, index: int, bit: int) -> None:
         """Note that the action was invoked, and that ``bit`` stands for it."""
         problem = self._problem
-        kind, need = problem.kind[index], problem.need[index]
+        kind = problem.kind[index]
+        need = problem.need[index]
         if kind is SEES:
             self._sees[need] |= bit
             self.observers |= bit
@@ -477,7 +485,8 @@ class Prospects:
     def end(self, index: int, bit: int) -> bool:
         """Note that the action has returned. Return whether the state that it needed is dead from now on."""
         problem = self._problem
-        kind, need = problem.kind[index], problem.need[index]
+        kind = problem.kind[index]
+        need = problem.need[index]
         if kind is SEES:
             self._sees[need] &= ~bit
         elif kind is SEES_NOT:

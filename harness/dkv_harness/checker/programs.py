@@ -85,7 +85,8 @@ def _branches(request: Request, keys: Sequence[str]) -> Iterator[Program]:
 
 
 def _steps(command: Command, keys: Sequence[str]) -> Iterator[Observation | Put]:
-    key, value = value_of(command.key), command.value
+    key = value_of(command.key)
+    value = command.value
     if command.f == "w":
         yield Put(key, value_of(value))
     elif command.f == "d":
@@ -118,7 +119,9 @@ def _under(prefix: str, keys: Sequence[str]) -> list[str]:
 
 
 def _page(asked: Mapping[str, Any], items: Sequence[tuple[str, Any]], keys: Sequence[str]) -> Iterator[Observation]:
-    prefix, after, limit = asked.get("prefix") or "", asked.get("after"), asked.get("limit")
+    prefix = asked.get("prefix") or ""
+    after = asked.get("after")
+    limit = asked.get("limit")
     found = dict(items)
     if any(earlier[0] >= later[0] for earlier, later in pairwise(items)):
         yield Observation((), 1, 1, "returned a page whose keys are repeated or out of order")

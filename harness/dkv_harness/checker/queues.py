@@ -74,7 +74,10 @@ class Queue(Machine):
         return None
 
     def search(self) -> Orders:
-        moves, open_, length, longest = [], list[Move](), 0, 0
+        moves = []
+        open_ = list[Move]()
+        length = 0
+        longest = 0
         ahead: dict[Move, list[Move]] = defaultdict(list)
         for operation in self.operations:
             value = value_of(operation.value)
@@ -84,7 +87,8 @@ class Queue(Machine):
             elif operation.known or value in self._takes:
                 move = Move.of(operation, partial(_enqueue, value if value in self._takes else None))
                 if take := self._take_of.get(operation):
-                    move.times, move.deadline = Times.ONCE, min(move.deadline, take.returned)
+                    move.times = Times.ONCE
+                    move.deadline = min(move.deadline, take.returned)
                 open_ = [other for other in open_ if other.deadline > operation.invoked]
                 for first, second in (pair for other in open_ for pair in ((move, other), (other, move))):
                     take = self._take_of.get(first.operation)

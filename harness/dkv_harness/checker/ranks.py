@@ -83,7 +83,8 @@ def spelled(model: Model, actions: Sequence[Action]) -> tuple[Model, Sequence[Ac
 
 
 def _spell(text: str, pieces: Sequence[str]) -> tuple[str, ...] | None:
-    parts, place = [], 0
+    parts = []
+    place = 0
     while place < len(text):
         # No piece is a prefix of another. So if the remaining text begins with a piece, that piece is the last one that
         # sorts before it.
@@ -100,7 +101,9 @@ def refute(model: Model, actions: Sequence[Action]) -> Refutation | None:
     adders = {action.gives: action for action in actions if action.kind is Kind.STEPS}
     reads = sorted((action for action in actions if action.kind is Kind.SEES), key=lambda action: len(action.need))
     ranks: dict[Action, Rank] = {}
-    stage, shown, so_far = -1, 0, model.initial
+    stage = -1
+    shown = 0
+    so_far = model.initial
     witness: dict[object, Action] = {}  # Maps each element to a read of the first stage that has it.
     before: Action | None = None
     for read in reads:

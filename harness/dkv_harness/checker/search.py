@@ -92,12 +92,15 @@ class Hiding:
         self.rows: list[Hideable] = []
         self.over: list[tuple[int, int, bool]] = []
         moment = problem.deadline[-problem.events[position] - 1]
-        ending, overwrite = problem.next_ending[position], problem.next_overwrite[position]
+        ending = problem.next_ending[position]
+        overwrite = problem.next_overwrite[position]
         free = not negatives and not problem.stepped
         for deadline, index in open_:
             if deadline == NEVER:
                 break
-            kind, bit, due = problem.kind[index], bits[index], problem.due[index]
+            kind = problem.kind[index]
+            bit = bits[index]
+            due = problem.due[index]
             if kind is ENDS or kind is SETS:
                 self.over.append((due, bit, kind is SETS))
             if kind is STEPS:
@@ -170,9 +173,14 @@ class Moves:
         goal: int,
         hiding: Hiding,
     ) -> None:
-        self._problem, self._prospects, self._open, self._observers = problem, prospects, open_, observers
-        self._bits, self._now = bits, now
-        self._goal, self._moment = bits[goal], problem.deadline[goal]
+        self._problem = problem
+        self._prospects = prospects
+        self._open = open_
+        self._observers = observers
+        self._bits = bits
+        self._now = now
+        self._goal = bits[goal]
+        self._moment = problem.deadline[goal]
         self._rows: dict[int, list[Row]] = {}
         self._losses: dict[int, tuple[int, int]] = {}
         self._hiding = hiding
@@ -209,11 +217,16 @@ class Moves:
 
     def _rows_at(self, state: int) -> list[Row]:
         """Return the actions that may be placed in this state, whatever the configuration's mask is."""
-        problem, bits, now = self._problem, self._bits, self._now
-        alike, rows = problem.alike, []
+        problem = self._problem
+        bits = self._bits
+        now = self._now
+        alike = problem.alike
+        rows = []
         twins: dict[int, int] = {}
         for _, index in self._open:
-            kind, known, bit = problem.kind[index], problem.known[index], bits[index]
+            kind = problem.kind[index]
+            known = problem.known[index]
+            bit = bits[index]
             earlier = twins.get(alike[index], 0)
             twins[alike[index]] = earlier | bit
             if (kind is SWAPS and state != problem.need[index]) or (kind is ENDS and state == problem.need[index]):
@@ -237,7 +250,10 @@ class Moves:
             return 0
         if stays.not_before[state] > self._moment:
             return IMPOSSIBLE
-        until, cluster, problem, first = stays.until[state], stays.cluster[state], self._problem, 0
+        until = stays.until[state]
+        cluster = stays.cluster[state]
+        problem = self._problem
+        first = 0
         for deadline, index in self._open:
             if deadline >= until:
                 break
@@ -298,7 +314,8 @@ class Moves:
 
     def _leads_back(self, after: int, state: int) -> bool:
         """Whether steps may lead from ``after`` back to the overwritten ``state``, so that rule 3 does not apply."""
-        precedes, values = self._problem.model.precedes, self._problem.values
+        precedes = self._problem.model.precedes
+        values = self._problem.values
         return bool(self._problem.stepped and after != DEAD and precedes and precedes(values[after], values[state]))
 
 
@@ -319,7 +336,8 @@ class Search:
     """
 
     def __init__(self, problem: Problem, width_max: int = WIDTH_MAX) -> None:
-        self.problem, self.width_max = problem, width_max
+        self.problem = problem
+        self.width_max = width_max
         self.outcome = Outcome.RUNNING
         self.position = self.width = self.steps = 0
         self.failed: int | None = None
@@ -343,7 +361,8 @@ class Search:
 
     def advance(self, steps: int) -> Outcome:
         """Continue for about ``steps`` steps. A step is the visit of one configuration."""
-        events, limit = self.problem.events, self.steps + steps
+        events = self.problem.events
+        limit = self.steps + steps
         while self.outcome is Outcome.RUNNING:
             if self.position == len(events):
                 self.outcome = Outcome.LINEARIZABLE
@@ -403,7 +422,9 @@ class Search:
 
     def _place_observer(self, index: int) -> None:
         """Place an observer that was just invoked in every configuration whose state satisfies it (rule 1)."""
-        kind, need, bit = self.problem.kind[index], self.problem.need[index], self._bit[index]
+        kind = self.problem.kind[index]
+        need = self.problem.need[index]
+        bit = self._bit[index]
         configurations = self._configurations
         self.steps += len(configurations)
         if kind is SEES:
@@ -427,7 +448,9 @@ class Search:
             return
         self.steps += len(self._configurations)
         if not done:
-            self.failed, self.last, self.outcome = index, list(self._configurations), Outcome.NOT
+            self.failed = index
+            self.last = list(self._configurations)
+            self.outcome = Outcome.NOT
             return
         if len(done) > 1:
             done = self._undominated(self._without_needless_hiding(done, bit), bit)
@@ -440,7 +463,8 @@ class Search:
 
         If no other action needs the state that it needed, merge that state into DEAD.
         """
-        problem, bit = self.problem, self._bit[index]
+        problem = self.problem
+        bit = self._bit[index]
         self._free.append(bit)
         if problem.kind[index] in OBSERVERS:
             self._observers.remove(index)
@@ -481,7 +505,8 @@ class Search:
 
     def _undominated(self, configurations: set[Configuration], returned: int) -> set[Configuration]:
         """Drop each configuration that is no better than another (rule 8). None may have the bit ``returned``."""
-        unknown, observers = self._prospects.unknown, self._prospects.observers & ~returned
+        unknown = self._prospects.unknown
+        observers = self._prospects.observers & ~returned
         told_apart = ~(unknown | observers)
         groups: dict[Configuration, list[int]] = {}
         for state, mask in configurations:
@@ -507,7 +532,8 @@ class Search:
         This is the fast path for when it is the only open change.
         """
         problem = self.problem
-        kind, need = problem.kind[index], problem.need[index]
+        kind = problem.kind[index]
+        need = problem.need[index]
         for state, mask in starts:
             if (kind is SWAPS and state != need) or (kind is ENDS and state == need):
                 continue
@@ -521,7 +547,8 @@ class Search:
         continued first, so that rule 8 can drop the others.
         """
         goal = self._bit[index]
-        unknown, observers = self._prospects.unknown, self._prospects.observers
+        unknown = self._prospects.unknown
+        observers = self._prospects.observers
         satisfied = self._prospects.satisfied
         moves = Moves(
             self.problem, self._prospects, self._open, self._observers, self._bit, self._now, index, self._hiding()

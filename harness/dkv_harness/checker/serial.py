@@ -30,7 +30,8 @@ Element = tuple[Any, Any]
 State = tuple[Any, ...]
 """The values of the keys that matter at present. ``Serial._slot`` gives each key's index."""
 Configuration = tuple[State, int]
-UNREAD_VALUE, ANYTHING = object(), object()
+UNREAD_VALUE = object()
+ANYTHING = object()
 """Placeholders in a state. UNREAD_VALUE is any value that is never read; ANYTHING is an unknown initial value."""
 
 
@@ -184,7 +185,8 @@ class Serial:
 
     def _connected(self, index: int) -> list[int]:
         """Return the open transactions that share keys with transaction ``index``, directly or through others."""
-        near, keys = [index], set(self._touches[index])
+        near = [index]
+        keys = set(self._touches[index])
         grown = True
         while grown:
             more = [other for other in self._bit if other not in near and self._touches[other] & keys]

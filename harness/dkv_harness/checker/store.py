@@ -30,7 +30,8 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.requests import SINGLE, WIDE
 
-TRIAL_STEPS_MAX, EXPLANATION_STEPS_MAX = 100_000, 1_500_000
+TRIAL_STEPS_MAX = 100_000
+EXPLANATION_STEPS_MAX = 1_500_000
 """The most search steps for one trial of excusing operations (TRIAL_STEPS_MAX), and for all trials of an explanation
 (EXPLANATION_STEPS_MAX). An explanation thus takes seconds at most.
 
@@ -216,7 +217,8 @@ class _Layout:
 
 
 def _search(model: Start, kept: Programs, excused: Programs) -> Orders:
-    layout, moves = _Layout(kept), []
+    layout = _Layout(kept)
+    moves = []
     makers: dict[Put, list[Move]] = defaultdict(list)
     readers: dict[Put, list[Move]] = defaultdict(list)
     writes: dict[Move, list[Any]] = {}

@@ -14,7 +14,8 @@ from dkv_harness.checker.actions import Action, Kind, Model, value_of
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import HistoryError, Operation
 
-READS, WRITES = ("r", "read"), ("w", "write")
+READS = ("r", "read")
+WRITES = ("w", "write")
 
 
 class Micro(NamedTuple):

@@ -42,7 +42,8 @@ class Watched(Machine):
         self._disagreement: Finding | None = None
         places: dict[int, int] = {}
         for watch in (each for each in possible if each.f == "watch" and each.known):
-            start, values = _options(watch).get("from", places.get(watch.process, 0)), watch.result or ()
+            start = _options(watch).get("from", places.get(watch.process, 0))
+            values = watch.result or ()
             places[watch.process] = self._reached[watch] = start + len(values)
             for place, value in enumerate(map(value_of, values), start):
                 other, rival = self._heard.setdefault(place, (value, watch))
@@ -95,7 +96,8 @@ class Watched(Machine):
                 elif step.value is not None or value is not None:  # Deleting an absent key is not a change.
                     if changes in self._heard and self._heard[changes][0] != step.value:
                         break
-                    value, changes = step.value, changes + 1
+                    value = step.value
+                    changes = changes + 1
             else:
                 yield value, changes
 
@@ -106,7 +108,8 @@ class Watched(Machine):
 
 
 def _options(watch: Operation) -> Mapping[str, Any]:
-    options, types = {} if watch.value is None else watch.value, {"from": int, "complete": bool}
+    options = {} if watch.value is None else watch.value
+    types = {"from": int, "complete": bool}
     if not isinstance(options, Mapping) or not all(
         type(options[name]) is types.get(name) and options[name] >= 0 for name in options
     ):

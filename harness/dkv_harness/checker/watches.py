@@ -92,7 +92,9 @@ def progress(operations: Iterable[Operation], reached: Collection[str], *, is_sh
     not blamed on a watcher. In a sharded cluster one Raft group may be down while the others go on. There a second also
     does not count if it overlaps a write that did not succeed, unless that was a cas with a mismatch.
     """
-    written, served, stalled = set[int](), set[int](), set[int]()
+    written = set[int]()
+    served = set[int]()
+    stalled = set[int]()
     for operation in operations:
         if operation.known and operation.return_s is not None:
             if operation.f in WRITES:
@@ -148,7 +150,8 @@ def _unordered(heard: Sequence[Heard]) -> str:
 def _unexplained(heard: Sequence[Heard], done: Sequence[Operation]) -> str:
     """Describe the first event whose value was never written or was refused, or that came twice or out of order."""
     writes = {_written(operation): operation for operation in done if operation.f in WRITES}
-    begun_last, delivered = -1, set[str]()
+    begun_last = -1
+    delivered = set[str]()
     for event in heard:
         if event.value is None:
             continue

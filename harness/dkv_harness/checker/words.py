@@ -10,7 +10,8 @@ from dkv_harness.history.operations import Operation
 from dkv_harness.history.requests import phrase
 from dkv_harness.terminal import bare
 
-CHARS_MAX, ENTRIES_MAX = 60, 16
+CHARS_MAX = 60
+ENTRIES_MAX = 16
 
 
 def shown(value: Any) -> str:
@@ -35,7 +36,8 @@ def shown(value: Any) -> str:
 
 def described(operation: Operation) -> str:
     """Format an operation, as in ``write v21``, ``read → v17``, ``cas v1 → v2`` or ``delete → found``."""
-    f, value = operation.f, operation.value
+    f = operation.f
+    value = operation.value
     if wide := phrase(operation, shown):
         return wide
     if f in ("read", "get", "dequeue"):

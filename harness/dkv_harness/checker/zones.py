@@ -110,7 +110,9 @@ def _fill(
         if swap is None:
             return swaps
         cluster.add(swap, rank + 1)
-        swaps, value, rank = swaps + 1, swap.gives, rank + 2
+        swaps = swaps + 1
+        value = swap.gives
+        rank = rank + 2
 
 
 def _in_order(cluster: _Cluster) -> bool:
@@ -119,7 +121,8 @@ def _in_order(cluster: _Cluster) -> bool:
         return True
     begun = sorted(cluster.ranked, key=lambda pair: pair[0].operation.invoked)
     ended = sorted(cluster.ranked, key=lambda pair: pair[0].operation.returned)
-    highest, done = -1, 0
+    highest = -1
+    done = 0
     for action, rank in begun:
         while ended[done][0].operation.returned < action.operation.invoked:
             highest = max(highest, ended[done][1])

@@ -44,7 +44,8 @@ WORKLOADS = (
     *("register", "write", "txn", "store", "bank", "list-append"),
     *("watch", "pipeline", "client", "lock", "append", "set", "counter", "incr", "count"),
 )
-LONGEST_S, RATE_MAX = 86_400.0, 100_000.0
+LONGEST_S = 86_400.0
+RATE_MAX = 100_000.0
 EVERY_S_MIN = 0.1
 """The shortest ``--every``. Injecting a fault and checking its effect takes about this long."""
 LASTING_S_MIN = 0.2

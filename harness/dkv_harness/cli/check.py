@@ -171,7 +171,8 @@ def _judge(
 
     # Collect garbage rarely: a history is millions of long-lived objects without reference cycles.
     gc.set_threshold(1_000_000, 100, 100)
-    verdicts, results = [], Results()
+    verdicts = []
+    results = Results()
     for number, file in enumerate(files):
         try:
             verdict = checking.check_file(file, meaning, steps)

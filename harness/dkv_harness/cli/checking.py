@@ -62,9 +62,11 @@ def of_operations(operations: Sequence[Operation]) -> list[str]:
     rows: list[tuple[str, ...]] = [("process", "operation", "outcome", "began", "ended", "node")]
     timeless = not any(operation.invoke_s or operation.return_s for operation in operations)
     for operation in operations:
-        began, ended = f"{operation.invoke_s:.4f} s", f"{operation.return_s or 0:.4f} s"
+        began = f"{operation.invoke_s:.4f} s"
+        ended = f"{operation.return_s or 0:.4f} s"
         if timeless:  # The event numbers show the order instead.
-            began, ended = f"#{operation.invoked + 1}", f"#{operation.returned + 1}"
+            began = f"#{operation.invoked + 1}"
+            ended = f"#{operation.returned + 1}"
         never = operation.return_s is None or (timeless and operation.returned == NEVER)
         ended = "–" if never else ended
         outcome = _outcome(operation)
@@ -158,9 +160,11 @@ def check_file(path: Path, meaning: Meaning = AS_TOLD, steps_max: int = STEPS_MA
 
 def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int) -> FileVerdict:
     """Judge a history that was read. Raises HistoryError."""
-    events, loose = history.events, history.loose
+    events = history.events
+    loose = history.loose
     if history.header is None:
-        events, loose = as_numbers(events), as_numbers(loose)
+        events = as_numbers(events)
+        loose = as_numbers(loose)
     checker, judgement = judge(events, meaning, steps_max)
     doubt = note = ""
     # ``loose`` has the events reordered so that operations with equal timestamps overlap. A violation counts only if it
@@ -168,7 +172,9 @@ def _judged(path: str, history: files.History, meaning: Meaning, steps_max: int)
     if judgement.validity is Validity.INVALID and loose:
         other, found = judge(loose, meaning, steps_max)
         if found.validity is Validity.INVALID:
-            events, checker, judgement = loose, other, found
+            events = loose
+            checker = other
+            judgement = found
             for operation in checker.operations:
                 operation.process = history.processes[operation.process]
         else:
@@ -264,7 +270,8 @@ def picture(verdict: FileVerdict) -> str | None:
 def _checks(verdict: FileVerdict, explained: Sequence[Explanation]) -> tuple[Check, ...]:
     assert verdict.judgement is not None, "checks were requested for a file that was not judged"
     if verdict.assessment is not None:
-        name, standing = str(verdict.assessment.asked), verdict.assessment.standing
+        name = str(verdict.assessment.asked)
+        standing = verdict.assessment.standing
         sentence = f"{name} holds" if standing.validity is Validity.VALID else standing.doubt
         operations = tuple(operation.as_dict() for each in explained for operation in each.operations)
         sentence, time_s = (explained[0].sentence, explained[0].time_s) if explained else (sentence, None)

@@ -161,7 +161,8 @@ def _stay(view: View, cluster: Cluster, supervisor: subprocess.Popen[bytes], sur
 def _present(
     view: View, run_dir: RunDir, plan: PreparedCluster, serving: Serving, detach: bool, not_done: Sequence[str]
 ) -> None:
-    survey, names = serving.survey, plan.roster.names
+    survey = serving.survey
+    names = plan.roster.names
     began = "went on from its data in" if plan.resumed else "new in"
     sentences = [f"{counted(len(names), 'node')}, {began} {run_dir.path}"]
     sentences.append(f"first write after {serving.first_write_s:.2f} s")
@@ -196,7 +197,8 @@ def _present(
 
 def _next_steps(run_dir: RunDir, plan: PreparedCluster, survey: Survey, detach: bool) -> Iterator[tuple[str, str]]:
     """Yield commands to try, each with a word for its task. All work as printed, without the exports."""
-    roster, leader = plan.roster, survey.leader or survey.members[0]
+    roster = plan.roster
+    leader = survey.leader or survey.members[0]
     is_here = run_dir.path == rundir.find(None).path
     here = "" if is_here else f" --dir {shlex.quote(str(run_dir.path))}"
     is_found = is_here and ports.DEFAULT_ADDRESS in (node.rest for node in roster.nodes)

@@ -44,7 +44,10 @@ class AdaptedClient:
 
     def __init__(self, adapter: Adapter, nodes: Sequence[Node], targets: Sequence[Node], timeout_s: float) -> None:
         self.node: str | None = None
-        self._adapter, self._nodes, self._targets, self._timeout_s = adapter, nodes, targets, timeout_s
+        self._adapter = adapter
+        self._nodes = nodes
+        self._targets = targets
+        self._timeout_s = timeout_s
         self._connections: dict[int, Connection] = {}
         self._rotation = self._operations = 0
 
@@ -100,7 +103,8 @@ class AdaptedClient:
 
     async def _do(self, act: Callable[[Connection], Awaitable[T]], *, mutates: bool = True) -> T:
         now = asyncio.get_running_loop().time
-        deadline_s, failures = now() + self._timeout_s, 0
+        deadline_s = now() + self._timeout_s
+        failures = 0
         self._operations += 1
         self._rotation += self._operations % STAY_OPERATIONS == 0
         while True:
@@ -115,7 +119,8 @@ class AdaptedClient:
             except Conflict as conflict:
                 raise Conflict(plain(conflict.code), self.node) from None
             except (NotApplied, Unknown) as error:
-                self._rotation, failures = self._rotation + 1, failures + 1
+                self._rotation = self._rotation + 1
+                failures = failures + 1
                 if mutates and isinstance(error, Unknown):
                     raise Unknown(plain(error.code), self.node) from error
                 if failures % len(self._targets) == 0:

@@ -31,7 +31,8 @@ class LockedRegisters:
     def __init__(self, registers: FencedRegisters, client: Client) -> None:
         assert isinstance(client, AdaptedClient), "this lock client is only for systems with an adapter"
         self.node: str | None = None
-        self._registers, self._client = registers, client
+        self._registers = registers
+        self._client = client
 
     async def read(self, key: str) -> Version:
         self.node = None

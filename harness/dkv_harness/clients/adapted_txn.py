@@ -14,7 +14,8 @@ class TxnRegisters:
     def __init__(self, client: Client) -> None:
         assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"
         self.node: str | None = None
-        self._client, self._transactor = client, client
+        self._client = client
+        self._transactor = client
 
     async def read(self, key: str) -> Version:
         async def body(transaction: Transaction) -> Version:

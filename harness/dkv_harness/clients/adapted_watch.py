@@ -26,7 +26,9 @@ class AdaptedWatches:
     """A ``workloads.watchers.Watch`` that opens watches through an adapter."""
 
     def __init__(self, adapter: Adapter, nodes: Sequence[Node]) -> None:
-        self._adapter, self._nodes, self._watchers = adapter, nodes, itertools.count()
+        self._adapter = adapter
+        self._nodes = nodes
+        self._watchers = itertools.count()
 
     @asynccontextmanager
     async def __call__(self, prefix: str) -> AsyncIterator[AsyncIterator[Change]]:

@@ -55,7 +55,8 @@ class LockClient(DkvClient):
 
     def __init__(self, registers: FencedRegisters, addresses: Any, timeout_s: float, *rest: Any) -> None:
         super().__init__(addresses, timeout_s, *rest)
-        self._registers, self._timeout_s = registers, timeout_s
+        self._registers = registers
+        self._timeout_s = timeout_s
 
     async def read(self, key: str) -> Version:
         return self._registers.get(key)
@@ -99,7 +100,9 @@ class LockClient(DkvClient):
     @asynccontextmanager
     async def _holding(self, name: str) -> AsyncIterator[Callable[[], None]]:
         """Hold a lock, and record its promise. Yields a function that raises if the lock is no longer held."""
-        holder, sent_s, leases = locks.random_id(), locks.now(), self._registers.leases
+        holder = locks.random_id()
+        sent_s = locks.now()
+        leases = self._registers.leases
         async with (
             asyncio.timeout(self._timeout_s),
             self._client.lock(name, ttl=TTL_S, timeout=self._timeout_s) as lock,

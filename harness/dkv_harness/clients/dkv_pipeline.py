@@ -20,7 +20,8 @@ from dkv_harness.checker.pipelines import Step
 from dkv_harness.cluster.exchange import Credentials
 from dkv_harness.history.events import EventType
 
-REQUEST_S, PIPELINE_S = 1.0, 3.0
+REQUEST_S = 1.0
+PIPELINE_S = 3.0
 """The timeout that the node is given for one request (REQUEST_S), and ours for a whole pipeline (PIPELINE_S)."""
 READ_BYTES = 64 * 1024
 
@@ -31,7 +32,9 @@ class DkvPipeliner:
     def __init__(
         self, client: AsyncClient, addresses: Callable[[], Mapping[str, str]], credentials: Credentials
     ) -> None:
-        self._client, self._addresses, self._credentials = client, addresses, credentials
+        self._client = client
+        self._addresses = addresses
+        self._credentials = credentials
         self._leader = ""
 
     async def pipeline(self, steps: Sequence[Step], rng: random.Random) -> None:

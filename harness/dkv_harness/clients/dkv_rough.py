@@ -41,7 +41,8 @@ class RoughClient(DkvClient):
         self, addresses: Sequence[str], timeout_s: float, name_of: Callable[[str], str], credentials: Credentials
     ) -> None:
         super().__init__(addresses, timeout_s, name_of, credentials)
-        self.rng, self._timeout_s = random.Random(), timeout_s
+        self.rng = random.Random()
+        self._timeout_s = timeout_s
         self._caller = RoughCaller(self.rng, addresses, name_of, credentials)
 
     @property
@@ -131,7 +132,8 @@ class RoughLockClient(LockClient, RoughClient):
 
     async def keep_asking(self, name: str, duration_s: float) -> None:
         """Take a lock for ``duration_s``, and meanwhile ask for it again and again, at any node."""
-        holder, end_s = locks.random_id(), locks.now() + duration_s
+        holder = locks.random_id()
+        end_s = locks.now() + duration_s
         await self._ask_as_waiter(name, holder, duration_s, GRANT_TIMEOUT_S)
         while locks.now() < end_s:
             await asyncio.sleep(self.rng.uniform(0, PATIENCE_S))

@@ -60,7 +60,8 @@ class TxnClient(DkvClient):
 
         A get whose answer was lost has no result, since it does not even say whether the key had a value.
         """
-        self.node, results = None, list[list[Any]]()
+        results = list[list[Any]]()
+        self.node = None
         answers = await self._do(self._batch([*map(_command, commands)]))
         for (f, key, *value), answer in zip(commands, answers, strict=True):
             if isinstance(answer, DkvError) and f != "r":
@@ -144,7 +145,8 @@ class TxnClient(DkvClient):
             done = await txn.commit()
         except TxnFailed:
             return {"succeeded": False, "results": []}, {}
-        results, changed = list[Any](), {}
+        results = list[Any]()
+        changed = {}
         for (f, key, *value), answer in zip(asked.get("then" if done else "else", ()), done.answers, strict=False):
             if f == "r":
                 results.append(LOST if answer.is_lost else answer.val)

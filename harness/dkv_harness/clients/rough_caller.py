@@ -22,11 +22,13 @@ from dkv_harness.system import NotApplied, Unknown
 
 ROUGH_SHARE = 0.3
 """The share of connections that break off."""
-HASTY_SHARE, HASTY_S = 0.3, (0.01, 0.018)
+HASTY_SHARE = 0.3
+HASTY_S = (0.01, 0.018)
 """The share of attempts to write that give a follower a timeout from HASTY_S, which a commit often exceeds."""
 LEADER_SHARE = 0.7
 """The share of the other attempts that go straight to the leader."""
-IMPATIENT_SHARE, IMPATIENT_S = 0.5, (0.01, 0.08)
+IMPATIENT_SHARE = 0.5
+IMPATIENT_S = (0.01, 0.08)
 """The share of waits for a lock that end after a time from IMPATIENT_S, which is about as long as a lock is held."""
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
@@ -59,9 +61,13 @@ class RoughCaller:
     def __init__(
         self, rng: random.Random, addresses: Sequence[str], name_of: Callable[[str], str], credentials: Credentials
     ) -> None:
-        self._rng, self._addresses, self._name_of = rng, [*addresses], name_of
-        self._headers, self._tls = credentials.headers, credentials.context()
-        self._leader, self._mark = "", 0
+        self._rng = rng
+        self._addresses = [*addresses]
+        self._name_of = name_of
+        self._headers = credentials.headers
+        self._tls = credentials.context()
+        self._leader = ""
+        self._mark = 0
         self.repeated_writes = 0
         """How many writes were answered after an attempt that may have taken effect."""
         self._connections: set[asyncio.Task[None]] = set()
@@ -73,8 +79,11 @@ class RoughCaller:
         Beside it, one connection with only fillers breaks off at some node. That costs the history no unknown outcome.
         If the request ``waits`` for a lock, some attempts hang up in the middle of the wait.
         """
-        rng, headers, give_up = self._rng, dict(request.headers), locks.now() + timeout_s
-        is_repeatable, is_in_doubt = request.method == "GET", False
+        rng = self._rng
+        headers = dict(request.headers)
+        give_up = locks.now() + timeout_s
+        is_repeatable = request.method == "GET"
+        is_in_doubt = False
         trusts = not is_repeatable and rng.random() < TRUSTING_SHARE
         if not (is_repeatable or trusts) and (needs_id or rng.random() >= WITHOUT_ID_SHARE):
             is_repeatable = True
@@ -84,7 +93,8 @@ class RoughCaller:
         self._begin(rng.choice(self._addresses), draw_script(rng, rng.choice(FILLERS), self._headers, 1.0), timeout_s)
         for _ in range(ATTEMPTS_MAX):
             address, routed = self._routed(request, headers, trusts=trusts)
-            node, sent_s = self._name_of(address), locks.now()
+            node = self._name_of(address)
+            sent_s = locks.now()
             is_impatient = waits and not trusts and rng.random() < IMPATIENT_SHARE
             wait_s = rng.uniform(*IMPATIENT_S) if is_impatient else give_up - sent_s
             body = await self._attempt(address, routed, wait_s, 0.0 if trusts else ROUGH_SHARE)
@@ -103,7 +113,8 @@ class RoughCaller:
 
     async def ask_once(self, request: Request, patience_s: float) -> Result | None:
         """Have any node see a write through, and hang up after ``patience_s``. Returns a success, or else None."""
-        address, sent_s = self._rng.choice(self._addresses), locks.now()
+        address = self._rng.choice(self._addresses)
+        sent_s = locks.now()
         headers = {"Idempotency-Key": locks.random_id()}
         forwarded = Request(request.method, f"{request.path}&forward=1", request.body, headers)
         body = await self._attempt(address, forwarded, patience_s, 0.0)
@@ -114,14 +125,17 @@ class RoughCaller:
 
         ``hear`` gets each success, and any error but one redirect ends it. Raises ``OSError``, and has no timeout.
         """
-        address, end_s = self._rng.choice(self._addresses), locks.now() + duration_s
+        address = self._rng.choice(self._addresses)
+        end_s = locks.now() + duration_s
         request = Request(request.method, f"{request.path}&forward=0", request.body, self._headers)
         for _ in range(2):
             target = Target(address)
             reader, writer = await asyncio.open_connection(target.host, target.port, ssl=self._tls)
             try:
                 while True:
-                    sent_s, parser, reply = locks.now(), ReplyReader(), None
+                    sent_s = locks.now()
+                    parser = ReplyReader()
+                    reply = None
                     transports.write(writer, encoded(target, request))
                     while reply is None:
                         reply = parser.feed(await reader.read(READ_BYTES))
@@ -149,11 +163,14 @@ class RoughCaller:
 
     def _routed(self, request: Request, headers: dict[str, str], *, trusts: bool) -> tuple[str, Request]:
         """Draw the node of one attempt, and whether it is to forward the request and to give up early."""
-        rng, path = self._rng, f"{request.path}{'&' if '?' in request.path else '?'}forward="
-        address, forward = rng.choice(self._addresses), rng.choice("011")
+        rng = self._rng
+        path = f"{request.path}{'&' if '?' in request.path else '?'}forward="
+        address = rng.choice(self._addresses)
+        forward = rng.choice("011")
         if trusts or (request.method != "GET" and rng.random() < HASTY_SHARE):
             address = rng.choice([each for each in self._addresses if each != self._leader] or self._addresses)
-            forward, headers = "1", headers if trusts else headers | {"X-DKV-Timeout": f"{rng.uniform(*HASTY_S):.3f}"}
+            forward = "1"
+            headers = headers if trusts else headers | {"X-DKV-Timeout": f"{rng.uniform(*HASTY_S):.3f}"}
         elif self._leader and rng.random() < LEADER_SHARE:
             address = self._leader
         return address, Request(request.method, path + forward, request.body, headers)

@@ -79,7 +79,9 @@ def draw_script(rng: random.Random, request: Request, headers: Mapping[str, str]
     counts = (0, 1, 2, 4) if is_rough else (0, 0, 0, 0, 1, 2)
     before = rng.choices(FILLERS, k=rng.choice(counts))
     after = rng.choices((*FILLERS, WATCH), k=rng.choice(counts))
-    data, ends, pauses_s = b"", list[int](), dict[int, float]()
+    data = b""
+    ends = list[int]()
+    pauses_s = dict[int, float]()
     for each in (*before, request, *after):
         head, body = _framed(rng, each, headers)
         if b"\r\nExpect:" in head:  # Like curl, it sends the body after a while also without an invitation.
@@ -104,7 +106,8 @@ def _moment_s(rng: random.Random) -> float:
 
 def _framed(rng: random.Random, request: Request, shared: Mapping[str, str]) -> tuple[bytes, bytes]:
     """Return a request's head and body, in one of the ways that HTTP/1.1 has to send them."""
-    headers, body = {"Host": "localhost", **shared, **request.headers}, request.body
+    headers = {"Host": "localhost", **shared, **request.headers}
+    body = request.body
     if body and rng.random() < 0.35:
         headers["Expect"] = "100-continue"
     if body and rng.random() < 0.2:
@@ -160,7 +163,8 @@ class Conversation:
                 writer.close()
 
     async def _read(self, reader: asyncio.StreamReader) -> None:
-        replies, wanted = list[Reply](), self._script.place + 1
+        replies = list[Reply]()
+        wanted = self._script.place + 1
         with closing(ReplyStream()) as stream:
             while len(replies) < wanted and stream.keeps_alive:
                 replies += stream.feed(await reader.read(READ_BYTES), wanted - len(replies))

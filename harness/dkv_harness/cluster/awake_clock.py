@@ -30,7 +30,9 @@ class AwakeClock:
     """
 
     def __init__(self, clock: Callable[[], float] = steady_s) -> None:
-        self._clock, self._last_read_s, self._behind_s = clock, clock(), 0.0
+        self._clock = clock
+        self._last_read_s = clock()
+        self._behind_s = 0.0
         self._lock = threading.Lock()  # A time that was read before a gap must not be recorded after it.
         self.lost_s = 0.0
 

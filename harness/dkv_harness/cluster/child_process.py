@@ -61,7 +61,8 @@ class _Lines:
     """The lines that arrive at a descriptor."""
 
     def __init__(self, descriptor: int) -> None:
-        self.descriptor, self.has_ended = descriptor, False
+        self.descriptor = descriptor
+        self.has_ended = False
         self.whole: deque[bytes] = deque()
         self._begun = bytearray()
 
@@ -112,7 +113,8 @@ class ChildProcess:
         grace_s: float = 0.0,
         is_quiet: bool = False,
     ) -> None:
-        self.name, self._start_s = name, start_s
+        self.name = name
+        self._start_s = start_s
         self._has_spoken = False
         self._errors = tempfile.TemporaryFile() if is_quiet else None  # noqa: SIM115 - ``end`` closes it
         names = (f"{each.__module__}:{each.__qualname__}" for each in (work, type(job)))
@@ -125,9 +127,12 @@ class ChildProcess:
         )
         assert self._process.stdin is not None, "the process has no pipe for stdin"
         assert self._process.stdout is not None, "the process has no pipe for stdout"
-        self._input, self._output, self.pid = self._process.stdin, self._process.stdout, self._process.pid
+        self._input = self._process.stdin
+        self._output = self._process.stdout
+        self.pid = self._process.pid
         os.set_blocking(self._input.fileno(), False)
-        self._lines, self._unsent = _Lines(self._output.fileno()), bytearray()
+        self._lines = _Lines(self._output.fileno())
+        self._unsent = bytearray()
         self.send(job)
 
     @property
@@ -158,7 +163,8 @@ class ChildProcess:
         """Like ``receive``, on an event loop. After the first message, sending is left to ``drain``."""
         import asyncio
 
-        timeout_s, loop = self._timeout_s(timeout_s), asyncio.get_running_loop()
+        timeout_s = self._timeout_s(timeout_s)
+        loop = asyncio.get_running_loop()
         with suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 if not self._has_spoken:
@@ -208,7 +214,8 @@ class ChildProcess:
 
     def _take(self, kind: type[Message], timeout_s: float | None) -> Message:
         if self._lines.whole:
-            self._has_spoken, line = True, self._lines.whole.popleft()
+            line = self._lines.whole.popleft()
+            self._has_spoken = True
             if line.startswith(_ERROR):
                 raise Refused(msgspec.json.decode(line.removeprefix(_ERROR), type=str))
             return msgspec.json.decode(line, type=kind)
@@ -241,7 +248,8 @@ class Parent:
     """The child's end of the pipes."""
 
     def __init__(self) -> None:
-        self._lines, self._output = _Lines(0), os.dup(1)
+        self._lines = _Lines(0)
+        self._output = os.dup(1)
         self._sending = threading.Lock()
         os.dup2(2, 1)  # An adapter may print.
 

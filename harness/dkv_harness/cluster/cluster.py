@@ -30,7 +30,8 @@ from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_ru
 
 LOG_LINES = 50
 """How many log lines are shown of a node that died while it was waited for."""
-POLL_S, POLL_PER_NODE_S = 0.05, 0.01
+POLL_S = 0.05
+POLL_PER_NODE_S = 0.01
 """The least pause between two surveys of a wait, and that for each node, so that surveys leave the nodes their time."""
 READY_S = 60.0
 """The timeout for a started node to be ready.
@@ -51,7 +52,10 @@ class Cluster:
     """
 
     def __init__(self, run_dir: RunDir, rng: random.Random, say: Say, election_s: float = ELECTION_S) -> None:
-        self.run_dir, self.rng, self.say, self._election_s = run_dir, rng, say, election_s
+        self.run_dir = run_dir
+        self.rng = rng
+        self.say = say
+        self._election_s = election_s
         self.operator = Operator(run_dir)
         self.places: Places = lambda _: HERE
         """Says where a node that is added runs, by its number."""
@@ -77,7 +81,8 @@ class Cluster:
         If a selector depends on a leader and an election is under way, wait for its end. The survey may still have no
         leader, if there is no quorum or the election takes too long.
         """
-        deadline, survey = AwakeDeadline(self._election_s), self.survey()
+        deadline = AwakeDeadline(self._election_s)
+        survey = self.survey()
         groups = [group for selector in selectors for group in groups_named(selector)]
         if any(asks_who_leads(selector, survey.names) for selector in selectors):
             groups.append(HOME)
@@ -144,7 +149,8 @@ class Cluster:
 
     def flood(self, *words: str) -> list[str]:
         """Begin a flood such as ``batches 256`` at the leader, or at the first node if there is none."""
-        (kind, in_flight), survey = flood.parse(" ".join(words)), self.survey_for("leader")
+        kind, in_flight = flood.parse(" ".join(words))
+        survey = self.survey_for("leader")
         self.operator.flood(kind, in_flight, (survey.leader or survey.members[0]).rest)
         return [f"flooding with {in_flight} {kind} in flight"]
 
@@ -187,7 +193,8 @@ class Cluster:
         Raises NodeDied if a node in ``watched`` ends first, and Undecided on timeout. ``what`` describes the condition
         in the timeout's message.
         """
-        deadline, names = AwakeDeadline(timeout_s), list(watched)
+        deadline = AwakeDeadline(timeout_s)
+        names = list(watched)
         with closing(KeptConnections()) as kept:
             while True:
                 survey = self.survey(kept=kept)

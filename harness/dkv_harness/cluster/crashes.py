@@ -27,7 +27,8 @@ after SIGTERM.
 ASSERTION = "AssertionError"
 CONNECTION_ERROR = '"connection_errors":'
 """Marks the line that dkv logs when ``dkv_connection_errors_total`` rises. Unlike the metric, it outlives a kill."""
-DAMAGE, REPLACED = "damage", "replaced"
+DAMAGE = "damage"
+REPLACED = "replaced"
 DISK_ERRORS = "disk errors"
 """A cause for ``Armed``: a failed or full disk, in a system whose reaction is unknown. Any exit is then accepted."""
 LEAVING = "leaving"

@@ -73,7 +73,8 @@ class Damage:
     @property
     def sentence(self) -> str:
         """An exact description of the damage, in the past tense."""
-        name, size = self.file.name, f"{self.file.size_bytes} bytes"
+        name = self.file.name
+        size = f"{self.file.size_bytes} bytes"
         match self.kind:
             case DamageKind.FLIP_BIT:
                 return f"flipped bit {self.bit} of byte {self.offset} of {name} ({size})"

@@ -45,7 +45,9 @@ def parse(text: str) -> DamageLog:
             if not is_caused:
                 uncaused.append(str(entry.get("what", "")))
         elif event == "ready":
-            is_pending, is_caused, is_reported = False, is_caused and not is_reported, False
+            is_pending = False
+            is_caused = is_caused and not is_reported
+            is_reported = False
     return DamageLog(is_pending, tuple(uncaused))
 
 

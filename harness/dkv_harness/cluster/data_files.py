@@ -29,7 +29,8 @@ def scan(directory: Path, spared: Collection[str] = ()) -> list[DataFile]:
     paths = (Path(folder, name) for folder, _, names in os.walk(directory) for name in names)
     files = []
     for path in sorted(path for path in paths if path.is_file() and not path.is_symlink()):
-        name, status = path.relative_to(directory).as_posix(), path.stat()
+        name = path.relative_to(directory).as_posix()
+        status = path.stat()
         if not any(fnmatchcase(name, pattern) for pattern in spared):
             files.append(DataFile(name, status.st_size, status.st_mtime_ns, tuple(_extents(path))))
     return files

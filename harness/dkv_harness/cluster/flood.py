@@ -22,7 +22,8 @@ from dkv_harness.errors import HarnessError, Refused, UsageError
 STEADY_KINDS = ("batches", "values", "scans", "gets")
 KINDS = (*STEADY_KINDS, "bursts")
 SYSTEMS = ("dkv", "etcd")
-IN_FLIGHT, IN_FLIGHT_MAX = 64, 4_096
+IN_FLIGHT = 64
+IN_FLIGHT_MAX = 4_096
 """The default and the greatest number of requests in flight. Each has a connection of its own."""
 START_S = 40.0
 """The timeout for the process to start, and to write the keys that it will read."""
@@ -71,7 +72,8 @@ class Flood:
         self._job = flood_load.Job(kind, in_flight, str(run_dir.path), first, str(self._path))
         self._ticks: list[flood_load.Tick] = []
         self._decoder = msgspec.json.Decoder(flood_load.Tick)
-        self._unread, self._death = b"", ""
+        self._unread = b""
+        self._death = ""
         self.began_s = self.ended_s = math.inf
         self._file = self._path.open("x+b", buffering=0)
         self._child = ChildProcess("the flood's process", flood_load.flood, self._job, start_s=START_S, grace_s=GRACE_S)
@@ -101,7 +103,8 @@ class Flood:
         self._read()
         ticks = [tick for tick in self._ticks if from_s < tick.at_s <= to_s]
         seconds = max(0.0, min(to_s, self.ended_s, time.time()) - max(from_s, self.began_s))
-        succeeded, unknown = sum(tick.succeeded for tick in ticks), sum(tick.unknown for tick in ticks)
+        succeeded = sum(tick.succeeded for tick in ticks)
+        unknown = sum(tick.unknown for tick in ticks)
         failures = dict(sum((Counter(tick.failures) for tick in ticks), Counter[str]()))
         per_s = round(succeeded / seconds, 3) if seconds else 0.0
         return Tally(self._job.kind, self._job.in_flight, round(seconds, 3), succeeded, per_s, failures, unknown)

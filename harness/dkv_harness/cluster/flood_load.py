@@ -35,9 +35,12 @@ from dkv_harness.generators.dialects import LINEARIZABLE, DkvDialect, EtcdDialec
 from dkv_harness.generators.routed_load import Connection, Counts, RoutedLoad
 
 PREFIX = "flood/"
-BATCHES, BATCH_KEYS, SMALL_BYTES = 64, 1_000, 100
+BATCHES = 64
+BATCH_KEYS = 1_000
+SMALL_BYTES = 100
 """With 64 batches, those of a usual flood share no key, so that they do not wait for one another's locks."""
-VALUES, LARGE_BYTES = 16, 1_000_000
+VALUES = 16
+LARGE_BYTES = 1_000_000
 BURST_BYTES = 100_000
 ANSWER_S = 10.0
 """The timeout of a request. It exceeds those of dkv and etcd, so that a node that runs gives its own answer."""
@@ -70,7 +73,8 @@ class Tick(msgspec.Struct, frozen=True):
 
 def requests_of(kind: str, dialect: FullDialect) -> tuple[Request | None, list[tuple[str, Request]]]:
     """Return the write that a flood of reads needs first, and the flood's requests, each with a key that it touches."""
-    rng, folder = random.Random(0), f"{PREFIX}{kind}/"
+    rng = random.Random(0)
+    folder = f"{PREFIX}{kind}/"
 
     def pairs(count: int, size_bytes: int) -> list[tuple[str, str]]:
         text = base64.b64encode(rng.randbytes(count * size_bytes * 3 // 4)).decode()  # Compression gains little.
@@ -94,8 +98,11 @@ class FloodLoad(RoutedLoad):
     """A ``RoutedLoad`` that outlasts faults: it gives up on silent nodes, and goes on at other members."""
 
     def __init__(self, job: Job) -> None:
-        self._job, self._run_dir, self._unknown = job, RunDir(Path(job.run_dir)), 0
-        self._credentials, roster = security.credentials(self._run_dir), self._run_dir.load()
+        self._job = job
+        self._run_dir = RunDir(Path(job.run_dir))
+        self._unknown = 0
+        self._credentials = security.credentials(self._run_dir)
+        roster = self._run_dir.load()
         self._is_dkv = roster is None or roster.system == "dkv"
         self._filling, requests = requests_of(job.kind, DkvDialect() if self._is_dkv else EtcdDialect())
         self._resting = 0
@@ -108,8 +115,10 @@ class FloodLoad(RoutedLoad):
         """Write the keys that the flood reads. Return why no node took them within ANSWER_S, or ""."""
         if (request := self._filling) is None:
             return ""
-        give_up_s, nodes = time.monotonic() + ANSWER_S, itertools.cycle([self._job.first, *self._members()])
-        body, why = json.loads(request.body), ""
+        give_up_s = time.monotonic() + ANSWER_S
+        nodes = itertools.cycle([self._job.first, *self._members()])
+        body = json.loads(request.body)
+        why = ""
         while time.monotonic() < give_up_s:
             try:
                 reply = exchange(next(nodes), "POST", request.path, body, ANSWER_S / 2, credentials=self._credentials)
@@ -131,7 +140,8 @@ class FloodLoad(RoutedLoad):
                 self.on_reply(connection, 0, b"")
                 connection.close()
             tick = Tick(time.time(), len(self.counts.latencies_s), self.counts.failures, self._unknown)
-            self.counts, self._unknown = Counts(), 0
+            self.counts = Counts()
+            self._unknown = 0
             ticks.write(msgspec.json.encode(tick) + b"\n")
         self._clients = 0  # So ``stop`` waits for no reply.
         await self.stop()

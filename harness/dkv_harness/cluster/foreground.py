@@ -39,7 +39,8 @@ def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey,
             continue
         for sentence in (*_fault_changes(broken, broken_now), *changes(survey, now)):
             view.say(f"{time.strftime('%H:%M:%S')} {sentence}")
-        survey, broken = now, broken_now
+        survey = now
+        broken = broken_now
 
 
 def _fault_changes(before: Broken, after: Broken) -> list[str]:

@@ -7,8 +7,10 @@ from dataclasses import dataclass
 
 from dkv_harness.errors import Refused, UsageError
 
-AUTO, PER_NODE = "auto", "per-node"
-GROUPS_MAX, REPLICAS_MAX = 64, 9
+AUTO = "auto"
+PER_NODE = "per-node"
+GROUPS_MAX = 64
+REPLICAS_MAX = 9
 """The most groups that a cluster can have, and the most replicas that a group can have, as dkv itself limits them."""
 REPLICAS = 5
 """The number of replicas of each group that dkv uses by default."""

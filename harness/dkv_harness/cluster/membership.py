@@ -66,7 +66,8 @@ def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str
     A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped.
     """
     survey = cluster.survey_for("leader")
-    gone, leader = survey.member(_known(survey, name)), _leader(survey)
+    gone = survey.member(_known(survey, name))
+    leader = _leader(survey)
     with cluster.operator.acting("remove", [name]):
         reply = _call(cluster, leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
         if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:

@@ -128,7 +128,8 @@ def after_change(cluster: Cluster) -> list[str]:
 
     If a node does not answer, return at once, because the groups may then never settle.
     """
-    began, survey = time.monotonic(), cluster.survey()
+    began = time.monotonic()
+    survey = cluster.survey()
     if not survey.groups or any(member.status is None for member in survey.members):
         return []
     try:

@@ -96,7 +96,9 @@ class Child:
         self.cpu_share = 1.0
         """The share of the time for which ``throttle`` lets the process run."""
         self._throttling: asyncio.TimerHandle | None = None
-        self._log, self._out, self._cwd = log, out, cwd
+        self._log = log
+        self._out = out
+        self._cwd = cwd
         self._environment = {**without_settings(os.environ), **environment}
         self._process: subprocess.Popen[bytes] | None = None
         self._together: list[subprocess.Popen[bytes]] = []
@@ -132,7 +134,9 @@ class Child:
         with self._log.open("ab") as log:
             self.log_start = log.tell()
         self._process = self._spawn(command, out)
-        self.exit_code, self.asked, self._on_end = None, "start", on_end
+        self.exit_code = None
+        self.asked = "start"
+        self._on_end = on_end
         self.ended.clear()
         return self._process
 
@@ -169,7 +173,8 @@ class Child:
             return
         if (exit_code := self._reap_together() if self._together else self._process.poll()) is None:
             return
-        self.exit_code, self.is_ending = exit_code, False
+        self.exit_code = exit_code
+        self.is_ending = False
         with suppress(OSError):  # The log may have been deleted.
             self.log_end = self._log.stat().st_size
         self.ended.set()
@@ -203,7 +208,8 @@ class Child:
 
     async def stop(self, grace_s: float) -> bool:
         """Send SIGTERM, and SIGKILL after ``grace_s``. Return whether the process ended without SIGKILL."""
-        self.asked, self.is_ending = "stop", self.running
+        self.asked = "stop"
+        self.is_ending = self.running
         self.throttle(1)
         self.signal(signal.SIGTERM)
         self.signal(signal.SIGCONT)  # a paused process would not see the SIGTERM

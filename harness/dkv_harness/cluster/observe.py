@@ -23,7 +23,8 @@ from dkv_harness.survey import shards
 from dkv_harness.survey.status import Digest, NodeStatus
 from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
 
-DIGESTS, GOSSIP = "/hashkv", "/nodes"
+DIGESTS = "/hashkv"
+GOSSIP = "/nodes"
 """The routes that a poll may ask for besides the status."""
 STATUS_S = 1.0
 """The timeout for ``/status``. A running node answers within milliseconds, and a paused one is not asked."""

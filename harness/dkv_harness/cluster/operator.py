@@ -33,7 +33,8 @@ from dkv_harness.system import Link
 
 GRACE_S = 10.0
 """The time that a node gets to stop after SIGTERM, before it is killed."""
-STILL_S, POLL_S = 2.0, 0.01
+STILL_S = 2.0
+POLL_S = 0.01
 """The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
 NETWORK_VERBS = ("isolate", "partition", "cut", "slow")
 DISK_VERBS = {"full": "disk-full", "io_error": "io-error", "fsync_delay_s": "slow-disk", "volatile": "volatile-disk"}
@@ -199,7 +200,9 @@ class Operator:
     @contextmanager
     def restoring(self) -> Iterator[None]:
         """After the block, give the nodes exactly the faults that they have now. No node is started or stopped."""
-        paused, shares, restore_ports = self._in_state(State.PAUSED), self.throttled(), self.ports.save()
+        paused = self._in_state(State.PAUSED)
+        shares = self.throttled()
+        restore_ports = self.ports.save()
         links = None if self.links is self.ports else self.links.current()
         disks = {name: disk.faults for name, disk in self.disks.items()}
         try:

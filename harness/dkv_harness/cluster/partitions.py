@@ -33,7 +33,8 @@ def survey_with_faults(
     cluster: Cluster, *, detailed: bool = False, kept: KeptConnections | None = None
 ) -> tuple[Survey, Broken]:
     """Return a survey that takes the cut links into account, and the active faults."""
-    survey, broken = cluster.survey(detailed=detailed, kept=kept), current_faults(cluster.run_dir)
+    survey = cluster.survey(detailed=detailed, kept=kept)
+    broken = current_faults(cluster.run_dir)
     return replace(survey, cuts=broken.cuts), broken
 
 
@@ -58,7 +59,8 @@ def isolate(cluster: Cluster, selector: str) -> list[str]:
 
 def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
     """Delay messages in both directions: between two selections of nodes, or between one and all other nodes."""
-    delay_s, survey = parse_duration(delay), cluster.survey_for(*ends)
+    delay_s = parse_duration(delay)
+    survey = cluster.survey_for(*ends)
     chosen = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
     slowed = links.both_ways(*chosen) if len(chosen) == 2 else links.around(chosen[0], survey.names)
     now = cluster.operator.links.current()
@@ -69,14 +71,16 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
-    directed, now = _directed(cluster, source, target), cluster.operator.links.current()
+    directed = _directed(cluster, source, target)
+    now = cluster.operator.links.current()
     warnings = cluster.operator.set_links("cut", sorted({*chain(*directed)}), Broken(now.cuts | directed, now.shapes))
     return [f"cut {source} → {target}", *warnings]
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     """Heal the direction from ``source`` to ``target``."""
-    directed, now = _directed(cluster, source, target), cluster.operator.links.current()
+    directed = _directed(cluster, source, target)
+    now = cluster.operator.links.current()
     shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
     warnings = cluster.operator.set_links("heal", sorted({*chain(*directed)}), Broken(now.cuts - directed, shapes))
     return [f"{source} → {target} is whole again", *warnings]
@@ -84,14 +88,16 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
 
 def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
     """Add ``delay`` to each fsync of the selected nodes."""
-    delay_s, names = parse_duration(delay), _running(cluster, selector)
+    delay_s = parse_duration(delay)
+    names = _running(cluster, selector)
     failures = cluster.operator.set_disks(names, {"fsync_delay_s": delay_s})
     return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
 
 
 def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
     """Let the selected nodes run for only a share of the time, such as ``10%``."""
-    wanted, names = parse_share(share), _running(cluster, selector)
+    wanted = parse_share(share)
+    names = _running(cluster, selector)
     cluster.operator.throttle(names, wanted)
     return [f"{','.join(names)}: running {wanted * 100:g}% of the time"]
 

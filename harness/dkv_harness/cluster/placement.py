@@ -9,7 +9,11 @@ import msgspec
 from dkv_harness.survey.shards import Group
 from dkv_harness.survey.survey import Member, Survey
 
-LEADER, FOLLOWER, ADDING, REMOVING, SILENT = "leader", "follower", "adding", "removing", "silent"
+LEADER = "leader"
+FOLLOWER = "follower"
+ADDING = "adding"
+REMOVING = "removing"
+SILENT = "silent"
 SYMBOLS = {LEADER: "L", FOLLOWER: "o", ADDING: "+", REMOVING: "-", SILENT: "x"}
 DECISIONS_SHOWN = 3
 

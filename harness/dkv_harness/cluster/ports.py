@@ -137,7 +137,8 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
     ``ours`` means that the cluster has claimed its block already, so only the nodes are claimed. Raises Refused if no
     block is free, and UsageError for a bad offset.
     """
-    wanted, given_away = tuple(numbers), ephemeral_here()
+    wanted = tuple(numbers)
+    given_away = ephemeral_here()
 
     def is_safe(offset: int) -> bool:
         return all(given_away.isdisjoint(ports_of(number, offset)) for number in wanted)

@@ -137,7 +137,8 @@ def without_node(roster: Roster, name: str) -> Roster:
 
 
 def _node(roster: Roster, number: int, offset: int, place: Place) -> Node:
-    gossips, its = roster.system == "dkv", ports.ports_of(number, offset)
+    gossips = roster.system == "dkv"
+    its = ports.ports_of(number, offset)
     return Node(
         name=f"n{number}",
         rest=f"{place.host}:{its.rest}",

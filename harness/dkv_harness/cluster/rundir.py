@@ -34,7 +34,8 @@ from dkv_harness.masking import hide_arguments, masked
 
 ENVIRONMENT = "DKV_RUN_DIR"
 DEFAULT = ".dkv"
-LOCK_ATTEMPTS, LOCK_PAUSE_S = 10, 0.01
+LOCK_ATTEMPTS = 10
+LOCK_PAUSE_S = 0.01
 """How many times the lock is tried (LOCK_ATTEMPTS), and the pause between tries (LOCK_PAUSE_S).
 
 A first failure need not mean that a supervisor runs: a command that only checks the lock holds it for microseconds.

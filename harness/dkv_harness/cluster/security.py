@@ -109,7 +109,8 @@ def next_node_certified(run_dir: RunDir, host: str) -> Iterator[None]:
 
 def serves_newest(run_dir: RunDir, node: Node) -> bool:
     """Whether the node presents the certificate that is now in its file to a new connection."""
-    context, (host, _, port) = credentials(run_dir).context(), node.rest.rpartition(":")
+    context = credentials(run_dir).context()
+    host, _, port = node.rest.rpartition(":")
     assert context is not None, "a certificate was requested from a cluster without TLS"
     newest = ssl.PEM_cert_to_DER_cert(run_dir.certificate(node.name).read_text())
     try:

@@ -41,7 +41,8 @@ NODE_BYTES = 100 << 20
 """The memory that is budgeted for a node: about 71 MiB at rest, and room for some data."""
 SERVE_S = 60.0
 """The timeout for the first write. It can be generous, because a node that fails exits, which is noticed at once."""
-VOTERS_S, VOTER_S = 30.0, 3.0
+VOTERS_S = 30.0
+VOTER_S = 3.0
 """The least timeout, after the first write, for all nodes to become voters, and the timeout for each of many nodes."""
 WRITE_S = 2.0
 """The timeout of one attempt at the first write. It is longer than an election, for which the node may wait."""
@@ -136,7 +137,8 @@ def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bo
 def check_room(count: int) -> None:
     """Raise Refused if ``count`` new nodes are more than this machine can be expected to hold."""
     roster.check_count(count)
-    processors, free_bytes = linux.processors(), linux.free_memory_bytes()
+    processors = linux.processors()
+    free_bytes = linux.free_memory_bytes()
     if count > (most := room(processors, free_bytes)):
         raise Refused(
             f"{count} nodes are more than this machine can be expected to hold, which is {most}: {NODES_PER_PROCESSOR} "
@@ -163,7 +165,8 @@ def words_of(node_command: str) -> tuple[str, ...]:
 
 def passed_over(plan: PreparedCluster, port_offset: int, fault_ports: bool | None) -> list[str]:
     """Return a warning for each option that had no effect. ``fault_ports`` is None if that option was not given."""
-    warnings, known = [], plan.roster
+    warnings = []
+    known = plan.roster
     asked, got = (ports.ports_of(1, offset).rest for offset in (port_offset, known.offset))
     if plan.is_known and port_offset not in (0, known.offset):
         warnings.append(f"WARNING: its ports still begin at {got}: --port-offset is for new ones")
@@ -288,7 +291,8 @@ def _first_write(cluster: Cluster, deadline: AwakeDeadline) -> str:
 
     Raises Refused if a node keeps giving a non-retryable error, and Undecided at the deadline.
     """
-    refusals, credentials = Refusals(), cluster.credentials
+    refusals = Refusals()
+    credentials = cluster.credentials
     while not deadline.is_over:
         for node in ask(cluster.run_dir, "state")["nodes"]:
             if node["exit_code"] is not None:
@@ -309,7 +313,8 @@ def _first_write(cluster: Cluster, deadline: AwakeDeadline) -> str:
 
 def _raise_if_majority_damaged(cluster: Cluster) -> None:
     """Raise Refused if no healthy majority is left. Damaged nodes wait for one, so no write would ever succeed."""
-    run_dir, known = cluster.run_dir, cluster.run_dir.load()
+    run_dir = cluster.run_dir
+    known = cluster.run_dir.load()
     if known is None or not any(damage_log.read(run_dir.out(name)).is_pending for name in known.names):
         return
     survey = cluster.survey()

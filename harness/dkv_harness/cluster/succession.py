@@ -84,9 +84,11 @@ class Succession:
             return [f"no new leader was elected within {SUCCESSOR_S:g} s"]
         if (gap_s := self.leaderless_s(acted_s)) is None:
             return []
-        changes, gap = self._since(acted_s), f"{gap_s:.2f} s"
+        changes = self._since(acted_s)
+        gap = f"{gap_s:.2f} s"
         if len(self._groups) == 1:
-            last, times = changes[-1], f", each of {len(changes)} times" if changes[1:] else ""
+            last = changes[-1]
+            times = f", each of {len(changes)} times" if changes[1:] else ""
             return [f"{last.leader} took over (term {last.term}); there was no leader for at most {gap}{times}"]
         led: dict[str, list[str]] = {}
         for group, leader in sorted({change.group: change.leader for change in changes}.items()):
@@ -105,7 +107,9 @@ def following(cluster: Cluster, *, meanwhile: bool) -> Iterator[Succession]:
     With ``meanwhile`` a thread also surveys it during the block. That is not for ``pause``, where a survey under way
     would wait for the frozen node.
     """
-    succession, is_done, kept = Succession(), threading.Event(), KeptConnections()
+    succession = Succession()
+    is_done = threading.Event()
+    kept = KeptConnections()
 
     def look() -> float:
         """Take one survey, and return the pause before the next."""
@@ -126,7 +130,8 @@ def following(cluster: Cluster, *, meanwhile: bool) -> Iterator[Succession]:
         finally:
             is_done.set()
         looking.result()
-        deadline, pause_s = AwakeDeadline(SUCCESSOR_S), look()
+        deadline = AwakeDeadline(SUCCESSOR_S)
+        pause_s = look()
         while succession.is_pending and not deadline.is_over:
             cluster.say("waiting for a new leader")
             time.sleep(pause_s)

@@ -88,7 +88,8 @@ FOUNDER_LEAD_S = 0.7
 A node needs 0.7 s of processor time to start. With five nodes on two cores, this head start brings the first write to
 about 2 s (2.4 s with one of 0.5 s), and does not delay the last voter, at 4.7 s.
 """
-JOINING_MAX, JOINING_S = 8, 5.0
+JOINING_MAX = 8
+JOINING_S = 5.0
 """Of a new cluster of dkv, only ``JOINING_MAX`` nodes start at a time, or they would starve the leader that admits
 them. The next one waits for ``JOINING_S`` at most.
 """
@@ -114,8 +115,11 @@ class Supervisor:
     def __init__(
         self, run_dir: RunDir, cluster: Roster, origin: str, lock: int, parent: int | None, allowed_hosts: str
     ) -> None:
-        self._run_dir, self._roster, self._origin = run_dir, cluster, origin
-        self._lock, self._parent = lock, parent
+        self._run_dir = run_dir
+        self._roster = cluster
+        self._origin = origin
+        self._lock = lock
+        self._parent = parent
         # The allowed hosts are passed in a variable, because older builds of dkv would reject the flag.
         self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
         self._children = {name: self._child(name) for name in cluster.names}
@@ -244,7 +248,8 @@ class Supervisor:
 
     async def _signal(self, request: Request) -> Request:
         """Send ``signal`` to ``names``; for SIGKILL wait until they are gone, unless ``wait`` is false."""
-        number, children = int(request["signal"]), [self._known(name) for name in request["names"]]
+        number = int(request["signal"])
+        children = [self._known(name) for name in request["names"]]
         for child in children:
             if number not in _HARMLESS:
                 child.asked = "kill"
@@ -313,7 +318,8 @@ class Supervisor:
         return Child(name, self._run_dir.log(name), self._run_dir.out(name), self._origin, environment)
 
     def _launch(self, child: Child) -> None:
-        run_dir, name = self._run_dir, child.name
+        run_dir = self._run_dir
+        name = child.name
         if run_dir.is_empty(name):
             run_dir.out(name).unlink(missing_ok=True)  # A wiped node's earlier events no longer hold.
         home = Home(
@@ -337,7 +343,8 @@ class Supervisor:
         self._roster = changed
 
     def _facts(self, name: str) -> Request:
-        node, child = self._roster.node(name), self._children[name]
+        node = self._roster.node(name)
+        child = self._children[name]
         return {
             "name": name,
             "rest": node.rest,

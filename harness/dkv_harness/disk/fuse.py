@@ -22,7 +22,8 @@ from dataclasses import dataclass
 
 from dkv_harness.disk.operations import Disk, error_of, file_of
 
-MAJOR, MINOR = 7, 31
+MAJOR = 7
+MINOR = 31
 WRITE_BYTES_MAX = 128 << 10
 """The largest write that the kernel sends in one request, unless it is configured for more."""
 FEATURES = 1 << 0 | 1 << 5
@@ -31,13 +32,17 @@ FEATURES = 1 << 0 | 1 << 5
 ASYNC_DIO must stay off: with it the kernel requests no flush after an asynchronous write with O_DSYNC.
 """
 ROOT = 1
-NO_REPLACE, EXCHANGE = 1, 2
+NO_REPLACE = 1
+EXCHANGE = 2
 SET_MODE, SET_USER, SET_GROUP, SET_SIZE, SET_ATIME, SET_MTIME, _, ATIME_NOW, MTIME_NOW = (1 << bit for bit in range(9))
 BILLION = 10**9
 
-_REQUEST, _REPLY = struct.Struct("=IIQQIIII"), struct.Struct("=IiQ")
-_ATTRIBUTES, _SET = struct.Struct("=QQQqqqIIIIIIIIII"), struct.Struct("=I4x8xQ8xqq8xII4xI4xII4x")
-_TRANSFER, _ENTRY = struct.Struct("=QQI20x"), struct.Struct("=QQII")
+_REQUEST = struct.Struct("=IIQQIIII")
+_REPLY = struct.Struct("=IiQ")
+_ATTRIBUTES = struct.Struct("=QQQqqqIIIIIIIIII")
+_SET = struct.Struct("=I4x8xQ8xqq8xII4xI4xII4x")
+_TRANSFER = struct.Struct("=QQI20x")
+_ENTRY = struct.Struct("=QQII")
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,7 +88,9 @@ class Session:
     """
 
     def __init__(self, device: int, disk: Disk, root: int, later: Callable[[Callable[[], None]], None]) -> None:
-        self._device, self._disk, self._later = device, disk, later
+        self._device = device
+        self._disk = disk
+        self._later = later
         self._nodes = {ROOT: _Node(root, (0, 0))}
         self._by_key: dict[tuple[int, int], int] = {}
         self._listings: dict[int, list[tuple[bytes, os.stat_result]]] = {}
@@ -137,9 +144,11 @@ class Session:
 
     def _answer(self, request: Request, handler: Callable[[Request], bytes | None]) -> None:
         try:
-            reply, number = handler(request), 0
+            reply = handler(request)
+            number = 0
         except OSError as error:
-            reply, number = b"", error.errno or errno.EIO
+            reply = b""
+            number = error.errno or errno.EIO
         if reply is not None:
             with suppress(FileNotFoundError):  # The caller was killed, and the kernel has dropped the request.
                 os.write(self._device, _REPLY.pack(_REPLY.size + len(reply), -number, request.number) + reply)
@@ -220,7 +229,8 @@ class Session:
         if asked & SET_MODE:
             os.chmod(file, stat.S_IMODE(mode))
         if asked & (SET_ATIME | SET_MTIME):
-            found, now_ns = os.fstat(handle), time.time_ns()
+            found = os.fstat(handle)
+            now_ns = time.time_ns()
             accessed_ns = now_ns if asked & ATIME_NOW else atime_s * BILLION + atime_ns
             modified_ns = now_ns if asked & MTIME_NOW else mtime_s * BILLION + mtime_ns
             accessed_ns = accessed_ns if asked & SET_ATIME else found.st_atime_ns
@@ -263,13 +273,15 @@ class Session:
         return b""
 
     def _rename(self, request: Request) -> bytes:
-        (folder,), (old, new, _) = request.fields("Q"), request.names(8)
+        (folder,) = request.fields("Q")
+        old, new, _ = request.names(8)
         self._disk.rename(self._path(request.node, old), self._path(folder, new))
         return b""
 
     def _rename2(self, request: Request) -> bytes:
         """Rename with flags. For NO_REPLACE the kernel has already refused the call if the new name exists."""
-        (folder, flags), (old, new, _) = request.fields("QI"), request.names(16)
+        folder, flags = request.fields("QI")
+        old, new, _ = request.names(16)
         if flags not in (NO_REPLACE, EXCHANGE):
             raise error_of(errno.EINVAL)
         change = self._disk.exchange if flags == EXCHANGE else self._disk.rename

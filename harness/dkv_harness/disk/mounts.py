@@ -43,7 +43,8 @@ class Mount:
         if (nsenter := shutil.which("nsenter")) is None:
             raise Refused("nsenter is not installed (Debian: util-linux)")
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._log, self._lock = data.with_name(LOG), threading.Lock()
+        self._log = data.with_name(LOG)
+        self._lock = threading.Lock()
         self.faults: Mapping[str, Any] = {}
         self._socket, theirs = socket.socketpair()
         command = [*module_command("dkv_harness.disk.server"), str(data)]

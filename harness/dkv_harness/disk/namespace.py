@@ -11,8 +11,12 @@ import signal
 from contextlib import suppress
 from pathlib import Path
 
-_CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
-_MS_NOSUID, _MS_NODEV, _MS_REC, _MS_PRIVATE = 1 << 1, 1 << 2, 1 << 14, 1 << 18
+_CLONE_NEWNS = 0x00020000
+_CLONE_NEWUSER = 0x10000000
+_MS_NOSUID = 1 << 1
+_MS_NODEV = 1 << 2
+_MS_REC = 1 << 14
+_MS_PRIVATE = 1 << 18
 ROUNDS_MAX = 100
 """The most scans for processes in ``kill_others``. It rescans because a process may fork before it is killed."""
 
@@ -28,7 +32,8 @@ class MountNamespace:
         try:
             _call("unshare", _CLONE_NEWNS)
         except PermissionError:
-            user, group = os.geteuid(), os.getegid()
+            user = os.geteuid()
+            group = os.getegid()
             _call("unshare", _CLONE_NEWNS | _CLONE_NEWUSER)
             self._has_own_users = True
             for name, text in (

@@ -75,11 +75,14 @@ class Disk:
     """
 
     def __init__(self, root: str, removed: str) -> None:
-        self._root, self._removed = root, removed
+        self._root = root
+        self._removed = removed
         self._root_name = os.path.realpath(root)
         self._log = Unflushed()
         self._lock = threading.Condition()
-        self._faults, self._has_power, self._is_used = Faults(), True, False
+        self._faults = Faults()
+        self._has_power = True
+        self._is_used = False
         self._inodes: dict[int, int] = {}
         """The inode of each open descriptor that was opened since the last power loss."""
         self._written: dict[int, int] = {}
@@ -96,7 +99,9 @@ class Disk:
     def set_faults(self, faults: Faults) -> None:
         """Replace the disk's faults by these, restore its power, and reset ``effects``."""
         with self._lock:
-            self._faults, self._has_power, self.effects = faults, True, 0
+            self._faults = faults
+            self._has_power = True
+            self.effects = 0
             self._lock.notify_all()
 
     def flush_all(self) -> None:
@@ -285,7 +290,8 @@ class Disk:
         self._admit(needs_room=size_bytes > found.st_size)
         if size_bytes == found.st_size:
             return
-        old, room_bytes = [], self._log.bytes_max
+        old = []
+        room_bytes = self._log.bytes_max
         for extent in _extents(descriptor, size_bytes, found.st_size):
             old.append(extent)
             if (room_bytes := room_bytes - len(extent[1])) < 0:
@@ -312,7 +318,8 @@ class Disk:
 
     def _move_to_removed(self, path: str) -> str:
         """Move a file or an empty folder into ``removed``, where the node cannot see it. Return its new path."""
-        real, kept = self._real(path), f"{self._removed}/{next(self._numbers)}"
+        real = self._real(path)
+        kept = f"{self._removed}/{next(self._numbers)}"
         if stat.S_ISDIR((found := os.lstat(real)).st_mode) and os.listdir(real):
             raise error_of(errno.ENOTEMPTY)
         os.rename(real, kept)

@@ -42,7 +42,9 @@ class Server:
     """Mounts a disk over ``data``, and serves the kernel and the testbed. Raises OSError if it cannot mount."""
 
     def __init__(self, data: Path, namespace: MountNamespace, device: int) -> None:
-        self._aside, self._namespace, self._entry_flags = data.with_name(REMOVED), namespace, namespace.entry_flags()
+        self._aside = data.with_name(REMOVED)
+        self._namespace = namespace
+        self._entry_flags = namespace.entry_flags()
         self._data = data
         self._aside.mkdir(exist_ok=True)
         root = os.open(data, os.O_RDONLY | os.O_DIRECTORY)  # Opened before the mount, so it leads to the real folder.

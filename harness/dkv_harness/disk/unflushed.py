@@ -155,7 +155,9 @@ class Unflushed:
 
     def flush_all(self) -> Durable:
         durable = Durable([*self._writes], self._names)
-        self._writes, self._names, self._size_bytes = {}, [], 0
+        self._writes = {}
+        self._names = []
+        self._size_bytes = 0
         return durable
 
     def lose(self, tearing: random.Random | None = None) -> Lost:
@@ -185,8 +187,10 @@ class Unflushed:
         """
         if not any(map(is_flushed, self._names)):
             return []
-        taken, left = list[NameChange](), list[NameChange]()
-        paths, folders = set[str](), set[str]()
+        taken = list[NameChange]()
+        left = list[NameChange]()
+        paths = set[str]()
+        folders = set[str]()
         for change in reversed(self._names):
             above = {folder for path in change.paths for folder in _folders_of(path)}
             is_needed = any(path in paths or path in folders for path in change.paths) or not paths.isdisjoint(above)

@@ -22,7 +22,8 @@ from dkv_harness.report.statistics import Band, bands
 from dkv_harness.survey.survey import Survey
 from dkv_harness.systems.adapter import Role
 
-AWAKE, FAILOVER = "testbed awake", "failover seen"
+AWAKE = "testbed awake"
+FAILOVER = "failover seen"
 RATE_SHARE_MIN = 0.2
 """The share of the planned operations per second that must succeed. Below it, the cluster was down most of the time or
 was too slow.

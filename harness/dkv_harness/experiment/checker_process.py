@@ -90,7 +90,8 @@ class HistoryChecker:
         try:
             judgement = None if self._trouble else self._checker.verdict(None if last else INTERIM_STEPS_MAX)
         except HistoryError as error:
-            judgement, self._trouble = None, str(error)
+            self._trouble = str(error)
+            judgement = None
         self._judged = self._fed
         if judgement is None:
             check = Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"the history is malformed: {self._trouble}")
@@ -105,12 +106,14 @@ class HistoryChecker:
         return CheckerReport(judged=self._judged, validity=check.validity, checks=(check,) if tells else (), last=last)
 
     def _by_promise(self, judgement: Judgement, *, last: bool) -> Check:
-        name, doubts = str(self._promise), []
+        name = str(self._promise)
+        doubts = []
         keys = [verdict.key for verdict in judgement.keys.values() if verdict.validity is not Validity.VALID]
         for key in keys:
             standing = self._standings.get(key)
             if standing is None or (last and standing.validity is Validity.UNKNOWN):
-                history, steps_max = self._checker.history(key), STEPS_MAX if last else INTERIM_STEPS_MAX
+                history = self._checker.history(key)
+                steps_max = STEPS_MAX if last else INTERIM_STEPS_MAX
                 standing = self._standings[key] = standing_of(self._promise, self._model, history, steps_max)
             if anomaly := standing.anomaly:
                 explanation = explanation_of(key, anomaly.sentence + anomaly.legend, anomaly.operations)
@@ -155,7 +158,8 @@ def _without_violation(judgement: Judgement) -> Check:
 
 def check_history(job: CheckerJob, parent: Parent) -> None:
     """Receive events and report on them periodically. Send the last report when the input ends."""
-    checker, due = HistoryChecker(job.workload, job.promise), 0.0
+    checker = HistoryChecker(job.workload, job.promise)
+    due = 0.0
     parent.send(CheckerReport(judged=0, validity=Validity.VALID))
     os.nice(NICE)
     while (events := parent.receive_all(Event, JUDGE_INTERVAL_S)) is not None:

@@ -14,9 +14,12 @@ from dkv_harness.history.records import NOT_APPLICABLE, Assumption, Check, NodeS
 from dkv_harness.report.logs import CRASH_OFFSETS
 from dkv_harness.workloads.operations import CAS_MISMATCH
 
-PROGRESS, DIGESTS, CRASHES = "progress", "equal digests", "crashes"
+PROGRESS = "progress"
+DIGESTS = "equal digests"
+CRASHES = "crashes"
 MENDED = "damage mended"
-WORK, HARM = "something was acknowledged", "faults were felt"
+WORK = "something was acknowledged"
+HARM = "faults were felt"
 SHOWN_MAX = 3
 ASKED_PER_SUCCESS_MAX = 100
 """At least one operation in this many must succeed. The number comes from 378 valid runs with a sound node: two of
@@ -43,7 +46,8 @@ def verdict(checks: Sequence[Check], assumptions: Sequence[Assumption], statisti
             break
     else:
         made = sum(not check.why_not_run for check in checks)
-        validity, sentence = Validity.VALID, f"{made} checks found nothing wrong"
+        validity = Validity.VALID
+        sentence = f"{made} checks found nothing wrong"
     failed = [assumption for assumption in assumptions if not assumption.held]
     if failed:
         sentence += " (" + "; ".join(f"{failure.name}: {failure.sentence}" for failure in failed) + ")"

@@ -44,7 +44,8 @@ def _unhandled(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None
 
     The tracebacks caused by a node that dies during a TLS connection are dropped. The client still gets its error.
     """
-    message, error = context.get("message"), context.get("exception")
+    message = context.get("message")
+    error = context.get("exception")
     is_closed = message == "Fatal error on SSL protocol" and "the handler is closed" in str(error)
     is_reset = message == "Future exception was never retrieved" and isinstance(error, ConnectionError)
     if not (is_closed or is_reset):

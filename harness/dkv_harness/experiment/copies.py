@@ -72,7 +72,8 @@ def check(name: str, copy: Copy, writes: Writes) -> Check:
     def held(key: str) -> str:
         return f"{key} = {copy.values[key]}" if key in copy.values else f"no {key}"
 
-    from_s, until_s = dict[str, float](), dict[str, float]()
+    from_s = dict[str, float]()
+    until_s = dict[str, float]()
     for key, all_writes in writes.items():
         begun = [BEGINNING, *(write for write in all_writes if write.began_s <= copy.ended_s)]
         spans = [(write.began_s, _replaced_s(write, begun)) for write in begun if write.value == copy.values.get(key)]
@@ -83,9 +84,11 @@ def check(name: str, copy: Copy, writes: Writes) -> Check:
             return wrong(key, f"has {held(key)}, although a later write was acknowledged {age_s:.3f} s before it began")
         from_s[key] = min(start_s for start_s, end_s in spans if end_s >= copy.began_s)
     if writes:
-        old, new = min(until_s, key=until_s.__getitem__), max(from_s, key=from_s.__getitem__)
+        old = min(until_s, key=until_s.__getitem__)
+        new = max(from_s, key=from_s.__getitem__)
         if until_s[old] < from_s[new]:
-            past, future = f"which was over at {until_s[old]:.3f} s", f"which began at {from_s[new]:.3f} s"
+            past = f"which was over at {until_s[old]:.3f} s"
+            future = f"which began at {from_s[new]:.3f} s"
             return wrong(old, f"is not one state: it has {held(old)}, {past}, and {held(new)}, {future}")
     owed = sum(write.acknowledged_s < copy.began_s for each in writes.values() for write in each)
     return Check(name=name, validity=Validity.VALID, detail={"keys": len(copy.values), "writes_before": owed})

@@ -64,8 +64,13 @@ class EventDriver:
         healed_s: float,
         lead_s: float = LEAD_S,
     ) -> None:
-        self._events, self._cluster, self._on_done = events, cluster, on_done
-        self._began_s, self._window_s, self._healed_s, self._lead_s = began_s, window_s, healed_s, lead_s
+        self._events = events
+        self._cluster = cluster
+        self._on_done = on_done
+        self._began_s = began_s
+        self._window_s = window_s
+        self._healed_s = healed_s
+        self._lead_s = lead_s
         self.windows = planned_windows(events, began_s)
         self._running: dict[Future[None], Event] = {}
         self._floods: dict[Flood, EventWindow] = {}
@@ -94,7 +99,8 @@ class EventDriver:
         reasons = left_out(self._events, lambda event: "" if event.verb == "heal" else self._cluster.lacks(event.verb))
         for window, reason in zip(self.windows[1:], reasons, strict=True):
             window.left_out = reason
-        before, length_s = self.windows[0], self._window_s
+        before = self.windows[0]
+        length_s = self._window_s
         for number, (event, window) in enumerate(zip(self._events, self.windows[1:], strict=True), 1):
             if window.left_out:
                 continue
@@ -107,7 +113,8 @@ class EventDriver:
             if not self._sleep_until(due_s - LEAD_S):
                 return
             self._running[threads.submit(self._carry_out, number, due_s, before)] = event
-            before, length_s = window, self._healed_s if event.ends_a_fault else self._window_s
+            before = window
+            length_s = self._healed_s if event.ends_a_fault else self._window_s
         self._settle(before, length_s)
         if not self._cluster.cancelled.is_set():
             before.to_s = time.time()
@@ -119,7 +126,8 @@ class EventDriver:
         A fault lasts until the command that ends it has finished, so the requests until then stay in the fault's
         window.
         """
-        event, window = self._events[number - 1], self.windows[number]
+        event = self._events[number - 1]
+        window = self.windows[number]
         command = Command(event.command, due_s)
         window.at_s = max(due_s, time.time())
         if not event.ends_a_fault:

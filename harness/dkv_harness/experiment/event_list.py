@@ -14,7 +14,9 @@ from dkv_harness.cluster.commands import FAULT_NAMES, first_name
 from dkv_harness.errors import UsageError
 from dkv_harness.history.text import NoText, decoded
 
-EVENTS_MAX, AT_S_MAX, FILE_BYTES_MAX = 200, 3_600, 64 * 1024
+EVENTS_MAX = 200
+AT_S_MAX = 3_600
+FILE_BYTES_MAX = 64 * 1024
 """The limits on a list: its number of events, the latest time of an event, and the size of its file. A test with events
 keeps every request in memory until its end, so it has to be short.
 """
@@ -125,7 +127,8 @@ def _event(text: str) -> Event:
     event = Event(timed[2], seconds_in(timed[1], needs_unit=True)) if timed else Event(text)
     if timed and math.isnan(event.at_s or 0.0):
         raise ValueError(f"{text!r} is no event: {quoted(timed[1])} is not a time, written as {TIMES_WITH_UNIT}")
-    verb, words = event.verb, event.words
+    verb = event.verb
+    words = event.words
     if verb not in FORMS:
         raise ValueError(
             f"{text!r} is no event: there are {', '.join(map(first_name, FORMS))}, each also behind 'at 20s'; "
@@ -167,7 +170,8 @@ def left_out(events: Sequence[Event], lacks: Callable[[Event], str]) -> list[str
     reasons: list[str] = []
     open_faults: dict[str, list[str]] = {}
     for event in events:
-        reason, ended = lacks(event), open_faults.pop(event.verb, [])
+        reason = lacks(event)
+        ended = open_faults.pop(event.verb, [])
         if not reason and ended and all(ended):
             reason = "the fault that it ends is left out"
         if event.verb in ENDED_BY:

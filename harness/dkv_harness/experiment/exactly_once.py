@@ -64,7 +64,8 @@ def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tu
     lost = [write for write in writes if write.value not in left[write.key]]
     if not lost:
         return ""
-    first, nodes = lost[0], sorted({write.node or "a node" for write in lost})
+    first = lost[0]
+    nodes = sorted({write.node or "a node" for write in lost})
     sentence = (
         f"{len(lost)} of {len(writes)} acknowledged writes {'was' if len(lost) == 1 else 'were'} lost, "
         f"acknowledged by {listed(nodes)} from {first.time_s:.1f} s to {lost[-1].time_s:.1f} s"
@@ -112,7 +113,8 @@ def _list_violation(final: Event, key: _KeyWrites) -> str:
 
 
 def _counter_violation(final: Event, key: _KeyWrites) -> str:
-    least, most = sum(key.certain), sum(key.certain) + sum(key.perhaps)
+    least = sum(key.certain)
+    most = sum(key.certain) + sum(key.perhaps)
     if least <= (final.value or 0) <= most:
         return ""
     return (

@@ -43,7 +43,8 @@ from dkv_harness.workloads.operations import Known, stored_keys
 from dkv_harness.workloads.recorder import Recorder
 from dkv_harness.workloads.revision_order import ORDER, Order
 
-READY_S, READY_POLL_S = 30.0, 0.2
+READY_S = 30.0
+READY_POLL_S = 0.2
 """Before the workload begins, all nodes must be voters under one leader. READY_S is how long to wait for that, and
 READY_POLL_S is the poll interval.
 """
@@ -76,8 +77,11 @@ class Experiment:
         left_out: Mapping[str, str] | None = None,
         now: Callable[[], float] = steady_s,
     ) -> None:
-        self.target, self.plan, self.files = target, plan, files
-        self._checker, self._left_out = checker, left_out or {}
+        self.target = target
+        self.plan = plan
+        self.files = files
+        self._checker = checker
+        self._left_out = left_out or {}
         assert self._left_out.keys() <= OPTIONAL, f"only {sorted(OPTIONAL)} can be left out"
         self._now = AwakeClock(now)
         self._origin_s = self._now()
@@ -196,7 +200,8 @@ class Experiment:
             for task in tasks:
                 task.cancel()
         self.is_stopped |= self._violated.is_set() and not keep_going
-        self.elapsed_s, counts = self.clock(), self.recorder.counts
+        self.elapsed_s = self.clock()
+        counts = self.recorder.counts
         self.work = checks.worked(self.events, counts[EventType.OK], counts[EventType.INVOKE])
 
     async def finish(self, after_reads: Callable[[], Awaitable[None]] | None = None) -> None:
@@ -256,7 +261,8 @@ class Experiment:
         return verdict
 
     def _circumstances(self, has_files: bool) -> advice.Circumstances:
-        disks, kinds = self.target.disks, {record.kind for record in self.faults}
+        disks = self.target.disks
+        kinds = {record.kind for record in self.faults}
         has_lost_power = not kinds.isdisjoint(chosen([Family.POWER]))
         return advice.Circumstances(
             restarted_without_files=bool(self.world.lives) and not has_files and not has_lost_power,
@@ -267,7 +273,8 @@ class Experiment:
 
     def figures(self) -> dict[str, Any]:
         """Return the statistics: counts and latencies of the operations, the faults, and the leaders seen."""
-        recorder, terms = self.recorder, [term for term, _ in self.observer.invariants.leaders]
+        recorder = self.recorder
+        terms = [term for term, _ in self.observer.invariants.leaders]
         return figures.figures(recorder.counts, recorder.latencies_s, self.elapsed_s, self.faults, terms)
 
     def violations(self) -> list[Check]:

@@ -25,8 +25,14 @@ from dkv_harness.masking import hide_arguments, masked
 from dkv_harness.plan import plan as plans
 from dkv_harness.plan.plan import Plan, PlannedOperation
 
-MANIFEST, PLAN, OPERATIONS = "manifest.json", "plan.json", "operations.jsonl"
-HISTORY, FAULTS, NODES, VERDICT, CLUSTER = "history.jsonl", "faults.jsonl", "nodes.jsonl", "verdict.json", "cluster"
+MANIFEST = "manifest.json"
+PLAN = "plan.json"
+OPERATIONS = "operations.jsonl"
+HISTORY = "history.jsonl"
+FAULTS = "faults.jsonl"
+NODES = "nodes.jsonl"
+VERDICT = "verdict.json"
+CLUSTER = "cluster"
 LOGS = "logs.jsonl"
 
 T = TypeVar("T")

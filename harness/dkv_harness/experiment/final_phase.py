@@ -82,10 +82,15 @@ class FinalPhase:
     def __init__(
         self, target: Target, plan: Plan, reads: NodeReads, observer: Observer, announce: Callable[[str], None]
     ) -> None:
-        self._target, self._plan, self._reads, self._observer, self._announce = target, plan, reads, observer, announce
+        self._target = target
+        self._plan = plan
+        self._reads = reads
+        self._observer = observer
+        self._announce = announce
         if not target.reads_at_followers:
             self._reads = replace(reads, client_at=lambda _: target.client(plan.timeout_s))
-        self._world, self._clock = observer.world, observer.clock
+        self._world = observer.world
+        self._clock = observer.clock
         self._bound_s = target.recovery_s or BOUND_S
         self._healing_s = 0.0
         self.health = assumptions.healthy("healthy after", Survey(()))
@@ -105,7 +110,8 @@ class FinalPhase:
         await self._wait_healthy()
         self._announce("reading everything at every node")
         nodes = self._target.system.nodes if self._target.reads_at_followers else (ANY_NODE,)
-        from_s, wanted = self._clock(), [*keys]
+        from_s = self._clock()
+        wanted = [*keys]
         unread = dict(zip(nodes, await asyncio.gather(*(self._read_at(node, wanted) for node in nodes)), strict=True))
         self.has_read_all = not any(unread.values())
         advice = "" if self._plan.system == registry.DKV else PRIMARY_ONLY
@@ -115,7 +121,8 @@ class FinalPhase:
         """Check that the reads since ``from_s`` show every acknowledged write exactly once."""
         model = self._plan.model
         if model == "transactions":
-            events, model = [*list_append.by_list(events)], "append"
+            events = [*list_append.by_list(events)]
+            model = "append"
         elif self._target.promise != Promise.LINEARIZABLE:
             return checks.not_applicable(
                 exactly_once.NAME, f"under {self._target.promise} only list-append shows lost writes"
@@ -140,7 +147,8 @@ class FinalPhase:
         while True:
             samples = await self._observer.poll(digests=False)
             views = await self._target.gossip.views() if samples else {}
-            found, now = gossip_checks.differences(samples, views), self._clock()
+            found = gossip_checks.differences(samples, views)
+            now = self._clock()
             if (samples and not found) or now > give_up:
                 return gossip_checks.convergence(found, now - self._healing_s, GOSSIP_BOUND_S)
             await asyncio.sleep(POLL_S)
@@ -163,9 +171,12 @@ class FinalPhase:
 
     async def _wait_write(self) -> float | None:
         """Write until a write is acknowledged. Return the seconds that took, or None if the bound passed first."""
-        began, f = self._clock(), MUTATIONS[self._plan.model]
-        client, actor = self._target.client(self._plan.timeout_s), self._reads.recorder.actor()
-        attempt, give_up = 0, self._give_up()
+        began = self._clock()
+        f = MUTATIONS[self._plan.model]
+        client = self._target.client(self._plan.timeout_s)
+        actor = self._reads.recorder.actor()
+        attempt = 0
+        give_up = self._give_up()
         try:
             while self._clock() < give_up:
                 attempt += 1
@@ -183,7 +194,8 @@ class FinalPhase:
 
         The bounds of the later steps count from the end of this wait.
         """
-        damaged, bound_s = self._world.damaged, max(MEND_BOUND_S, self._bound_s)
+        damaged = self._world.damaged
+        bound_s = max(MEND_BOUND_S, self._bound_s)
         give_up = self._healing_s + bound_s
         while damaged.unmended and self._clock() < give_up:
             await self._observer.poll(digests=False)
@@ -231,12 +243,15 @@ class FinalPhase:
 
     async def _settle_groups(self) -> list[Check]:
         """Repeat the checks of a sharded cluster at rest until all hold or their bound is reached."""
-        system, found = self._target.shards, list[Check]()
+        system = self._target.shards
+        found = list[Check]()
         may_drain = not {fault.kind for fault in self._plan.faults}.isdisjoint(chosen([Family.MEMBERS]))
-        give_up, version = self._clock() + self._bound_s + may_drain * DRAINED_S, 0
+        give_up = self._clock() + self._bound_s + may_drain * DRAINED_S
+        version = 0
         while system is not None and self._observer.invariants.groups:
             samples = await self._observer.poll(digests=True)
-            table, now = await system.table(self._world.survey.claimant), self._clock()
+            table = await system.table(self._world.survey.claimant)
+            now = self._clock()
             if table is not None:
                 if 0 < version < table.version:
                     give_up = max(give_up, min(now + self._bound_s, self._healing_s + GROUPS_BOUND_S))

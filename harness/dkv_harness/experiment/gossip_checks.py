@@ -12,7 +12,8 @@ from collections.abc import Mapping, Sequence
 from dkv_harness.history.records import Check, NodeSample, Validity
 
 NAME = "gossip converges"
-ALIVE, GONE = "alive", ("left", "failed")
+ALIVE = "alive"
+GONE = ("left", "failed")
 OUTSIDERS = ("", "removed")
 """The roles of nodes that are currently not members: they do not answer, or report that they were removed."""
 SHOWN_MAX = 3

@@ -204,7 +204,8 @@ class Invariants:
             now = f"says there that it has voted for {sample.vote or 'nobody'}"
             self._forgot(sample, vote, f"had voted for {vote.vote} in term {vote.term}", now)
         elif sample.last < committed.commit:
-            was, now = f"called index {committed.commit} committed", f"has a log that ends at {sample.last}"
+            was = f"called index {committed.commit} committed"
+            now = f"has a log that ends at {sample.last}"
             self._forgot(sample, committed, was, now)
         if sample.term > term.term:
             self.terms[node] = sample

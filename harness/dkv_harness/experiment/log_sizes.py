@@ -20,7 +20,9 @@ class LogFollower:
     """Polls the sizes of the log files. ``nodes`` has one folder for each node, and ``clock`` is the run's clock."""
 
     def __init__(self, nodes: Path, clock: Callable[[], float], record: Callable[[LogSizes], None]) -> None:
-        self._nodes, self._clock, self._record = nodes, clock, record
+        self._nodes = nodes
+        self._clock = clock
+        self._record = record
         self._sizes: dict[str, int] = {}
         self._polled_wall_s = time.time()
 
@@ -36,7 +38,8 @@ class LogFollower:
         before_s, self._polled_wall_s = self._polled_wall_s, time.time()
         if changed:
             self._sizes |= changed
-            now_s, wall_s = round(self._clock(), 6), round(self._polled_wall_s, 6)
+            now_s = round(self._clock(), 6)
+            wall_s = round(self._polled_wall_s, 6)
             self._record(LogSizes(time_s=now_s, wall_s=wall_s, waited_s=round(wall_s - before_s, 3), sizes=changed))
 
     def _measure(self) -> dict[str, int]:

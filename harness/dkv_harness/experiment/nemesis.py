@@ -130,7 +130,8 @@ class Nemesis:
         That parameter limits the wait. Returns at once if the other nodes report no roles, since no failover could be
         seen. A witness beside a follower does not end the wait.
         """
-        give_up, has_waited = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0), False
+        give_up = fault.start_s + fault.parameters.get(FAILOVER_S, 0.0)
+        has_waited = False
         while self.clock() < give_up:
             survey = self.world.survey
             if any(

@@ -49,7 +49,8 @@ class Observer:
 
     async def _poll(self, *, digests: bool) -> Sequence[NodeSample]:
         self.polls += 1
-        began, lives = self.clock(), self.world.lives.copy()
+        began = self.clock()
+        lives = self.world.lives.copy()
         at_s = self.world.clock()
         try:
             survey = await self.world.system.survey(digests=digests)
@@ -64,7 +65,8 @@ class Observer:
                 # Prefer the pid to identify the process, because ``lives`` counts only the restarts by faults.
                 self.invariants.feed(sample, sample.pid or lives[sample.node])
         if self.world.surveyed_s <= at_s:
-            self.world.survey, self.world.surveyed_s = survey, at_s
+            self.world.survey = survey
+            self.world.surveyed_s = at_s
         assert now >= began, "the run's clock went backwards"
         self.on_poll()
         return samples

@@ -82,7 +82,9 @@ class SubprocessChecker:
         is_last = False
         while not is_last:
             await asyncio.sleep(FEED_S)
-            events, self._pending, is_last = self._pending, [], self._is_fed
+            events = self._pending
+            self._pending = []
+            is_last = self._is_fed
             child.send(*events)
             await child.drain()
         child.close_input()

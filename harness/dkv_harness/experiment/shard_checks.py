@@ -16,8 +16,11 @@ from dkv.slots import HOME
 from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity
 from dkv_harness.survey.shards import Table
 
-EPOCHS, OWNERS, PLACEMENT = "slot epochs", "one owner a slot", "even placement"
-PREPARED, REPLICAS = "no transaction left", "equal replicas"
+EPOCHS = "slot epochs"
+OWNERS = "one owner a slot"
+PLACEMENT = "even placement"
+PREPARED = "no transaction left"
+REPLICAS = "equal replicas"
 SHOWN_MAX = 3
 
 Replicas = Mapping[int, Mapping[str, ReplicaSample]]
@@ -107,7 +110,8 @@ def _misplaced(table: Table, replicas: Replicas) -> Iterator[str]:
         yield f"the table is not settled ({', '.join(table.moving()) or 'nothing moves'})"
     members = {name for group in table.groups if group.id == HOME for name in group.replicas}
     for group in table.groups:
-        its, named = replicas[group.id], ", ".join(sorted(group.replicas))
+        its = replicas[group.id]
+        named = ", ".join(sorted(group.replicas))
         leaders = [replica for replica in its.values() if replica.role == "leader"]
         if len(leaders) != 1:
             yield f"group {group.id} has {counted(len(leaders), 'leader')}"
@@ -133,7 +137,8 @@ def _uneven(table: Table, replicas: Replicas, *, has_zones: bool, avoids: bool) 
     if not has_zones and not avoids:
         counts["leadership"] = {name: led[name] for name in held}
     for what, count in counts.items():
-        least, most = min(count, key=count.__getitem__), max(count, key=count.__getitem__)
+        least = min(count, key=count.__getitem__)
+        most = max(count, key=count.__getitem__)
         if count[most] - count[least] > 1:
             yield f"{most} has {counted(count[most], what)} and {least} has {count[least]}"
 

@@ -186,7 +186,8 @@ def adapter_for(
     Raises UsageError if the adapter cannot run the workload or does not know one of the ``settings``, and Refused if
     the system is not installed.
     """
-    kind, name = registry.find(system), registry.name_of(system)
+    kind = registry.find(system)
+    name = registry.name_of(system)
     if workload in DKV_ONLY:
         raise UsageError(f"the workload {workload} is for dkv; {name} has {_workloads(kind)}")
     if (needed := NEEDS.get(workload, "read")) not in kind.operations:
@@ -258,9 +259,11 @@ def _dkv_target_for(workload: str, system: DkvSystem) -> Target:
         system.make_client, rough = partial(LockClient, registers), partial(RoughLockClient, registers)
         leases = registers.leases
     elif workload == "incr":
-        system.make_client, rough = IncrClient, RoughIncrClient
+        system.make_client = IncrClient
+        rough = RoughIncrClient
     elif not is_plain(workload):
-        system.make_client, rough = TxnClient, RoughTxnClient
+        system.make_client = TxnClient
+        rough = RoughTxnClient
 
     def rough_client(timeout_s: float, seed: str) -> Client:
         client = cast(RoughClient, system.client(timeout_s, rough))
@@ -309,7 +312,8 @@ def dkv_target(system: DkvSystem) -> Target:
 
 def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workload: str = "register") -> Target:
     """Make the ``Target`` of a system other than dkv. Only what its adapter promises is checked."""
-    adapter, registers = system.adapter, FencedRegisters()
+    adapter = system.adapter
+    registers = FencedRegisters()
 
     system.operator.links = network or system.operator.ports
     effects: Callable[[Link], int] | None = network.effects if network else None

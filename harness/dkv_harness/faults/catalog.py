@@ -119,7 +119,9 @@ _KINDS: tuple[type[Kind], ...] = (
     shards.KillInMove,
 )
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
-ALL, EVERYTHING, NONE = "all", "everything", "none"
+ALL = "all"
+EVERYTHING = "everything"
+NONE = "none"
 """Special words of ``--faults``. ``all`` selects the faults that a system gets by default; ``everything`` adds those
 that it gets only on request.
 """

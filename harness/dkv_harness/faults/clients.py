@@ -23,7 +23,9 @@ CUT_S = (0.8, 3.5)
 class ClientShaping(Shaping):
     """Base of the faults that delay or drop the traffic between all clients and the target nodes, both ways."""
 
-    family, needs, nodes_min = Family.CLIENTS, frozenset({Ability.CLIENTS}), 1
+    family = Family.CLIENTS
+    needs = frozenset({Ability.CLIENTS})
+    nodes_min = 1
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         target = rng.choice(("leader", "leader", "follower", "all"))

@@ -20,7 +20,9 @@ if TYPE_CHECKING:
     import random
 
 SKEWED_S = (1.0, 8.0)
-HASTE, LATE_S, HASTY_S = (2.0, 3.0), (0.07, 0.14), (2.0, 4.0)
+HASTE = (2.0, 3.0)
+LATE_S = (0.07, 0.14)
+HASTY_S = (2.0, 4.0)
 """The ranges from which ``hasty-leader`` draws its clock rate (HASTE), link delay (LATE_S) and duration (HASTY_S).
 
 Measured by so fast a clock, a request that takes two link delays exceeds a short client deadline (0.3 s), and it
@@ -33,7 +35,8 @@ ROUNDED_S = 0.05
 class ClockKind(Kind):
     """Base of the clock faults. ``which`` is the clock (monotonic or wall), ``setting`` is jump_s or rate."""
 
-    family, needs = Family.CLOCK, frozenset({Ability.CLOCK})
+    family = Family.CLOCK
+    needs = frozenset({Ability.CLOCK})
     which: ClassVar[str]
     setting: ClassVar[str]
 
@@ -85,7 +88,9 @@ class ClockKind(Kind):
 class ClockJump(ClockKind):
     """Moves the monotonic clock forwards, so that timers fire at once and leases expire."""
 
-    name, which, setting = "clock-jump", "monotonic", "jump_s"
+    name = "clock-jump"
+    which = "monotonic"
+    setting = "jump_s"
 
     def value(self, rng: random.Random) -> float:
         return rng.uniform(0.3, 10.0)
@@ -98,7 +103,9 @@ class ClockJump(ClockKind):
 class ClockRate(ClockKind):
     """Runs the monotonic clock either fast or slow. On a slow clock the node's leases last too long."""
 
-    name, which, setting = "clock-rate", "monotonic", "rate"
+    name = "clock-rate"
+    which = "monotonic"
+    setting = "rate"
 
     def value(self, rng: random.Random) -> float:
         return rng.choice((rng.uniform(0.3, 0.9), rng.uniform(1.1, 3.0)))
@@ -110,7 +117,9 @@ class HastyLeader(ClockRate):
     The leader then times out requests that may still commit, and its error arrives while the client is still waiting.
     """
 
-    name, needs, nodes_min = "hasty-leader", ClockRate.needs | {Ability.SHAPE}, 2
+    name = "hasty-leader"
+    needs = ClockRate.needs | {Ability.SHAPE}
+    nodes_min = 2
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {"rate": milli(rng.uniform(*HASTE)), "delay_s": milli(rng.uniform(*LATE_S))}
@@ -137,7 +146,9 @@ class HastyLeader(ClockRate):
 class WallJump(ClockJump):
     """Sets the wall clock forwards or backwards by up to an hour. Healing sets it back."""
 
-    name, which, needs = "wall-jump", "wall", frozenset({Ability.WALL_CLOCK})
+    name = "wall-jump"
+    which = "wall"
+    needs = frozenset({Ability.WALL_CLOCK})
 
     def value(self, rng: random.Random) -> float:
         return rng.choice((-1, 1)) * rng.uniform(1.0, 3600.0)
@@ -149,7 +160,10 @@ class WallJump(ClockJump):
 class WallRate(ClockKind):
     """Runs the wall clock slow or fast."""
 
-    name, which, setting, needs = "wall-rate", "wall", "rate", WallJump.needs
+    name = "wall-rate"
+    which = "wall"
+    setting = "rate"
+    needs = WallJump.needs
 
     def value(self, rng: random.Random) -> float:
         return rng.choice((rng.uniform(0.1, 0.9), rng.uniform(1.1, 10.0)))

@@ -27,7 +27,8 @@ UNDECIDED_S = 5.0
 """How long after its fault has ended a node's removal may still take effect, if the request got no reply. A node that
 is still a voter after that is assumed to remain one.
 """
-SPARE_S, POLL_S = UNDECIDED_S + 1.0, 0.2
+SPARE_S = UNDECIDED_S + 1.0
+POLL_S = 0.2
 """SPARE_S is how long ``victims`` waits until every Raft group can spare a voter, since a membership change may be
 under way or have an unknown outcome. POLL_S is the poll interval during that wait.
 """
@@ -58,7 +59,8 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
 
 async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Random) -> str:
     """Damage a file of each of these stopped nodes, and return a description. Raises Refused if no file has changed."""
-    sentences, before = [], world.survey.samples.values()
+    sentences = []
+    before = world.survey.samples.values()
     for name in names:
         try:
             what = await world.data_files.corrupt(name, aim, rng)
@@ -79,7 +81,8 @@ class Corruption(Kind):
     never drawn from the seed; only a user sets them.
     """
 
-    family, needs = Family.CORRUPTION, frozenset({Ability.PROCESS})
+    family = Family.CORRUPTION
+    needs = frozenset({Ability.PROCESS})
     nodes_min = 3
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:

@@ -18,7 +18,8 @@ DISK_FAULT_S = (0.5, 3.0)
 class DiskKind(Kind):
     """Base of the disk faults. ``state`` returns the fault settings that are sent to the node's disk."""
 
-    family, needs = Family.DISK, frozenset({Ability.DISK})
+    family = Family.DISK
+    needs = frozenset({Ability.DISK})
 
     def state(self, fault: Fault) -> Mapping[str, Any]:
         return dict(fault.parameters)

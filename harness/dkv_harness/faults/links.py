@@ -53,12 +53,14 @@ class Links:
 
     async def cut(self, fault: int, links: Collection[Link]) -> None:
         """Cut these links for this fault, in place of its earlier cuts."""
-        former, self.cuts[fault] = self.cuts.get(fault, ()), frozenset(links)
+        former = self.cuts.get(fault, ())
+        self.cuts[fault] = frozenset(links)
         await self._tell("cut" if links else "heal", links or former)
 
     async def shape(self, fault: int, shapes: Mapping[Link, Shape]) -> None:
         """Shape these links for this fault, in place of its earlier shapes."""
-        former, self.shapes[fault] = self.shapes.get(fault, ()), dict(shapes)
+        former = self.shapes.get(fault, ())
+        self.shapes[fault] = dict(shapes)
         await self._tell("slow" if shapes else "heal", shapes or former)
 
     async def release(self, fault: int) -> None:

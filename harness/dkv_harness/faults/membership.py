@@ -75,8 +75,10 @@ async def replace_removed(world: World, names: Iterable[str]) -> None:
 class MembersKind(Kind):
     """Base of the faults that change the membership, and restore the cluster's size when healed."""
 
-    family, needs = Family.MEMBERS, frozenset({Ability.MEMBERS})
-    nodes_min, changes_voters = 3, True
+    family = Family.MEMBERS
+    needs = frozenset({Ability.MEMBERS})
+    nodes_min = 3
+    changes_voters = True
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), (rng.choice(("leader", "follower")),))
@@ -136,7 +138,8 @@ class Leave(Remove):
 class Replace(Remove):
     """Simulates a machine that is lost for good: kills a member and removes it while dead. Healing adds a new one."""
 
-    name, needs = "replace", frozenset({Ability.MEMBERS, Ability.PROCESS})
+    name = "replace"
+    needs = frozenset({Ability.MEMBERS, Ability.PROCESS})
 
     async def take_out(self, world: World, name: str) -> None:
         await world.system.kill([name])
@@ -146,7 +149,8 @@ class Replace(Remove):
 class SlowRemove(Remove):
     """Removes a member over slow links, so that its earlier acknowledgements arrive when it is no longer a member."""
 
-    name, needs = "slow-remove", frozenset({Ability.MEMBERS, Ability.SHAPE})
+    name = "slow-remove"
+    needs = frozenset({Ability.MEMBERS, Ability.SHAPE})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), ("follower",), {"delay_s": milli(rng.uniform(*SLOW_S))})
@@ -166,7 +170,9 @@ class SlowRemove(Remove):
 class Transfer(MembersKind):
     """Transfers the leadership to a follower."""
 
-    name, claims, changes_voters = "transfer", False, False
+    name = "transfer"
+    claims = False
+    changes_voters = False
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(0.2, 1.0)), ("follower",))

@@ -26,7 +26,9 @@ a new leader. The second is long enough for the two sides to diverge, and to fil
 class Partition(Kind):
     """Base of the partitions. A subclass chooses its targets in ``draw``, and may override ``cuts``."""
 
-    family, needs, claims = Family.PARTITION, frozenset({Ability.CUT}), False
+    family = Family.PARTITION
+    needs = frozenset({Ability.CUT})
+    claims = False
     nodes_min = 3
 
     def cuts(self, fault: Fault, side: Sequence[str], nodes: Sequence[str]) -> Iterable[Link]:
@@ -154,7 +156,8 @@ class OneWay(Partition):
         return 1
 
     def cuts(self, fault: Fault, side: Sequence[str], nodes: Sequence[str]) -> Iterable[Link]:
-        node, others = side[0], side[1:2] if fault.parameters["towards"] == "one" else nodes
+        node = side[0]
+        others = side[1:2] if fault.parameters["towards"] == "one" else nodes
         for other in others:
             if other != node:
                 yield (other, node) if fault.parameters["sense"] == "deaf" else (node, other)

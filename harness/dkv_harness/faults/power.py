@@ -37,13 +37,15 @@ FSYNC_DELAY_S = (0.05, 0.3)
 """Range of the followers' fsync delay in ``power-loss-slow-disks``. It is many round trips long, but under half an
 election timeout, so that no election starts.
 """
-LAST_S, POLL_S = 12.0, 0.1
+LAST_S = 12.0
+POLL_S = 0.1
 """LAST_S is how long ``power-loss-slow-disks`` waits for the restarted followers to elect a leader, and POLL_S is the
 poll interval. The followers need some seconds of processor time to start, and then an election.
 """
 ALONE_S = 2.5
 """The time that the followers usually need to restart and elect a leader. It is part of the planned duration."""
-SHORT_S, BLINK_S = (0.3, 1.2), (0.1, 0.4)
+SHORT_S = (0.3, 1.2)
+BLINK_S = (0.1, 0.4)
 """The ranges of the time before the power loss (SHORT_S) and of the downtime after it (BLINK_S), in
 ``power-loss-slow-disks``. Together with the restart they add up to about the longest outage that a plan allows.
 """
@@ -100,7 +102,8 @@ class PowerLoss(Kind):
     With the parameter ``voting_s`` the leader is killed first, and the others lose power during the election.
     """
 
-    name, family = "power-loss", Family.POWER
+    name = "power-loss"
+    family = Family.POWER
     needs = frozenset({Ability.DISK, Ability.PROCESS})
     torn: ClassVar[bool] = False
 
@@ -145,7 +148,8 @@ class PowerLoss(Kind):
 class TornWrite(PowerLoss):
     """A power loss in which a part of the last unflushed write does reach the disk."""
 
-    name, torn = "torn-write", True
+    name = "torn-write"
+    torn = True
 
 
 class SlowDiskPowerLoss(PowerLoss):
@@ -156,7 +160,8 @@ class SlowDiskPowerLoss(PowerLoss):
     entries. The slow followers restart before that one, and so stand for election first.
     """
 
-    name, nodes_min = "power-loss-slow-disks", 3
+    name = "power-loss-slow-disks"
+    nodes_min = 3
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         parameters = {
@@ -224,7 +229,8 @@ class CrashPoint(Kind):
     needs = frozenset({Ability.POINTS, Ability.DISK, Ability.PROCESS})
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        point, kill_at = fault.parameters["point"], fault.parameters["kill_at"]
+        point = fault.parameters["point"]
+        kill_at = fault.parameters["kill_at"]
         volatile = {"volatile": fault.parameters["volatile"], "torn": fault.parameters["torn"]}
         for name in nodes:
             await world.require(name, lambda n: world.system.set_disk(n, volatile, by_hook=True))
@@ -299,7 +305,8 @@ POINTS = (
 )
 """The points at which a node can be told to crash."""
 INSTALL = tuple(point for point in POINTS if point.startswith("snapshot."))
-AWAY_S, INSTALL_S = (1.0, 4.0), (1.0, 2.5)
+AWAY_S = (1.0, 4.0)
+INSTALL_S = (1.0, 2.5)
 """The ranges for ``kill-at-install``. AWAY_S is how long the follower is cut off, so that the others trim the log
 entries that it lacks. INSTALL_S is the time that it then has to reconnect and receive the snapshot.
 """
@@ -330,7 +337,8 @@ class KillAtPoint(CrashPoint):
 class KillAtInstall(CrashPoint):
     """Cuts a follower off until it needs a snapshot, and crashes it while it installs that snapshot."""
 
-    name, nodes_min = "kill-at-install", 3
+    name = "kill-at-install"
+    nodes_min = 3
     needs = CrashPoint.needs | {Ability.CUT}
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:

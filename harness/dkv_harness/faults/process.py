@@ -57,7 +57,9 @@ async def _all_are(process: str, world: World, nodes: Sequence[str], since_s: fl
 class Kill(Kind):
     """Kills some nodes with SIGKILL. Healing restarts them."""
 
-    name, family, needs = "kill", Family.KILL, frozenset({Ability.PROCESS})
+    name = "kill"
+    family = Family.KILL
+    needs = frozenset({Ability.PROCESS})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), draw_targets(rng, cluster))
@@ -76,7 +78,8 @@ class Kill(Kind):
 class KillFollower(Kill):
     """Kills one follower, so that the load goes on however often it happens."""
 
-    name, nodes_min = "kill-follower", 2
+    name = "kill-follower"
+    nodes_min = 2
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), ("follower",))
@@ -128,7 +131,8 @@ class LeaderHunt(SlowElection):
     Such short-lived leaders reach few followers, and leave diverging logs behind.
     """
 
-    name, nodes_min = "leader-hunt", 5
+    name = "leader-hunt"
+    nodes_min = 5
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         targets = ("leader", *["any"] * (cluster.spare - 1))
@@ -137,7 +141,8 @@ class LeaderHunt(SlowElection):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await slow_down(world, fault, fault.parameters["delay_s"], rng)
         killed = list[str]()
-        at_s, end = world.clock(), world.clock() + fault.duration_s
+        at_s = world.clock()
+        end = world.clock() + fault.duration_s
         while world.clock() < end:
             await world.poll()
             if len(killed) < len(nodes) and (leader := world.survey.claimant) and leader not in killed:
@@ -156,7 +161,8 @@ async def slow_down(world: World, fault: Fault, delay_s: float, rng: random.Rand
 
 async def poll_for(world: World, seconds: float) -> None:
     """Poll the nodes for ``seconds`` to record short-lived votes and leaders. Each new leader is sent reads at once."""
-    end, led = world.clock() + seconds, world.survey.term
+    end = world.clock() + seconds
+    led = world.survey.term
     while world.clock() < end:
         await world.poll()
         if world.survey.claimant and world.survey.term > led:
@@ -210,7 +216,9 @@ class Pause(Kind):
     Reads are waiting in a node's sockets when it resumes. A deposed leader must not answer them from its old state.
     """
 
-    name, family, needs = "pause", Family.PAUSE, frozenset({Ability.PROCESS})
+    name = "pause"
+    family = Family.PAUSE
+    needs = frozenset({Ability.PROCESS})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), draw_targets(rng, cluster))

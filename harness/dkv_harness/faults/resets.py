@@ -24,7 +24,10 @@ EVERY_S = (0.2, 1.0)
 class ResetPeers(Kind):
     """Repeatedly resets a node's connections with the other nodes."""
 
-    name, family, needs, claims = "reset-peers", Family.RESETS, frozenset({Ability.RESET}), False
+    name = "reset-peers"
+    family = Family.RESETS
+    needs = frozenset({Ability.RESET})
+    claims = False
     nodes_min = 2
     of_clients: ClassVar[bool] = False
 
@@ -37,7 +40,8 @@ class ResetPeers(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         assert world.kernel is not None, "a reset was planned for a system outside the kernel's network"
-        at_s, counts = world.clock(), dict.fromkeys(nodes, 0)
+        at_s = world.clock()
+        counts = dict.fromkeys(nodes, 0)
         while (left_s := at_s + fault.duration_s - world.clock()) > 0:
             for name in nodes:
                 counts[name] += await world.kernel.reset(name, of_clients=self.of_clients)
@@ -57,4 +61,6 @@ class ResetPeers(Kind):
 class ResetClients(ResetPeers):
     """Repeatedly resets a node's connections with clients. A write may commit and its reply be lost."""
 
-    name, nodes_min, of_clients = "reset-clients", 1, True
+    name = "reset-clients"
+    nodes_min = 1
+    of_clients = True

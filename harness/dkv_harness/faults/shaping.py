@@ -23,7 +23,9 @@ class Shaping(Kind):
     The parameter ``shape`` holds the Shape's fields.
     """
 
-    family, needs, claims = Family.LINKS, frozenset({Ability.SHAPE}), False
+    family = Family.LINKS
+    needs = frozenset({Ability.SHAPE})
+    claims = False
     nodes_min = 2
     bounds: ClassVar[dict[str, tuple[float, float]]]
     """For each field of Shape that the kind sets, the range from which it is drawn."""
@@ -107,12 +109,15 @@ class Bandwidth(Shaping):
 class SomeMessages(Shaping):
     """Delays, drops or duplicates the messages of one kind. All others pass, and so can overtake them."""
 
-    name, family, needs = "some-messages", Family.MESSAGES, frozenset({Ability.SORT})
+    name = "some-messages"
+    family = Family.MESSAGES
+    needs = frozenset({Ability.SORT})
     bounds: ClassVar = {"delay_s": (0.1, 0.6), "loss": (0.2, 0.6), "duplicate": (0.3, 1.0)}
     """Each fault sets only one of these fields."""
 
     def shape(self, rng: random.Random) -> dict[str, Any]:
-        say, field = rng.choice(list(MessageKind)), rng.choice(list(self.bounds))
+        say = rng.choice(list(MessageKind))
+        field = rng.choice(list(self.bounds))
         return {"messages": {str(say): {field: milli(rng.uniform(*self.bounds[field]))}}}
 
     def strongest(self) -> dict[str, Any]:
@@ -125,7 +130,9 @@ class LateEntries(Shaping):
     The follower then learns where the leader's log ends before it has received those entries.
     """
 
-    name, family, needs = "late-entries", Family.MESSAGES, frozenset({Ability.SORT})
+    name = "late-entries"
+    family = Family.MESSAGES
+    needs = frozenset({Ability.SORT})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         shape = {"messages": {str(MessageKind.APPEND_ENTRIES): {"delay_s": milli(rng.uniform(0.1, 0.6))}}}

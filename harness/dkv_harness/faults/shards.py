@@ -78,7 +78,9 @@ def _draw_slot_move(world: World, table: Table, rng: random.Random) -> MoveReque
 class ShardsKind(Kind):
     """Base of the faults that request a change of the sharding, as an operator would. All voters stay available."""
 
-    family, needs, claims = Family.SHARDS, frozenset({Ability.MEMBERS}), False
+    family = Family.SHARDS
+    needs = frozenset({Ability.MEMBERS})
+    claims = False
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*MOVING_S)))
@@ -135,7 +137,8 @@ class MoveReplica(Moves):
         free = [name for name in world.survey.statuses if name not in group.replicas]
         if not free or not group.replicas:
             raise Refused(f"every node that answers has a replica of group {group.id}")
-        source, target = rng.choice(group.replicas), rng.choice(free)
+        source = rng.choice(group.replicas)
+        target = rng.choice(free)
         body = {"group": group.id, "from": source, "to": target}
         return MoveRequest(body, f"group {group.id} from {source} to {target}", (group.id,))
 
@@ -143,7 +146,8 @@ class MoveReplica(Moves):
 class MoveLeader(Moves):
     """Transfers the leaderships of groups to other replicas."""
 
-    name, nodes_min = "move-leader", 2
+    name = "move-leader"
+    nodes_min = 2
 
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         group = rng.choice(table.groups)
@@ -157,7 +161,8 @@ class MoveLeader(Moves):
 class AddGroup(ShardsKind):
     """Adds a group, which takes its share of the slots. This shards a cluster that had only one group."""
 
-    name, changes_voters = "add-group", True
+    name = "add-group"
+    changes_voters = True
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         async def add() -> int:
@@ -172,7 +177,8 @@ class AddGroup(ShardsKind):
 class KillGroupLeader(Kill):
     """Kills the leader of a group other than the first."""
 
-    name, family = "kill-group-leader", Family.SHARDS
+    name = "kill-group-leader"
+    family = Family.SHARDS
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), (GROUP_LEADER,))
@@ -181,7 +187,8 @@ class KillGroupLeader(Kill):
 class PauseGroupLeader(Pause):
     """Pauses a group's leader. When it resumes, others lead its groups and may have moved their slots away."""
 
-    name, family = "pause-group-leader", Family.SHARDS
+    name = "pause-group-leader"
+    family = Family.SHARDS
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), (GROUP_LEADER,))
@@ -190,13 +197,17 @@ class PauseGroupLeader(Pause):
 class IsolateGroupLeader(IsolateLeader):
     """Cuts a group's leader off from the other nodes. Clients still reach it, while its shard table goes stale."""
 
-    name, family, target = "isolate-group-leader", Family.SHARDS, GROUP_LEADER
+    name = "isolate-group-leader"
+    family = Family.SHARDS
+    target = GROUP_LEADER
 
 
 class KillInMove(Kill):
     """Kills a leader while slots move: that of the source group, the target group, or group 1, which coordinates."""
 
-    name, family, needs = "kill-in-move", Family.SHARDS, frozenset({Ability.PROCESS, Ability.MEMBERS})
+    name = "kill-in-move"
+    family = Family.SHARDS
+    needs = frozenset({Ability.PROCESS, Ability.MEMBERS})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         after_s = milli(rng.choice(UNDER_WAY_S) * rng.uniform(0.5, 1.5))

@@ -21,7 +21,9 @@ if TYPE_CHECKING:
 
 SLOW_S = (3.0, 8.0)
 """Range of durations, from about the time in which a slow leader is noticed to well beyond its handover."""
-FSYNC_DELAY_S, LINK_DELAY_S, CPU_SHARE = 0.2, 0.1, 0.1
+FSYNC_DELAY_S = 0.2
+LINK_DELAY_S = 0.1
+CPU_SHARE = 0.1
 
 
 def _draft(rng: random.Random, parameters: Mapping[str, Any]) -> Draft:
@@ -31,7 +33,8 @@ def _draft(rng: random.Random, parameters: Mapping[str, Any]) -> Draft:
 class SlowDisk(SlowFsync):
     """Delays every flush of one node by 200 ms."""
 
-    name, family = "slow-disk", Family.SLOW
+    name = "slow-disk"
+    family = Family.SLOW
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return _draft(rng, {"fsync_delay_s": FSYNC_DELAY_S})
@@ -40,7 +43,8 @@ class SlowDisk(SlowFsync):
 class SlowLink(Shaping):
     """Delays all messages between one node and the others by 100 ms, in both directions."""
 
-    name, family = "slow-link", Family.SLOW
+    name = "slow-link"
+    family = Family.SLOW
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return _draft(rng, {"shape": {"delay_s": LINK_DELAY_S}})
@@ -49,7 +53,9 @@ class SlowLink(Shaping):
 class SlowCpu(Kind):
     """Lets one node run for only a tenth of the time, as in a container that has used up its CPU quota."""
 
-    name, family, needs = "slow-cpu", Family.SLOW, frozenset({Ability.PROCESS})
+    name = "slow-cpu"
+    family = Family.SLOW
+    needs = frozenset({Ability.PROCESS})
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return _draft(rng, {"share": CPU_SHARE})

@@ -12,7 +12,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-LINEARIZABLE, NONE = "linearizable", "none"
+LINEARIZABLE = "linearizable"
+NONE = "none"
 """The read levels: LINEARIZABLE returns the latest value, and NONE whatever the node that is asked has."""
 
 Pairs = Sequence[tuple[str, str]]

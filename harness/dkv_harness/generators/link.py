@@ -32,7 +32,8 @@ class Link(asyncio.Protocol):
     """
 
     def __init__(self, on_reply: OnReply, *, keep_bodies: bool = False) -> None:
-        self._on_reply, self._keep_bodies = on_reply, keep_bodies
+        self._on_reply = on_reply
+        self._keep_bodies = keep_bodies
         self._parser = httptools.HttpResponseParser(self)
         self._transport: asyncio.Transport | None = None
         self._body: list[bytes] = []

@@ -47,7 +47,8 @@ class RoutedLoad:
     """
 
     def __init__(self, work: Work, leaders: list[str], tls: ssl.SSLContext | None = None) -> None:
-        self.leaders, self.tls = leaders, tls
+        self.leaders = leaders
+        self.tls = tls
         self.counts = Counts()
         self.replies = 0
         """The number of replies with status 200, since the first connection."""
@@ -110,7 +111,8 @@ class RoutedLoad:
     def on_reply(self, connection: Connection, status: int, body: bytes) -> None:
         """Count a reply and send the client's next request. Status 0 means that the connection failed or was lost."""
         awaited, connection.awaited = connection.awaited, None
-        idle, counts = self._idle[connection.node], self.counts
+        idle = self._idle[connection.node]
+        counts = self.counts
         self.replies += status == 200
         if status and connection.link.keeps_alive:
             idle.append(connection)
@@ -151,7 +153,9 @@ class Connection:
     link: Link
 
     def __init__(self, generator: RoutedLoad, node: str, request: bytes) -> None:
-        self.node, self._tls, self.was_open = node, generator.tls, False
+        self.node = node
+        self._tls = generator.tls
+        self.was_open = False
         self.awaited: tuple[int, bytes, float, int] | None = None
         self.greeted = asyncio.Event()
         self.dialling = asyncio.create_task(self._dial(partial(generator.on_reply, self), request))

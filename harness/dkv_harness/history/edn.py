@@ -102,7 +102,8 @@ def read_all(text: str, levels_max: int = LEVELS_MAX + ROW_LEVELS) -> Iterator[A
     """Yield the top-level values of ``text``. Raises EdnError."""
     stack: list[_Frame] = []
     known: dict[str, Any] = {}  # A cache, because short atoms and keywords recur.
-    line, counted = 1, 0
+    line = 1
+    counted = 0
     for found in TOKEN.finditer(text):
         kind = found.lastgroup
         if kind is None:
@@ -114,7 +115,8 @@ def read_all(text: str, levels_max: int = LEVELS_MAX + ROW_LEVELS) -> Iterator[A
             continue
         else:
             start = found.start(kind)
-            line, counted = line + text.count("\n", counted, start), start
+            line = line + text.count("\n", counted, start)
+            counted = start
             if kind in PREFIXES:
                 stack.append(_Frame(token, line, []))
                 if len(stack) > levels_max:

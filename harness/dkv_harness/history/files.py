@@ -142,7 +142,8 @@ def _as_json(value: Any) -> str:
 
 def _foreign(name: str, found: Sequence[jepsen.Row], written: Callable[[Any], str] = edn.written) -> History:
     if records := porcupine.rows(found):
-        name, found = "Porcupine's records", records
+        name = "Porcupine's records"
+        found = records
     rows = intervals.unfolded(found)
     parsed = jepsen.events(rows.rows, written, closed=rows.closed)
     events = jepsen.without_versions(parsed.events)

@@ -88,7 +88,9 @@ def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
     if not ended and OUTCOMES[outcome] == "ok":
         raise HistoryError(f"line {row.line}: an operation that is ok needs the time of its end")
     same = {name: row[name] for name in ("process", "f", "key", "node") if name in row}
-    value, result, question = row.get("value"), row.get("result"), row.get("f") in VALUE_IS_RESULT
+    value = row.get("value")
+    result = row.get("result")
+    question = row.get("f") in VALUE_IS_RESULT
     if "result" not in row or (result is None and row.get("f") in ("read", "get")):
         result = value
         value = None if question and not _has_keys(row) else value
@@ -116,13 +118,16 @@ def _of_intervals(rows: Sequence[Map], unit: str) -> Unfolded:
         if start is None:
             raise HistoryError(f"line {row.line} does not tell when its operation began, as others do")
         first, second = _as_events(row, ended=end not in (None, ENDLESS, str(ENDLESS)))
-        first[f"time{unit}"], second[f"time{unit}"] = start, start if second["type"] == "info" or end is None else end
+        second[f"time{unit}"] = start if second["type"] == "info" or end is None else end
+        first[f"time{unit}"] = start
         halves += [first, second]
     when: list[Any] = times.moments(halves)[0]
     order = sorted(range(0, len(halves), 2), key=lambda place: when[place : place + 2])
-    busy_until, sessions = dict[Any, Any](), True
+    busy_until = dict[Any, Any]()
+    sessions = True
     for place in order:
-        process, (start, end) = halves[place].get("process"), when[place : place + 2]
+        process = halves[place].get("process")
+        start, end = when[place : place + 2]
         if end < start:
             raise HistoryError(f"line {halves[place].line}: the operation ends before it begins")
         sessions = sessions and process is not None and busy_until.get(process, start) <= start

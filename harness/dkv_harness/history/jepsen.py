@@ -91,7 +91,8 @@ def _words(rest: str) -> Sequence[Any]:
     parts = rest.split("\t", 2)
     if len(parts) < 3:
         return tuple(read_all(rest))
-    (f, *_), values = read_all(parts[0]), tuple(read_all(parts[1]))
+    f, *_ = read_all(parts[0])
+    values = tuple(read_all(parts[1]))
     error = parts[2].strip().removeprefix(":")
     return f, values[0] if values else None, error or None
 
@@ -137,7 +138,9 @@ def of_edn(text: str) -> list[Row]:
 def of_json(text: str) -> list[Row]:
     """Return the rows of a JSON array of objects, or of a series of objects. Raises HistoryError."""
     rows: list[Row] = []
-    position, line, end = 0, 1, len(text.rstrip())
+    position = 0
+    line = 1
+    end = len(text.rstrip())
     while position < end:
         start = SPACE.match(text, position).end()  # type: ignore[union-attr]
         line += text.count("\n", position, start)
@@ -205,9 +208,12 @@ def events(rows: Sequence[Row], written: Callable[[Any], str] = edn.written, *, 
             raise HistoryError(f"line {row.line}: a row without process{NEEDED}: {dict(row)!r:.120}")
     callers = {process for process, row in zip(who, rows, strict=True) if row["type"] == EventType.INVOKE}
     mine = [_is_client(process, callers) for process in who]
-    clients, who = list(compress(rows, mine)), list(compress(who, mine))
+    clients = list(compress(rows, mine))
+    who = list(compress(who, mine))
     _complete_reads(clients)
-    form, numbers, names = _form(clients), _ProcessNumbers(who), _KeyNames(written)
+    form = _form(clients)
+    numbers = _ProcessNumbers(who)
+    names = _KeyNames(written)
     when, seconds = times.moments(clients)
     found = [
         _event_or_error(row, process, numbers, names, form, time_s)
@@ -389,7 +395,8 @@ def _event(row: Row, process: Any, numbers: _ProcessNumbers, names: _KeyNames, f
         kind = EventType(row["type"])
     except ValueError:
         raise HistoryError(f"{row['type']!r} is not a type of event: invoke, ok, fail, info") from None
-    value, key = row.get("value"), row.get("key")
+    value = row.get("value")
+    key = row.get("key")
     if form is Form.KEYED and value is not None:
         pair = value.value if isinstance(value, Tagged) else value
         if isinstance(pair, tuple) and len(pair) == 2:

@@ -41,7 +41,8 @@ def records(decoder: msgspec.json.Decoder[T], text: str, start: int, end: int) -
             return found
     except msgspec.MsgspecError:
         pass  # The error does not name the line, so the loop below finds it.
-    found, lines = [], block.split("\n")
+    found = []
+    lines = block.split("\n")
     for number, line in enumerate(lines, 1):
         try:
             if line.strip():
@@ -60,14 +61,18 @@ class Events(Sequence[Event]):
     """
 
     def __init__(self, text: str, start: int) -> None:
-        self._text, self._starts, self._counts = text, [start], [0]
-        self.in_order, latest_s = True, -inf
+        self._text = text
+        self._starts = [start]
+        self._counts = [0]
+        self.in_order = True
+        latest_s = -inf
         while self._starts[-1] < len(text):
             self._starts.append(end_of_line(text, self._starts[-1] + BLOCK_CHARACTERS))
             events = self._block(len(self._counts) - 1)
             self._counts.append(self._counts[-1] + len(events))
             times_s = [latest_s, *map(attrgetter("time_s"), events)]
-            self.in_order, latest_s = self.in_order and all(map(le, times_s, times_s[1:])), times_s[-1]
+            self.in_order = self.in_order and all(map(le, times_s, times_s[1:]))
+            latest_s = times_s[-1]
 
     def _block(self, number: int) -> list[Event]:
         return records(EVENTS, self._text, self._starts[number], self._starts[number + 1])

@@ -66,9 +66,18 @@ class Operation:
         error: str | None = None,
     ) -> None:
         # Written out, because mypyc does not compile the ``__init__`` that a dataclass generates.
-        self.process, self.f, self.key, self.value = process, f, key, value
-        self.invoked, self.invoke_s, self.returned, self.return_s = invoked, invoke_s, returned, return_s
-        self.type, self.result, self.node, self.error = type, result, node, error
+        self.process = process
+        self.f = f
+        self.key = key
+        self.value = value
+        self.invoked = invoked
+        self.invoke_s = invoke_s
+        self.returned = returned
+        self.return_s = return_s
+        self.type = type
+        self.result = result
+        self.node = node
+        self.error = error
 
     @property
     def known(self) -> bool:
@@ -141,7 +150,8 @@ class Pairing:
                 f"event {position + 1}: process {event.process} begins a {event.f} "
                 f"while its {before.f} from event {before.invoked + 1} has not ended"
             )
-        f, key = self._shared(event.f), None if event.key is None else self._shared(event.key)
+        f = self._shared(event.f)
+        key = None if event.key is None else self._shared(event.key)
         operation = Operation(event.process, f, key, event.value, position, event.time_s, node=event.node)
         self._open[event.process] = operation
         self.operations.append(operation)

@@ -15,7 +15,8 @@ from dkv_harness.history.edn import Map
 from dkv_harness.history.intervals import ENDLESS, row_at
 from dkv_harness.history.operations import MISMATCH, HistoryError
 
-KV_OPERATIONS, ETCD_OPERATIONS = ("get", "put", "append"), ("read", "write", "cas")
+KV_OPERATIONS = ("get", "put", "append")
+ETCD_OPERATIONS = ("read", "write", "cas")
 RETURNS = {"false": False, "0": False, "call": False, "true": True, "1": True, "return": True}
 
 
@@ -37,7 +38,8 @@ def _fields(value: Any) -> dict[str, Any]:
 def _paired(events: Sequence[Map]) -> list[Map]:
     calls: dict[Any, Map] = {}
     for place, event in enumerate(events):
-        returns, call = RETURNS.get(str(event.get("kind")).lower()), calls.get(event.get("id"))
+        returns = RETURNS.get(str(event.get("kind")).lower())
+        call = calls.get(event.get("id"))
         if returns is False and call is None:
             calls[event.get("id")] = row_at(event.line, {**event, "input": event.get("value"), "call": place})
         elif returns and call is not None and "return" not in call:
@@ -61,8 +63,10 @@ def _row(record: Map, named: bool) -> Map:
 
 
 def _meaning(input_: Any, output: Any) -> dict[str, Any]:
-    asked, answer = _fields(input_), _fields(output)
-    f, names = asked.get("op"), ETCD_OPERATIONS if "arg1" in asked else KV_OPERATIONS
+    asked = _fields(input_)
+    answer = _fields(output)
+    f = asked.get("op")
+    names = ETCD_OPERATIONS if "arg1" in asked else KV_OPERATIONS
     if str(f).removesuffix(".0") in ("0", "1", "2") and asked.keys() & {"key", "arg1"}:
         f = names[int(str(f)[0])]
     plain = asked.keys() <= {"op", "key", "value", "arg1", "arg2"} and answer.keys() <= {
@@ -73,7 +77,8 @@ def _meaning(input_: Any, output: Any) -> dict[str, Any]:
     }
     if not isinstance(f, str) or not plain:
         return {"f": "call", "value": input_, "result": output}
-    f, value = f.lower(), asked.get("value", asked.get("arg1"))
+    f = f.lower()
+    value = asked.get("value", asked.get("arg1"))
     result = None if answer.get("exists") is False else answer.get("value") if isinstance(output, Mapping) else output
     row = {"f": f, "key": asked.get("key"), "value": value, "result": None}
     if f == "cas":

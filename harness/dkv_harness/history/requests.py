@@ -50,7 +50,9 @@ def request_of(operation: Operation) -> Request:
 
 
 def _request(operation: Operation) -> Request:
-    f, key, value = operation.f, operation.key, operation.value
+    f = operation.f
+    key = operation.key
+    value = operation.value
     succeeded = operation.known if operation.answered else None
     result = operation.result if operation.known else UNTOLD
     if f == "txn" and isinstance(value, Mapping):
@@ -80,7 +82,8 @@ def _conditional(asked: Mapping[str, Any], answer: Any, succeeded: bool | None) 
         has_known_keys = isinstance(answer, Mapping) and answer.keys() <= {"succeeded", "results", *asked}
         if not has_known_keys or not isinstance(answer.get("succeeded"), bool):
             raise HistoryError(f'a transaction ends with {{"succeeded": …, "results": […]}}, not {answer!r:.60}')
-        succeeded, results = answer["succeeded"], answer.get("results")
+        succeeded = answer["succeeded"]
+        results = answer.get("results")
     then = _branch(_list(asked.get("then")), results if succeeded else None)
     return Request(compare, then, _branch(_list(asked.get("else")), None if succeeded else results), succeeded)
 

@@ -44,12 +44,14 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
         raise HistoryError(f"line {above}: two columns mean {twice[0]}; rename or remove one")
     if not {"value", "result"} & set(names):
         raise HistoryError(f"line {above}: no column is called value or result")
-    found, reader = [], csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True, strict=True)
+    found = []
+    reader = csv.reader(io.StringIO(text), delimiter=delimiter, skipinitialspace=True, strict=True)
     # The csv module's default limit is smaller than dkv's largest value.
     limit_before = csv.field_size_limit(limits.TOKEN_CHARACTERS_MAX)
     try:
         for cells in reader:
-            cells, line = [cell.strip() for cell in cells], above + reader.line_num
+            cells = [cell.strip() for cell in cells]
+            line = above + reader.line_num
             if not any(cells) or (len(cells) == len(names) and list(map(intervals.canonical, cells)) == names):
                 continue
             if any(cells[len(names) :]):

@@ -110,7 +110,8 @@ def _seconds(moments: Sequence[Moment | None], scale: float | None) -> list[floa
     Unix times are converted into seconds since the earliest of them.
     """
     known = [moment for moment in moments if moment is not None]
-    start, most = min(known), max(known)
+    start = min(known)
+    most = max(known)
     if scale is None:
         whole = all(isinstance(moment, int) for moment in known)
         usual = 1.0 if not whole else 1e-9 if most >= NANOSECONDS_MIN else 0.0
@@ -144,7 +145,8 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
             "none, so nobody can tell what happened first"
         )
     places = sorted(range(len(events)), key=when.__getitem__)  # type: ignore[arg-type]  # none is None here
-    ticks, open_ = [], False
+    ticks = []
+    open_ = False
     for _, tick in groupby(places, key=when.__getitem__):
         these, undecided = _order_simultaneous([events[place] for place in tick])
         ticks.append(these)
@@ -179,7 +181,9 @@ def _order_simultaneous(tick: list[Event]) -> tuple[list[Event], bool]:
 
 
 def _loosened(ticks: Sequence[Sequence[Event]]) -> tuple[list[Event], dict[int, int]]:
-    numbers, processes, current = count(), dict[int, int](), dict[int, int]()
+    numbers = count()
+    processes = dict[int, int]()
+    current = dict[int, int]()
     found: list[Event] = []
     for tick in ticks:
         ends = []

@@ -16,7 +16,8 @@ class DkvHooks:
     """
 
     def __init__(self, ports: FaultPorts, arm: Callable[[str, str], None]) -> None:
-        self._ports, self._arm = ports, arm
+        self._ports = ports
+        self._arm = arm
 
     async def state(self, name: str) -> dict[str, Any]:
         return await asyncio.to_thread(self._ports.state, name)

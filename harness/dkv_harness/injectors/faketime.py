@@ -24,7 +24,8 @@ import psutil
 from dkv_harness import linux
 from dkv_harness.errors import Refused, in_words
 
-WALL, MONOTONIC = "wall", "monotonic"
+WALL = "wall"
+MONOTONIC = "monotonic"
 LIBRARY = "faketime/libfaketimeMT.so.1"
 FOLDERS = ("usr/lib/*-linux-gnu*", "usr/lib64", "usr/lib", "usr/local/lib")
 SHARED = Path("/dev/shm")
@@ -79,7 +80,9 @@ class FakeClocks:
     def __init__(self, which: str) -> None:
         if reason := obstacle():
             raise Refused(reason)
-        self._which, self._skews, self._began = which, Skews(which == MONOTONIC), time.time()
+        self._which = which
+        self._skews = Skews(which == MONOTONIC)
+        self._began = time.time()
         self._files: dict[str, Path] = {}
         self._reads: dict[str, int] = {}
         """For each node, a descriptor that becomes readable when its offset file is read."""

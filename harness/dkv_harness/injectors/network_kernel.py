@@ -218,7 +218,8 @@ def _try(flags: Sequence[str]) -> str | None:
 __all__ = ["KernelNetwork", "enter_namespace", "is_inside", "obstacle"]
 
 HUB = "10.0.0.254"
-POLLS_MAX, POLL_S = 30, 0.01
+POLLS_MAX = 30
+POLL_S = 0.01
 """How many times a probe datagram is polled for (POLLS_MAX), and the pause between polls (POLL_S).
 
 It crosses two veths in microseconds; the rest of the time is for a busy machine.
@@ -226,7 +227,8 @@ It crosses two veths in microseconds; the rest of the time is for a busy machine
 TOKEN_BYTES = 8
 RELAY_TABLE = 100
 """The number of the routing table that routes all packets to the relay."""
-RELAY_PRIORITY, LOCAL_PRIORITY = 100, 1000
+RELAY_PRIORITY = 100
+LOCAL_PRIORITY = 1000
 """The priorities of the routing rules for the relay and for the hub's own addresses.
 
 By default the rule for the hub's own addresses comes first, so packets for clients would never be relayed.
@@ -277,7 +279,9 @@ class KernelNetwork:
         return self._networks[name]
 
     def _wire(self, name: str) -> None:
-        address, hub_side, path = self.addresses[name], f"hub-{name}", linux.path_of_network(self._networks[name])
+        address = self.addresses[name]
+        hub_side = f"hub-{name}"
+        path = linux.path_of_network(self._networks[name])
         outside = (
             f"link add {hub_side} type veth peer name eth0 netns {path}",
             f"link set {hub_side} up",
@@ -342,7 +346,8 @@ class KernelNetwork:
 
     def _selector(self, link: Link) -> str:
         """Return the ``ip rule`` selector for the packets of this link."""
-        (source, target), (_, address) = link, self._pair(link)
+        source, target = link
+        _, address = self._pair(link)
         if source == CLIENTS:
             return f"iif lo to {address} ipproto tcp dport {CLIENT_PORTS}"
         return f"iif hub-{source} to {address}" + (f" ipproto tcp sport {CLIENT_PORTS}" if target == CLIENTS else "")

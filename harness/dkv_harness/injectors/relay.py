@@ -42,12 +42,14 @@ class Line:
 
     def arrivals(self, now_s: float, size_bytes: int, rng: random.Random) -> list[float]:
         """Return the arrival times of a packet that is sent now: none if it is lost, two if it is duplicated."""
-        shape, sent_s = self.shape, now_s
+        shape = self.shape
+        sent_s = now_s
         if rng.random() < shape.loss or self._free_s > now_s + QUEUE_S_MAX:
             return []
         if shape.rate_bytes_s is not None:
             sent_s = self._free_s = max(now_s, self._free_s) + size_bytes / shape.rate_bytes_s
-        at_s, jitter_s = sent_s + shape.delay_s, rng.uniform(0.0, shape.jitter_s)
+        at_s = sent_s + shape.delay_s
+        jitter_s = rng.uniform(0.0, shape.jitter_s)
         if rng.random() < shape.reorder:
             at_s = max(at_s, self._last_s) + jitter_s
         else:
@@ -55,8 +57,11 @@ class Line:
         return [at_s] * (2 if rng.random() < shape.duplicate else 1)
 
 
-DEVICE, INTERFACE = "/dev/net/tun", "relay"
-_TUNSETIFF, _IFF_TUN, _IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
+DEVICE = "/dev/net/tun"
+INTERFACE = "relay"
+_TUNSETIFF = 0x400454CA
+_IFF_TUN = 0x0001
+_IFF_NO_PI = 0x1000
 PACKET_BYTES_MAX = 1 << 16
 PACKETS_MAX = 50_000
 """The limit on packets in flight, 75 MB at most. Further ones are dropped."""
@@ -97,7 +102,9 @@ class Relay:
         self._lines: Mapping[Pair, Line] = {}
         self._waiting: list[tuple[float, int, bytes]] = []
         """A heap of the packets in flight, as (arrival time, sequence number, packet)."""
-        self._numbers, self._rng, self._is_closed = itertools.count(), random.Random(), False
+        self._numbers = itertools.count()
+        self._rng = random.Random()
+        self._is_closed = False
         self._thread = threading.Thread(target=self._run, name="relay", daemon=True)
         self._thread.start()
 
@@ -125,7 +132,8 @@ class Relay:
     def _take(self, packet: bytes) -> None:
         if packet[0] >> 4 != 4:  # Ignore IPv6: it is only the kernel's own neighbour discovery.
             return
-        pair, now_s = (socket.inet_ntoa(packet[12:16]), socket.inet_ntoa(packet[16:20])), time.monotonic()
+        pair = (socket.inet_ntoa(packet[12:16]), socket.inet_ntoa(packet[16:20]))
+        now_s = time.monotonic()
         line = self._lines.get(pair)
         arrivals = [now_s] if line is None else line.arrivals(now_s, len(packet), self._rng)
         self.effects[pair] += arrivals != [now_s]

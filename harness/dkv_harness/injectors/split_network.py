@@ -21,7 +21,9 @@ class SplitNetwork:
     """
 
     def __init__(self, cutter: LinkInjector, shape: Callable[[Broken], object]) -> None:
-        self._cutter, self._shape, self._current = cutter, shape, Broken()
+        self._cutter = cutter
+        self._shape = shape
+        self._current = Broken()
         self.name = cutter.name
 
     def current(self) -> Broken:
@@ -29,7 +31,9 @@ class SplitNetwork:
 
     def set_links(self, wanted: Broken) -> list[str]:
         """The nodes are not told if only the cuts change, because a paused node would hold that up."""
-        former, self._current, shapes = self._current, wanted, wanted.shapes.items()
+        former = self._current
+        shapes = wanted.shapes.items()
+        self._current = wanted
         self._cutter.set_links(Broken(wanted.cuts, {link: shape for link, shape in shapes if CLIENTS in link}))
         if wanted.shapes != former.shapes or wanted.cuts == former.cuts:
             with suppress(Unreached):

@@ -111,7 +111,8 @@ def cards(poll: Poll) -> tuple[Card, ...]:
 
 
 def _card(poll: Poll, member: Member) -> Card:
-    row, status = node_row(poll.survey, member), member.status or NodeStatus()
+    row = node_row(poll.survey, member)
+    status = member.status or NodeStatus()
     if member.state is State.DEAD and not row.role:
         row = msgspec.structs.replace(row, role=f"exit code {member.exit_code}")
     standing, trouble = _condition(poll.survey, member)
@@ -143,14 +144,16 @@ def _condition(survey: Survey, member: Member) -> tuple[Condition, str]:
 
 def wires(poll: Poll) -> tuple[Wire, ...]:
     """Return a ``Wire`` for every ordered pair of nodes."""
-    names, found = poll.survey.names, []
+    names = poll.survey.names
+    found = []
     for source in names:
         status = poll.survey.statuses.get(source)
         peers = {peer.name: peer for peer in status.peers.values()} if status else {}
         for target in names:
             if source == target:
                 continue
-            peer, shape = peers.get(target), poll.broken.shapes.get((source, target))
+            peer = peers.get(target)
+            shape = poll.broken.shapes.get((source, target))
             found.append(
                 Wire(
                     source,

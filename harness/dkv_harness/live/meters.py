@@ -79,7 +79,8 @@ def read(text: str, at_s: float) -> Meters:
     for line in text.splitlines():
         if not line.startswith((_REQUESTS, _DURATIONS, _COMMITS)):
             continue
-        labels, count = dict(_LABEL.findall(line)), float(line.rpartition(" ")[2])
+        labels = dict(_LABEL.findall(line))
+        count = float(line.rpartition(" ")[2])
         if line.startswith(_COMMITS):
             bound_s = float(labels["le"])
             commits[bound_s] = commits.get(bound_s, 0.0) + count  # The node's Raft groups are added up.
@@ -130,7 +131,8 @@ def quantile(buckets: Buckets, share: float) -> float | None:
     total = max(buckets.values(), default=0.0)
     if not total:
         return None
-    wanted, steps = share * total, [(0.0, 0.0), *sorted(buckets.items())]
+    wanted = share * total
+    steps = [(0.0, 0.0), *sorted(buckets.items())]
     for (low_s, below), (high_s, count) in pairwise(steps):
         if count >= wanted and count > below:
             return low_s if high_s == float("inf") else low_s + (high_s - low_s) * (wanted - below) / (count - below)

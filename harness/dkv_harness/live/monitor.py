@@ -29,7 +29,8 @@ from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import Survey, survey_of
 
 POLL_S = 0.5
-ELECTION_POLL_S, ELECTION_POLLING_MAX_S = 0.05, 5.0
+ELECTION_POLL_S = 0.05
+ELECTION_POLLING_MAX_S = 5.0
 """While there is no leader, polls come every ELECTION_POLL_S, so that the length of the gap is measured well.
 
 After ELECTION_POLLING_MAX_S without a leader, the interval returns to POLL_S.
@@ -59,7 +60,8 @@ class Monitor:
     """Polls the cluster of a run directory. Call ``close`` at the end."""
 
     def __init__(self, run_dir: RunDir, adapter: Adapted = lambda _: None) -> None:
-        self._run_dir, self._adapter = run_dir, adapter
+        self._run_dir = run_dir
+        self._adapter = adapter
         self._other: OtherSystem | None = None
         self._pollers: dict[str, Poller] = {}
         self._process_ended = asyncio.Event()
@@ -126,7 +128,8 @@ class Monitor:
         self._pollers = kept
 
     def _composed(self, facts: dict[str, Any], processes: Survey) -> Poll:
-        now_s, pollers = self._now_s(), {name: self._pollers[name] for name in processes.running}
+        now_s = self._now_s()
+        pollers = {name: self._pollers[name] for name in processes.running}
         answers = {name: poller.answers(now_s) for name, poller in pollers.items()}
         broken = links.understood({name: poller.links for name, poller in pollers.items()})
         is_adapted = self._other is not None
@@ -144,7 +147,8 @@ class Monitor:
 
 async def dashboards(run_dir: RunDir, adapter: Adapted = lambda _: None) -> AsyncGenerator[Dashboard]:
     """Yield a dashboard every SHOW_S, and at once when something has happened. This never ends."""
-    monitor, timeline = Monitor(run_dir, adapter), Timeline()
+    monitor = Monitor(run_dir, adapter)
+    timeline = Timeline()
     shown: Dashboard | None = None
     try:
         while True:

@@ -64,7 +64,9 @@ class Poller:
         self._status: NodeStatus | None = None
         self._heard_s = 0.0
         self._asked_s: dict[str, float] = {}
-        self._node, self._credentials, self._kept = node, credentials, KeptConnections()
+        self._node = node
+        self._credentials = credentials
+        self._kept = KeptConnections()
         self._process: psutil.Process | None = None
         self._answer: asyncio.Future[None] | None = None
         self._on_end = on_end
@@ -108,7 +110,8 @@ class Poller:
         if self.ask_status is None:
             self._get(self._node["rest"], [path for path in due if path != "/faults"], self._credentials, now_s)
         elif (status := self.ask_status(self._node["name"])) is not None:
-            self._status, self._heard_s = status, now_s
+            self._status = status
+            self._heard_s = now_s
         if self._node["fault"] and "/faults" in due:
             self._get(self._node["fault"], ["/faults"], ANONYMOUS, now_s)
         if "/metrics" in due:
@@ -124,7 +127,8 @@ class Poller:
 
     def _take(self, path: str, reply: Reply, now_s: float) -> None:
         if path == "/status":
-            self._status, self._heard_s = status_of(reply, pid=self.pid), now_s
+            self._status = status_of(reply, pid=self.pid)
+            self._heard_s = now_s
         elif path == "/hashkv":
             self.digest = digest_of(reply)
         elif path == "/metrics":

@@ -56,7 +56,8 @@ class FeedEntry(msgspec.Struct, frozen=True):
 
 def happenings(before: Poll | None, after: Poll) -> list[FeedEntry]:
     """Return the events between two polls, oldest first. ``before`` is None at the first poll."""
-    at_s, now = after.at_s, after.survey
+    at_s = after.at_s
+    now = after.survey
     if not now.members:
         return [FeedEntry(at_s, "the cluster was stopped", "watch")] if before and before.survey.members else []
     if before is None or not before.survey.members:
@@ -70,7 +71,8 @@ def happenings(before: Poll | None, after: Poll) -> list[FeedEntry]:
     entries += [FeedEntry(at_s, text, "shards") for text in new_decisions(before.survey, now)]
     entries += [FeedEntry(at_s, text, "trouble") for text in trouble_changes(before.survey, now)]
     if before.broken != after.broken:
-        now_so, was_so = after.broken.sentences(), before.broken.sentences()
+        now_so = after.broken.sentences()
+        was_so = before.broken.sentences()
         news = [text for text in now_so if text not in was_so] or now_so or ["every link is whole again"]
         entries += [FeedEntry(at_s, text, "links") for text in news]
     return entries
@@ -84,7 +86,8 @@ def _of_voters(before: Poll, after: Poll) -> list[FeedEntry]:
     """Return the changes of voters, if both polls found a leader. Without a leader the voters are only a guess."""
     if before.survey.leader is None or after.survey.leader is None:
         return []
-    old, new = before.survey.voters, after.survey.voters
+    old = before.survey.voters
+    new = after.survey.voters
     changed = [(name, "votes now") for name in new if name not in old]
     changed += [(name, "is no voter any more") for name in old if name not in new]
     return [FeedEntry(after.at_s, f"{name} {what}", "members", name) for name, what in changed]
@@ -127,7 +130,8 @@ class Gap(msgspec.Struct, frozen=True):
 
 def updated_leaderships(reigns: tuple[Leadership, ...], poll: Poll) -> tuple[Leadership, ...]:
     """Return the leaderships updated by one more poll, without those that ended more than KEPT_S ago."""
-    before, last = reigns[:-1], reigns[-1] if reigns else None
+    before = reigns[:-1]
+    last = reigns[-1] if reigns else None
     latest: tuple[Leadership, ...]
     leader = poll.survey.leader
     if leader is None:

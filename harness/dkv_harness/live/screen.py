@@ -46,7 +46,8 @@ SYMBOLS = {"killed": "×", "dead": "×", "stopped": "■", "paused": "‖", "run
 """The symbol that marks each kind of event in a node's row of the timeline."""
 WIDE = 96
 """The least width of the terminal, in columns, at which there is room to draw each node's log."""
-LOG, TIMELINE_MIN = 14, 12
+LOG = 14
+TIMELINE_MIN = 12
 _NARROW = ("name", "state", "role", "gossip", "term", "lag")
 _COLUMNS = (*_NARROW, "applied", "cpu")
 _TITLES = {"name": "node"}
@@ -60,7 +61,8 @@ def table(dashboard: Dashboard, width: int, rows_max: int) -> list[Text]:
     urgent = sorted(
         dashboard.cards, key=lambda card: (card.role != "leader", card.standing is Condition.WELL, not card.leads)
     )
-    shown, hidden = [card for card in dashboard.cards if card in urgent[:rows_max]], urgent[rows_max:]
+    shown = [card for card in dashboard.cards if card in urgent[:rows_max]]
+    hidden = urgent[rows_max:]
     columns = _COLUMNS if width >= WIDE else _NARROW
     cells = {_TITLES.get(name, name): [visible(CELLS[name](card)) for card in shown] for name in columns}
     sizes = {title: max(map(cell_len, (title, *column))) for title, column in cells.items()}
@@ -117,7 +119,8 @@ def _log(dashboard: Dashboard, card: Card, size: int) -> Text:
 
 
 def _timeline(dashboard: Dashboard, card: Card, size: int) -> Text:
-    step_s, begin_s = KEPT_S / size, dashboard.at_s - KEPT_S
+    step_s = KEPT_S / size
+    begin_s = dashboard.at_s - KEPT_S
     cells = [("·" if begin_s + (number + 1) * step_s > dashboard.since_s else " ", "dim") for number in range(size)]
     for reign in dashboard.reigns:
         if reign.leader == card.name:
@@ -147,7 +150,9 @@ def _length(gap: Gap) -> str:
 
 HEALTH_STYLE = {"healthy": "bold green", "degraded": "bold yellow"}
 """The style of the headline for each health. Any other health is red."""
-DIM, BAD, LINKS = "dim", "bold red", "bold magenta"
+DIM = "dim"
+BAD = "bold red"
+LINKS = "bold magenta"
 KIND_STYLE = {
     "killed": "red",
     "dead": BAD,
@@ -156,7 +161,9 @@ KIND_STYLE = {
     "links": "magenta",
     "trouble": "yellow",
 }
-ROUTES_MAX, OPINIONS_MAX, BROKEN_MIN = 4, 3, 2
+ROUTES_MAX = 4
+OPINIONS_MAX = 3
+BROKEN_MIN = 2
 AROUND = 12
 """The number of terminal rows that are reserved for everything but the table of nodes."""
 BELOW_GROUPS = 10
@@ -316,7 +323,8 @@ def _keys(ended: asyncio.Event) -> Iterator[None]:
     if not sys.stdin.isatty():
         yield
         return
-    loop, descriptor = asyncio.get_running_loop(), sys.stdin.fileno()
+    loop = asyncio.get_running_loop()
+    descriptor = sys.stdin.fileno()
     before = termios.tcgetattr(descriptor)
 
     def hear() -> None:

@@ -187,7 +187,8 @@ class Broadcast:
     async def show(self, dashboard: Dashboard | None) -> None:
         """Publish the next dashboard. None ends all streams."""
         async with self._changed:
-            self.dashboard, self.closed = dashboard or self.dashboard, dashboard is None
+            self.dashboard = dashboard or self.dashboard
+            self.closed = dashboard is None
             self._changed.notify_all()
 
     async def after(self, dashboard: Dashboard) -> Dashboard | None:
@@ -201,8 +202,11 @@ class Server:
     """The HTTP server of the page, for any number of browsers. ``options`` are passed to the page in ``First``."""
 
     def __init__(self, run_dir: RunDir, broadcast: Broadcast, options: list[str]) -> None:
-        self._run_dir, self._broadcast, self._options = run_dir, broadcast, options
-        self._token, self._name = secrets.token_urlsafe(), secrets.token_hex(8)
+        self._run_dir = run_dir
+        self._broadcast = broadcast
+        self._options = options
+        self._token = secrets.token_urlsafe()
+        self._name = secrets.token_hex(8)
         self._assets = {name: theme.asset(__package__, name) for name in ASSETS}
         self._assets[LOGO] = (resources.files("dkv") / "docs" / LOGO).read_text("utf-8")
         app = web.Application(middlewares=[self._admit])

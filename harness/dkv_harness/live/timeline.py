@@ -148,7 +148,8 @@ class Timeline:
         if {name: meters.at_s for name, meters in poll.meters.items()} != {
             name: meters.at_s for name, meters in self._meters.items()
         }:
-            self._traffic, self._meters = traffic(self._meters, poll.meters), poll.meters
+            self._traffic = traffic(self._meters, poll.meters)
+            self._meters = poll.meters
 
     def _lasting(self, now_s: float) -> list[str]:
         return [sentence for sentence, since_s in self._disagreeing_since_s.items() if now_s - since_s >= LASTING_S]

@@ -87,7 +87,8 @@ def _init(environment: Any, **_: Any) -> None:
     if environment.runner is None:
         _without_runner.append(environment)
         return
-    options, runner = flags.completed(environment.parsed_options), environment.runner
+    options = flags.completed(environment.parsed_options)
+    runner = environment.runner
     try:
         (_init_worker if isinstance(runner, WorkerRunner) else _init_leading)(environment, options)
     except (NoCluster, ValueError) as error:
@@ -103,7 +104,8 @@ def _init(environment: Any, **_: Any) -> None:
 
 def _init_worker(environment: Any, options: Any) -> None:
     # With --processes, each worker would print its own JSON in addition to the master's.
-    options.json, options.json_file = False, None
+    options.json = False
+    options.json_file = None
     if environment.runner.worker_state == STATE_INIT:
         attach(environment)
     else:

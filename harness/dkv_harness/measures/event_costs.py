@@ -39,9 +39,11 @@ to show a stall, so all latencies count in full.
 """
 LATE_S = 0.05
 """A timed event that comes later than this gets a remark."""
-COLUMNS_MAX, TITLE_MAX = 120, 32
+COLUMNS_MAX = 120
+TITLE_MAX = 32
 """The widths in a terminal of a row and of its title. A remark has what is cut off."""
-WARM_UP, REST = "warm-up", "rest"
+WARM_UP = "warm-up"
+REST = "rest"
 """The rows of the requests before the quiet window, and of all others that are in no window, as after the last."""
 
 
@@ -183,10 +185,12 @@ def with_outside(rows: Sequence[Cost], requests: Sequence[Request]) -> list[Cost
     """
     if not rows or not (ordered := sorted(requests)):
         return [*rows]
-    begins_s, names = [each.began_s for each in ordered], [REST] * len(ordered)
+    begins_s = [each.began_s for each in ordered]
+    names = [REST] * len(ordered)
     spans = [("", row.window.from_s, row.window.to_s or 0) for row in rows if row.requests]
     for name, from_s, to_s in ((WARM_UP, -math.inf, rows[0].window.from_s), *spans):
-        first, end = bisect_left(begins_s, from_s), bisect_left(begins_s, to_s)
+        first = bisect_left(begins_s, from_s)
+        end = bisect_left(begins_s, to_s)
         names[first:end] = [name] * (end - first)
     stalls_s = stalls.stalls_s(ordered)
     ended_s = max(each.ended_s for each in ordered)
@@ -345,7 +349,8 @@ def _codes(row: Cost) -> str:
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
     """Yield a sentence for each event that was skipped, late or flooded, and on the load generator's delays."""
-    excused, overloaded = 0, []
+    excused = 0
+    overloaded = []
     for number, row in numbered(rows):
         window = row.window
         if window.left_out:

@@ -115,7 +115,10 @@ LEGEND_COLUMNS = 5
 FONT_STACK = "Roboto, Helvetica, Arial, sans-serif"
 FINDING_CHARACTERS_MAX = 112
 
-PAPER, INK, MUTED, GRID = "#ffffff", "#1f2328", "#59636e", "#e4e7eb"
+PAPER = "#ffffff"
+INK = "#1f2328"
+MUTED = "#59636e"
+GRID = "#e4e7eb"
 DARK = {PAPER: "#0d1117", INK: "#f0f6fc", MUTED: "#9198a1", GRID: "#2a313c"}
 
 SETTINGS: Any = {
@@ -206,7 +209,8 @@ def _curves(chart: Curves) -> Figure:
 
 def _line(axes: Axes, line: Line) -> None:
     """Draw medians, with whiskers over their range. dkv's line is the thickest, and lies above the others."""
-    style, ours = wording.style(line.system), line.system in (wording.OURS, wording.PER_NODE)
+    style = wording.style(line.system)
+    ours = line.system in (wording.OURS, wording.PER_NODE)
     finite = [point for point in line.points if math.isfinite(point.y.high)]
     xs = [point.x for point in finite]
     ys = [point.y.median for point in finite]
@@ -237,7 +241,8 @@ def _legend(figure: Figure, axes: Axes) -> None:
 def _forest(chart: Forest) -> Figure:
     """Draw a forest plot, with the first row at the top."""
     figure, axes = _page(chart, 0.25 * len(chart.rows) + 0.25, 3.7)
-    style, rows = wording.style(wording.OURS), chart.rows
+    style = wording.style(wording.OURS)
+    rows = chart.rows
     for place, row in enumerate(rows):
         clear = row.interval.is_above_one or row.interval.is_below_one
         axes.plot([row.interval.low, row.interval.high], [place, place], color=style.light, linewidth=2.2, zorder=3)
@@ -308,7 +313,8 @@ def _dots(chart: Dots) -> Figure:
     legend_rows = math.ceil(len(chart.systems) / LEGEND_COLUMNS)
     figure, axes = _page(chart, 0.3 * len(chart.labels) + 0.1, 2.3, HEAD_IN + (legend_rows - 1) * 0.24)
     for place, (system, values) in enumerate(chart.systems):
-        style, offset = wording.style(system), 0.7 * ((place + 0.5) / len(chart.systems) - 0.5)
+        style = wording.style(system)
+        offset = 0.7 * ((place + 0.5) / len(chart.systems) - 0.5)
         points = [(value, row + offset) for row, value in enumerate(values) if value is not None]
         finite = [(x, y) for x, y in points if math.isfinite(x)]
         axes.plot(

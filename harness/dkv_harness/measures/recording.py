@@ -40,7 +40,9 @@ def _machine(manifest: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in manifest.get("host", {}).items() if name != "load_average_before"}
 
 
-MANIFEST, SAMPLES, FIGURES = "manifest.json", "samples.jsonl", "figures.jsonl"
+MANIFEST = "manifest.json"
+SAMPLES = "samples.jsonl"
+FIGURES = "figures.jsonl"
 EVENT_ROWS = "event-rows.jsonl"
 
 Line = TypeVar("Line")
@@ -136,7 +138,9 @@ class RunFiles:
                 f"{path} holds a run already, which would be mixed with this one: choose another --out, or add to it "
                 "by --into"
             )
-        self.path, self._part, self._manifest = path, manifest, manifest
+        self.path = path
+        self._part = manifest
+        self._manifest = manifest
         samples, figures = (earlier.samples, earlier.figures) if earlier else ((), ())
         if earlier is not None:
             check_same(earlier.manifest, manifest)

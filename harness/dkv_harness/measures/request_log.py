@@ -87,7 +87,8 @@ class RequestLog:
         The binary search assumes that the log is ordered by end time. Other processes' requests are appended with a
         delay, so the bounds may be off by that delay.
         """
-        numbers, indexes = self._numbers, range(len(self))
+        numbers = self._numbers
+        indexes = range(len(self))
         first, end = (
             bisect_left(indexes, s, key=lambda i: numbers[4 * i] + numbers[4 * i + 1]) for s in (from_s, to_s)
         )

@@ -119,11 +119,13 @@ def pressure(cell: Cell) -> str:
 
 
 OURS = "dkv"
-ASYNC_CLIENT, CLIENT = "dkv AsyncClient", "dkv Client"
+ASYNC_CLIENT = "dkv AsyncClient"
+CLIENT = "dkv Client"
 """The names in ``--matrix events`` for dkv reached through its own clients. In that matrix, OURS is dkv reached with
 the retry policy that all systems share (``bench.events.policy``).
 """
-ETCD_GRPC, ETCD_JSON = "etcd-grpc", "etcd"
+ETCD_GRPC = "etcd-grpc"
+ETCD_JSON = "etcd"
 """etcd reached by gRPC, and by its JSON gateway. Plain "etcd" means the gateway in every stored run, so that
 ``compare`` never compares gateway results with gRPC results.
 """

@@ -72,12 +72,14 @@ FAILOVER_S_MAX = 20.0
 """The longest wait for another node to take over. NATS needs up to 9 s, and MongoDB 12 s."""
 DEPOSING = (IsolateLeader.name, MinorityLeader.name, Pause.name)
 """The kinds that depose a leader but leave it alive, which is how a split brain comes about."""
-STRANDED_S, STRANDED_CHAOS_S_MIN = 24.0, 40.0
+STRANDED_S = 24.0
+STRANDED_CHAOS_S_MIN = 40.0
 """A run with watchers begins with a follower cut off for STRANDED_S, if its faults span at least STRANDED_CHAOS_S_MIN.
 
 A watcher may lag for 15 s before that counts as a violation, and no other fault lasts so long.
 """
-OUTLASTING_S, OUTLASTING_EVERY_S = 3.5, 20
+OUTLASTING_S = 3.5
+OUTLASTING_EVERY_S = 20
 """In the lock workload dkv's leader is paused for OUTLASTING_S at this interval. That outlasts an election and a lock,
 which few drawn pauses do, and leaves room for total outages in between.
 """
@@ -101,7 +103,8 @@ class Mix:
 
 def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
     """Draw the epochs. Each has about half of the families, and no family recurs before all have had their turn."""
-    gap_s, epoch_s = milli(rng.uniform(*GAP_S)), milli(rng.uniform(*EPOCH_S))
+    gap_s = milli(rng.uniform(*GAP_S))
+    epoch_s = milli(rng.uniform(*EPOCH_S))
     families = sorted({KINDS[kind].family for kind in kinds})
     waiting: list[Family] = []
     epochs = []
@@ -151,7 +154,8 @@ def schedule(
     """
     faults = list(fixed)
     now = WARM_UP_S
-    epoch, due = -1, [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
+    epoch = -1
+    due = [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
     while mix.epochs and now < end_s - SHORTEST_S:
         if mix.epoch(now) > epoch:
             epoch = mix.epoch(now)
@@ -324,7 +328,8 @@ def overlaps(one: Fault, other: Fault, recover_s: float) -> bool:
     return one.start_s < other.end_s + recover_s and other.start_s < one.end_s + recover_s
 
 
-QUIET_SHARE, QUIET_S = 0.15, (1.5, 8.0)
+QUIET_SHARE = 0.15
+QUIET_S = (1.5, 8.0)
 """A run ends with a quiet period, in which the clients work without faults. It takes QUIET_SHARE of the run, within the
 bounds QUIET_S.
 """
@@ -376,7 +381,9 @@ def draw(
     names workloads that share the run. With ``is_dealt``, each of ``kinds`` comes in turn (``dealt_schedule``).
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
-    duration_s, rate = milli(float(duration_s)), milli(float(rate))  # So that 60 and 60.0 give the same plan.
+    # So that 60 and 60.0 give the same plan.
+    duration_s = milli(float(duration_s))
+    rate = milli(float(rate))
     # A string seed is the same on every platform. Each part has its own generator, so that it affects no other.
     for_faults, for_operations, for_clients, for_settings = (
         random.Random(f"dkv-plan {seed} {part}") for part in ("faults", "operations", "clients", "settings")

@@ -21,7 +21,8 @@ if TYPE_CHECKING:
 
 KEY_OPERATIONS_MAX = 1000
 KEY_CLIENTS_MAX = 10
-CLIENTS, CLIENT_RATE = (10, 200), 30.0
+CLIENTS = (10, 200)
+CLIENT_RATE = 30.0
 """CLIENTS bounds the default number of clients, which is chosen so that each does CLIENT_RATE operations per second.
 
 An operation takes 10 to 50 ms on a busy machine.
@@ -130,7 +131,8 @@ def operations(rng: random.Random, mix: Mix, clients: int, rate: float, duration
     fresh = _fresh_keys(mix)
     groups = [list(range(first, min(first + KEY_CLIENTS_MAX, clients))) for first in range(0, clients, KEY_CLIENTS_MAX)]
     slots = [[fresh() for _ in range(mix.keys)] for _ in groups]
-    names, weights = list(mix.shares), list(mix.shares.values())
+    names = list(mix.shares)
+    weights = list(mix.shares.values())
     order = list(range(clients))
     drawn = []
     for number in range(count):

@@ -211,7 +211,8 @@ def clients_of(operations: Sequence[PlannedOperation]) -> list[int]:
 
 
 def _ended(fault: Fault, end_s: float) -> Fault:
-    left_s, parameters = milli(end_s - fault.start_s), dict(fault.parameters)
+    left_s = milli(end_s - fault.start_s)
+    parameters = dict(fault.parameters)
     if FAILOVER_S in parameters:
         parameters[FAILOVER_S] = min(parameters[FAILOVER_S], left_s)
     return msgspec.structs.replace(fault, duration_s=min(fault.duration_s, left_s), parameters=parameters)

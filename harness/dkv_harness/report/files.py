@@ -10,7 +10,9 @@ from dkv_harness.errors import Refused
 from dkv_harness.report import logs, page, summary, text, theme
 from dkv_harness.report.recording import FILES, Recording, parse
 
-PAGE, TEXT, JUNIT = "report.html", "report.txt", "junit.xml"
+PAGE = "report.html"
+TEXT = "report.txt"
+JUNIT = "junit.xml"
 
 
 def write(run_directory: Path) -> Path:

@@ -21,7 +21,8 @@ from dkv_harness.history.records import LOG_NAMES, MESSAGES, LogSizes
 from dkv_harness.masking import masked
 from dkv_harness.terminal import shortened
 
-LOG_BYTES_MAX, MESSAGE_BYTES_MAX = 500_000, 500_000
+LOG_BYTES_MAX = 500_000
+MESSAGE_BYTES_MAX = 500_000
 """The most bytes that the log lines (LOG_BYTES_MAX) and the messages (MESSAGE_BYTES_MAX) of all nodes add to the page.
 
 The page then still fits in an e-mail.
@@ -90,7 +91,8 @@ def excerpt(
             growths.setdefault(name, []).append(poll)
     files = [_File(name, its, read, (crashes or {}).get(name)) for name, its in growths.items()]
     files.sort(key=lambda file: file.sizes[-1])
-    lines, gaps = list[Line](), list[str]()
+    lines = list[Line]()
+    gaps = list[str]()
     for is_message, left in ((False, LOG_BYTES_MAX), (True, MESSAGE_BYTES_MAX)):
         alike = [file for file in files if file.has_messages is is_message]
         for done, file in enumerate(alike):
@@ -105,7 +107,10 @@ class _File:
     """One log file, with the polls at which it had grown."""
 
     def __init__(self, name: str, polls: Sequence[LogSizes], read: Read, crash: int | None) -> None:
-        self._name, self._polls, self._read, self._crash = name, polls, read, crash
+        self._name = name
+        self._polls = polls
+        self._read = read
+        self._crash = crash
         self._node, _, kind = name.partition("/")
         self.has_messages = kind == MESSAGES
         self.sizes = [poll.sizes[name] for poll in polls]

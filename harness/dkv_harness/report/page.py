@@ -116,7 +116,8 @@ def _common_ends(before: Sequence[Any], value: Sequence[Any]) -> tuple[int, int]
 def operations(these: Sequence[Operation], names: Table, *, unordered: bool) -> Columns:
     """Encode operations, which must be ordered by start time. f, key, node and error share the table ``names``."""
     values = Values(unordered=unordered)
-    number, process_rows = Table(), client_rows(these)
+    number = Table()
+    process_rows = client_rows(these)
     columns: Columns = {
         name: [] for name in ("process", "type", "f", "key", "value", "result", "began", "took", "node", "error")
     }
@@ -159,7 +160,8 @@ def samples(these: Sequence[NodeSample], names: Table) -> Columns:
         name: []
         for name in ("time", "node", "process", "role", "term", "leader", "commit", "applied", "last", "voters")
     }
-    before_at, before_of = 0, dict[str, tuple[int, int, int]]()
+    before_at = 0
+    before_of = dict[str, tuple[int, int, int]]()
     for sample in _thinned(these):
         at = _microseconds(sample.time_s)
         indexes = (sample.commit, sample.applied, sample.last)
@@ -178,7 +180,8 @@ def samples(these: Sequence[NodeSample], names: Table) -> Columns:
         )
         for column, cell in zip(columns.values(), row, strict=True):
             column.append(cell)
-        before_at, before_of[sample.node] = at, indexes
+        before_at = at
+        before_of[sample.node] = indexes
     return columns
 
 
@@ -186,7 +189,8 @@ def _thinned(these: Sequence[NodeSample]) -> Iterable[NodeSample]:
     stride = -(-len(these) // SAMPLES_MAX)
     if stride <= 1:
         return these
-    kept, before = list[NodeSample](), dict[str, tuple[object, ...]]()
+    kept = list[NodeSample]()
+    before = dict[str, tuple[object, ...]]()
     for count, poll in enumerate(statistics.rounds(these)):
         for sample in poll:
             state = (sample.process, sample.role, sample.term, sample.leader, sample.voters)

@@ -33,7 +33,8 @@ class Figure:
 
 def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
     """Describe the run (system, workload, seed and so on) as pairs of name and value."""
-    manifest, header = recording.manifest, recording.header
+    manifest = recording.manifest
+    header = recording.header
     nodes = manifest.get("nodes") or recording.nodes
     pairs: list[tuple[str, Any]] = [
         ("history", manifest.get("history")),
@@ -107,7 +108,8 @@ def where(band: Band) -> str:
 
 def figures(recording: Recording) -> tuple[Figure, ...]:
     """Return the key figures at the top of a report."""
-    operations, end_s = recording.operations, recording.duration_s
+    operations = recording.operations
+    end_s = recording.duration_s
     count = Counter(operation.type for operation in operations)
     mismatches = sum(map(mismatched, operations))
     latency = statistics.latency(operations)
@@ -138,7 +140,8 @@ def _throughput(recording: Recording, ok: int) -> Figure:
 
     It is taken from the verdict if possible, so that it agrees with the verdict's assumption "minimum rate".
     """
-    succeeded_per_s, end_s = recording.verdict.statistics.get("succeeded_per_s"), recording.duration_s
+    succeeded_per_s = recording.verdict.statistics.get("succeeded_per_s")
+    end_s = recording.duration_s
     if isinstance(succeeded_per_s, int | float):
         return Figure(f"{succeeded_per_s:,.0f}/s", "throughput", "planned operations only")
     return Figure(f"{ok / end_s:,.0f}/s" if end_s else "–", "throughput")

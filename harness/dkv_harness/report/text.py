@@ -24,7 +24,9 @@ from dkv_harness.terminal import clean, duration, shortened, table
 COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "undecided"}
 NEVER = "never"
-LAST_FAULTS, LAST_LINES, LAST_MESSAGES = 5, 10, 6
+LAST_FAULTS = 5
+LAST_LINES = 10
+LAST_MESSAGES = 6
 """How many faults (LAST_FAULTS), log lines (LAST_LINES) and messages (LAST_MESSAGES) are shown before a violation.
 
 Lines and messages are per node. With five nodes they fill two screens of a CI log.

@@ -37,7 +37,8 @@ CLIENT_S = 1.0
 
 async def restore(scenario: Scenario) -> None:
     """Take a backup, write more, lose all nodes, and restore the backup."""
-    system, file = scenario.system, scenario.path / "cluster.backup"
+    system = scenario.system
+    file = scenario.path / "cluster.backup"
     founder, *lost = nodes = system.nodes
     async with aclosing(ProbeClient("a client from before the loss", system.client(CLIENT_S))) as first_probe:
         async with scenario.load(CLIENT_S):
@@ -70,7 +71,8 @@ async def recover(scenario: Scenario) -> None:
             await first_probe.settle(scenario, system.nodes)
             await scenario.served()
             table = None if system.spec.layout == ONE_GROUP else await scenario.settled()
-            leader, holders = await scenario.leader(), _holders(table) if table else {"k0": system.nodes}
+            leader = await scenario.leader()
+            holders = _holders(table) if table else {"k0": system.nodes}
             survivors = fewest_with_all([name for name in system.nodes if name != leader], holders.values())
             lost = [name for name in system.nodes if name not in survivors]
             began_s = min([await _caught_up_s(scenario, name, [*holders]) for name in survivors])
@@ -210,7 +212,8 @@ async def _bring_back_lost(
     the wrong one. A recovered cluster ``replaces`` the old one, whose nodes must stop. A restored one may run beside
     the old one.
     """
-    system, first_event = scenario.system, len(scenario.events)
+    system = scenario.system
+    first_event = len(scenario.events)
     await system.refresh()
     new = system.nodes
     async with AsyncExitStack() as stack:

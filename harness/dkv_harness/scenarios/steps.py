@@ -23,19 +23,22 @@ from dkv_harness.survey.shards import Table
 from dkv_harness.system import Unrestorable
 from dkv_harness.workloads.random_clients import RandomClients
 
-SHARES, PAUSE_S = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}, 0.02
+SHARES = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}
+PAUSE_S = 0.02
 """The share of each kind of operation (SHARES), and each client's pause between operations (PAUSE_S).
 
 The clients make about 200 operations per second, which leaves a core for starting nodes.
 """
-KEYS, KEY_OPERATIONS = 4, 25
+KEYS = 4
+KEY_OPERATIONS = 25
 """KEYS keys are in use at a time, and after every KEY_OPERATIONS operations one of them is retired for a new one.
 
 A retired key is not written again, so a lost write stays visible.
 """
 SERVED = 100
 """How many operations must succeed between two steps."""
-WAIT_S, POLL_S = 60.0, 0.1
+WAIT_S = 60.0
+POLL_S = 0.1
 STEPS = "every step worked"
 
 Script = Callable[["Scenario"], Awaitable[None]]
@@ -45,9 +48,14 @@ class Scenario:
     """The context of a script, which acts on ``system`` and adds to ``checks``. ``say`` tells the user of each step."""
 
     def __init__(self, experiment: Experiment, system: DkvSystem, say: Callable[[str], None]) -> None:
-        self._experiment, self.system, self._say = experiment, system, say
-        self.path, self.clock, self.reads = experiment.files.path, experiment.clock, experiment.reads
-        self.checks, self.events = experiment.checks, experiment.events
+        self._experiment = experiment
+        self.system = system
+        self._say = say
+        self.path = experiment.files.path
+        self.clock = experiment.clock
+        self.reads = experiment.reads
+        self.checks = experiment.checks
+        self.events = experiment.events
         self._clients = RandomClients(experiment.recorder, experiment.known, system.client, self._key, SHARES, PAUSE_S)
         self._steps: list[str] = []
         self._prefix = "k"
@@ -132,7 +140,8 @@ class Scenario:
 
         Revisions are still checked across both clusters: they must not fall, or an old ``cas`` could match a new value.
         """
-        observer, order = self._experiment.observer, self._experiment.order
+        observer = self._experiment.observer
+        order = self._experiment.order
         await observer.poll(digests=False)  # A poll that is under way still belongs to the old cluster.
         self.checks += observer.invariants.violations.values()
         observer.invariants = Invariants()
@@ -153,7 +162,8 @@ class Scenario:
         return f"{self._prefix}{number // KEY_OPERATIONS + rng.randrange(KEYS)}"
 
     def _record(self, kind: str, nodes: Sequence[str], phase: Phase) -> None:
-        now_s, fired = self.clock(), True if phase is Phase.PROBE else None
+        now_s = self.clock()
+        fired = True if phase is Phase.PROBE else None
         record = FaultRecord(
             fault=len(self._steps),
             kind=kind,

@@ -43,9 +43,11 @@ async def upgrade(scenario: Scenario, node_command: str | None, layout: Layout) 
     ``node_command`` starts a node of the new version. None means this installation.
     """
     system = scenario.system
-    old, new = await _read_release(scenario, system), await _new_release(scenario, node_command)
+    old = await _read_release(scenario, system)
+    new = await _new_release(scenario, node_command)
     await system.install(NODE_COMMAND if node_command is None else words_of(node_command))
-    waiting, early = list(system.nodes), []
+    waiting = list(system.nodes)
+    early = []
     async with scenario.load(CLIENT_S):
         while waiting:
             early += [

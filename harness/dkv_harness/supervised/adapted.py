@@ -56,14 +56,17 @@ def lay_out(
 
     Return the nodes as the adapter sees them, the roster from which a supervisor starts them, and the reserved ports.
     """
-    name, count = registry.name_of(spec.system), spec.count
+    name = registry.name_of(spec.system)
+    count = spec.count
     registry.check_count(name, type(adapter), count)
     held = ports.take(range(1, count + 1), spec.port_offset)
     try:
         bare = roster.new_roster(count, held.offset, (name,), system=name, places=places)
-        nodes, members = [], []
+        nodes = []
+        members = []
         for number, member in enumerate(bare.nodes, 1):
-            its, home = ports.ports_of(number, held.offset), run_dir.data(member.name).absolute()
+            its = ports.ports_of(number, held.offset)
+            home = run_dir.data(member.name).absolute()
             nodes.append(Node(number, places(number).host, its.rest, its.raft, its.fault, str(home)))
         run_dir.save(bare)
         for node, member in zip(nodes, bare.nodes, strict=True):
@@ -99,7 +102,8 @@ def on_request_of(adapter: type[Adapter]) -> frozenset[Ability]:
 
 def exits_of(adapter: Adapter) -> crashes.Exits:
     """Return which exits of the adapter's nodes are not crashes."""
-    stopped, usual = crashes.STOPPED.union(adapter.stop_exit_codes), frozenset(adapter.usual_exit_codes)
+    stopped = crashes.STOPPED.union(adapter.stop_exit_codes)
+    usual = frozenset(adapter.usual_exit_codes)
     return crashes.Exits(stopped, usual, advice=USUAL_EXIT, stop_advice=USUAL_STOP)
 
 
@@ -122,7 +126,8 @@ class AdaptedSystem(Supervised):
     ) -> None:
         adapter.require()
         super().__init__(run_dir, spec, adapter.crash, exits_of(adapter))
-        self.name, self.adapter = registry.name_of(spec.system), adapter
+        self.name = registry.name_of(spec.system)
+        self.adapter = adapter
         self.writeback_s = spec.writeback_s or adapter.writeback_s or math.inf
         self.abilities = abilities_of(type(adapter), has_kernel=kernel is not None)
         means = {Ability.DISK: spec.fuse, Ability.SHAPE: kernel is not None}
@@ -170,7 +175,8 @@ class AdaptedSystem(Supervised):
             self.clocks.close()
 
     def _place(self, number: int) -> Place:
-        place, name = self._on_disk(number, self._kernel.place(number) if self._kernel else HERE), f"n{number}"
+        place = self._on_disk(number, self._kernel.place(number) if self._kernel else HERE)
+        name = f"n{number}"
         clock = self.clocks.entry(name, self.run_dir.data(name).with_name("clock")) if self.clocks else ()
         return Place(place.host, (*place.entry, *clock))
 
@@ -194,7 +200,8 @@ class AdaptedSystem(Supervised):
         ``digests`` is ignored. An adapter's digests have no log index, so they can be compared only when the load has
         stopped (see the method ``digests``).
         """
-        copies, processes = dict(self._copies), await self._processes()
+        copies = dict(self._copies)
+        processes = await self._processes()
         survey = await survey_adapted(self.adapter, self.layout, processes.members)
         for name in survey.statuses.keys() & copies.keys():
             self._copies.pop(name, None)  # The node serves again, and may have acknowledged writes that the copy lacks.
@@ -218,7 +225,8 @@ class AdaptedSystem(Supervised):
 
     async def corrupt(self, name: str, aim: Aim, rng: random.Random) -> str:
         """Damage a stopped node's data files, but not the configuration files that the adapter wrote."""
-        (node,), data = (node for node in self.layout if node.name == name), self.run_dir.data(name)
+        (node,) = (node for node in self.layout if node.name == name)
+        data = self.run_dir.data(name)
         async with self._on_files:
             await self._require_stopped(name)
             if name not in self._copies:

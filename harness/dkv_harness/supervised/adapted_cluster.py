@@ -60,10 +60,12 @@ class AdaptedCluster(Cluster):
         self, run_dir: RunDir, roster: Roster, rng: random.Random, say: Say, adapter: Adapter | None = None
     ) -> None:
         super().__init__(run_dir, rng, say)
-        self._roster, self._adapter = roster, adapter or registry.find(roster.system)(roster.command)
+        self._roster = roster
+        self._adapter = adapter or registry.find(roster.system)(roster.command)
         self._nodes: dict[str, Node] = {}
         for number, name in enumerate(roster.names, 1):
-            its, home = ports.ports_of(number, roster.offset), str(run_dir.data(name).absolute())
+            its = ports.ports_of(number, roster.offset)
+            home = str(run_dir.data(name).absolute())
             host = roster.node(name).rest.rpartition(":")[0]
             self._nodes[name] = Node(number, host, its.rest, its.raft, its.fault, home)
 
@@ -72,7 +74,9 @@ class AdaptedCluster(Cluster):
         return self._adapter.elects_by_majority
 
     def lacks(self, verb: str) -> str:
-        name, abilities, can = self._roster.system, self._adapter.abilities, self.operator.can(verb)
+        name = self._roster.system
+        abilities = self._adapter.abilities
+        can = self.operator.can(verb)
         if verb in ("add", "leave", "remove", "transfer"):
             return f"the adapter of {name} cannot change members or leaders"
         if verb in NETWORK_VERBS:
@@ -121,7 +125,8 @@ class AdaptedCluster(Cluster):
         system = AdaptedSystem(
             self._adapter, self.run_dir, ClusterSpec(system=self._roster.system, nodes=len(self._nodes))
         )
-        system.layout, system.say = tuple(self._nodes.values()), self.say
+        system.layout = tuple(self._nodes.values())
+        system.say = self.say
         asyncio.run(system.wait_serving(deadline, is_new=not self._roster.founded))
         ask(self.run_dir, "founded")
         return self._adapter.version()

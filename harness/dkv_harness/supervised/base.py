@@ -46,7 +46,8 @@ class OperatedNetwork:
     """The ``system.Network`` whose changes an operator carries out."""
 
     def __init__(self, operator: Operator) -> None:
-        self._operator, self.name = operator, operator.links.name
+        self._operator = operator
+        self.name = operator.links.name
         self._thread = ThreadPoolExecutor(1, "links")  # One, so that no change overtakes one that was cancelled.
 
     async def set_links(
@@ -71,12 +72,14 @@ class Supervised:
     """The disk faults that may make a node exit, each with what ``arm`` is told."""
 
     def __init__(self, run_dir: RunDir, spec: ClusterSpec, sign: Sign, exits: Exits = crashes.DKV_EXITS) -> None:
-        self.run_dir, self.spec = run_dir, spec
+        self.run_dir = run_dir
+        self.spec = spec
         self.operator = Operator(run_dir)
         self.writeback_s = spec.writeback_s or math.inf
         self._mounts: dict[str, Mount] = {}
         self.operator.disks = self._mounts
-        self._sign, self._exits = sign, exits
+        self._sign = sign
+        self._exits = exits
         self._supervisor: subprocess.Popen[bytes] | None = None
         self._facts: dict[str, dict[str, Any]] = {}
         self._armed: list[Armed] = []

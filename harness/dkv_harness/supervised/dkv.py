@@ -94,7 +94,8 @@ class DkvSystem(Supervised):
         if kernel is not None:
             ports.within = lambda name, call: network_kernel.inside(kernel.network(name), call)
             self.operator.links = SplitNetwork(kernel, ports.set_links)
-        self.ports, self.network = DkvHooks(ports, self.arm), OperatedNetwork(self.operator)
+        self.ports = DkvHooks(ports, self.arm)
+        self.network = OperatedNetwork(self.operator)
 
     async def start(self) -> None:
         """Start a new cluster, and wait until a write is acknowledged and every node votes. Raises HarnessError."""
@@ -224,7 +225,8 @@ class DkvSystem(Supervised):
             yield DkvPipeliner(client, lambda: {node.name: node.rest for node in self.roster.nodes}, self.user)
 
     async def survey(self, *, digests: bool = False) -> Survey:
-        members, also = (await self._processes()).members, [observe.DIGESTS] if digests else []
+        members = (await self._processes()).members
+        also = [observe.DIGESTS] if digests else []
         survey = await asyncio.to_thread(observe.survey_nodes, members, self.cluster.credentials, also, self._kept)
         for name, its in survey.answers.items():
             if its.status is not None and its.status.config:

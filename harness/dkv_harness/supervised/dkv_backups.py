@@ -40,7 +40,8 @@ class DkvBackups:
         It is fetched over HTTP and not with ``dkv backup``, because during that command's startup a lagging node could
         catch up, which would hide a slightly stale backup.
         """
-        roster, credentials = self._system.roster, self._system.cluster.credentials
+        roster = self._system.roster
+        credentials = self._system.cluster.credentials
         if node not in roster.names:
             raise NotApplied("the node is no longer a member", node)
         body = await asyncio.to_thread(_fetch, roster.node(node).rest, credentials)

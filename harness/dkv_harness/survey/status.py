@@ -13,7 +13,9 @@ import msgspec
 from dkv.slots import HOME
 from dkv_harness.survey.shards import Leader, Replica
 
-DISK_FULL, NO_LEADER, NO_VOTE = "disk_full", "no_leader", "no_vote"
+DISK_FULL = "disk_full"
+NO_LEADER = "no_leader"
+NO_VOTE = "no_vote"
 """Codes of troubles that nodes report. Every election causes NO_LEADER, and every new member causes NO_VOTE."""
 
 

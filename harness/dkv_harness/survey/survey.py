@@ -279,7 +279,8 @@ class Survey:
 
     @cached_property
     def _spare_voters(self) -> int:
-        voters, reaches = self.voters, list[int]()
+        voters = self.voters
+        reaches = list[int]()
         there = [m.name for m in self.members if m.name in voters and m.status is not None and not m.status.is_silent]
         while there:
             reach, best = max((self._reach(name, there), name) for name in there)
@@ -366,7 +367,8 @@ def survey_of(
 
 
 def _with_answers(process: Member, answers: Answers, gossip: Seen) -> Member:
-    status, (memory_bytes, cpu_percent) = answers.status, answers.usage or (None, None)
+    status = answers.status
+    memory_bytes, cpu_percent = answers.usage or (None, None)
     return replace(
         process,
         status=status if status and status.role else None,

@@ -26,7 +26,9 @@ def causes(survey: Survey) -> list[str]:
 
 def headline(survey: Survey, *figures: str) -> str:
     """Return a line such as ``HEALTHY · leader n3 · term 7 · can lose 2 more of 5``, then figures and troubles."""
-    state, voters, leader = health(survey), len(survey.voters), survey.leader
+    state = health(survey)
+    voters = len(survey.voters)
+    leader = survey.leader
     parts = [state.upper()]
     if survey.is_leaderless:
         return f"{parts[0]} · {sum(m.status is not None for m in survey.members)} of {voters} nodes answer"
@@ -49,7 +51,8 @@ def headline(survey: Survey, *figures: str) -> str:
 
 
 def _groups_told(survey: Survey) -> str:
-    stopped, table = survey.stopped_groups, survey.table
+    stopped = survey.stopped_groups
+    table = survey.table
     assert table is not None, "the groups are described without a table of shards"
     if not stopped:
         return f"{len(survey.groups)} groups" + ("" if table.settled else ", not settled")
@@ -97,7 +100,8 @@ def leader_changes(before: Survey, after: Survey) -> list[str]:
             for group, name in after.group_leaders.items()
             if name != led.get(group)
         ]
-    was, now = before.leader, after.leader
+    was = before.leader
+    now = after.leader
     if (was and was.name) == (now and now.name):
         return []
     return [f"{now.name} leads now (term {after.term})" if now else f"no leader is known (it was {was and was.name})"]

@@ -85,7 +85,8 @@ def sweep(*, as_json: bool, **options: Any) -> int:
 def _crashes(options: dict[str, Any]) -> list[Crash]:
     if options["only"]:
         return [findings.named(name) for name in options["only"]]
-    points, roles = findings.chosen(options["points"]), ROLES[options["on"]]
+    points = findings.chosen(options["points"])
+    roles = ROLES[options["on"]]
     crashes = findings.agenda(points, options["fsyncs"], roles, HOWS[options["power"]])
     if not crashes:
         raise UsageError("this leaves nothing to sweep: only followers install snapshots, and --fsyncs is 0")

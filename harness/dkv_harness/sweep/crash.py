@@ -38,8 +38,11 @@ The first is usually enough, but not while a busy disk holds up checkpoints.
 """
 AT_STAKE = 5
 """How many writes must be acknowledged without the cut-off nodes before the victim is armed."""
-HEALTHY_S, STAKE_S, AWAY_S = 20.0, 5.0, 15.0
-DEATH_S, INSTALL_S = 8.0, 4.0
+HEALTHY_S = 20.0
+STAKE_S = 5.0
+AWAY_S = 15.0
+DEATH_S = 8.0
+INSTALL_S = 4.0
 """The timeouts for the victim to reach its crash point: INSTALL_S when installing a snapshot, and else DEATH_S.
 
 The rarest point, in a checkpoint, is passed every second.
@@ -87,8 +90,10 @@ class CrashInjector:
 
     async def inject(self, number: int, crash: Crash) -> Finding:
         """Crash one node of a healthy cluster, restart it, and restore all links."""
-        clock, survey = self.reads.recorder.clock, self.world.survey
-        roles, began_s = assign_roles(crash, survey.claimant, survey.names, self.world.lives), clock()
+        clock = self.reads.recorder.clock
+        survey = self.world.survey
+        roles = assign_roles(crash, survey.claimant, survey.names, self.world.lives)
+        began_s = clock()
         self.current = Finding(number=number, crash=crash, began_s=began_s, ended_s=began_s, node=roles.victim)
         await self._prepare(crash, roles)
         armed_s = clock()
@@ -162,7 +167,8 @@ class CrashInjector:
 
     async def _restart(self, current: Finding, roles: Roles) -> Finding:
         """Cut off the nodes that are ahead, restart the victim, and wait until it has served a read of every key."""
-        clock, nodes = self.reads.recorder.clock, self.world.survey.names
+        clock = self.reads.recorder.clock
+        nodes = self.world.survey.names
         # Isolate the nodes that are ahead first, or the returning idle nodes would get the writes from them.
         await self.world.links.cut(LINKS, around((*roles.ahead, *roles.idle), nodes))
         await self.world.links.cut(LINKS, around(roles.ahead, nodes))

@@ -21,8 +21,11 @@ from dkv_harness.history.records import Check, Validity
 KEYS = 4
 """The number of keys that belong to each crash. So a key's history is short, and its name identifies the crash."""
 FSYNC = "fsync"
-LEADER, FOLLOWER = "leader", "follower"
-KILL, POWER, TORN = "kill", "power", "torn"
+LEADER = "leader"
+FOLLOWER = "follower"
+KILL = "kill"
+POWER = "power"
+TORN = "torn"
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +101,8 @@ def named(name: str) -> Crash:
     return Crash(point, int(kill_at), role, how)
 
 
-REACHED, BACK = "every crash happened", "who died came back"
+REACHED = "every crash happened"
+BACK = "who died came back"
 SHOWN_MAX = 5
 COLUMNS = ("point", "crashes", "as leader", "as follower", "power lost", "back after", "at worst", "verdict")
 

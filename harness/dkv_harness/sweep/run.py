@@ -21,7 +21,8 @@ from dkv_harness.workloads.random_clients import RandomClients
 
 READ_S = 0.5
 """The timeout of one read at a node that was just restarted. A read that times out is repeated."""
-SHARES, PAUSE_S = {"write": 0.55, "read": 0.3, "cas": 0.15}, 0.012
+SHARES = {"write": 0.55, "read": 0.3, "cas": 0.15}
+PAUSE_S = 0.012
 """The share of each kind of operation (SHARES), and each client's pause between operations (PAUSE_S).
 
 The clients make a few hundred operations per second, which leaves a core for starting nodes.
@@ -43,7 +44,9 @@ class Sweep:
         elect: Callable[[str, str], Awaitable[None]],
         tell: Callable[[Finding], None],
     ) -> None:
-        self._experiment, self._crashes, self._tell = experiment, crashes, tell
+        self._experiment = experiment
+        self._crashes = crashes
+        self._tell = tell
         self.findings: list[Finding] = []
         poll = partial(experiment.observer.poll, digests=False)
         self._injector = CrashInjector(experiment.world, experiment.node_reads(READ_S), poll, elect)
@@ -60,7 +63,8 @@ class Sweep:
             return experiment.verdict(findings.checks(self.findings, len(self._crashes)))
 
     async def _crash_all(self) -> None:
-        experiment, system = self._experiment, self._experiment.target.system
+        experiment = self._experiment
+        system = self._experiment.target.system
         clients = RandomClients(experiment.recorder, experiment.known, system.client, self._key, SHARES, PAUSE_S)
         async with clients.running(TIMEOUTS_S):
             for number, crash in enumerate(self._crashes, 1):

@@ -27,7 +27,9 @@ class TcpConnection(Connection):
     """A connection over asyncio streams, ``reader`` and ``writer``. As a context manager it closes itself."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, address: str) -> None:
-        self.reader, self.writer, self.address = reader, writer, address
+        self.reader = reader
+        self.writer = writer
+        self.address = address
 
     @classmethod
     async def open(cls, host: str, port: int) -> Self:
@@ -62,7 +64,8 @@ class HttpConnection(TcpConnection):
         lines = "".join(f"{name}: {value}\r\n" for name, value in (headers or {}).items())
         head = f"{method} {path} HTTP/1.1\r\nHost: {self.address}\r\n{lines}Content-Length: {len(body)}\r\n\r\n"
         self.send(head.encode() + body)
-        reader, reply = ReplyReader(REPLY_BYTES_MAX), None
+        reader = ReplyReader(REPLY_BYTES_MAX)
+        reply = None
         while reply is None:
             reply = reader.feed(await self.reader.read(READ_BYTES))
         if not reader.keeps_alive:

@@ -171,7 +171,9 @@ class EtcdTransaction(Transaction):
     """Reads all keys at the revision of its first read, and commits its writes if none of those keys has changed."""
 
     def __init__(self, connection: EtcdConnection) -> None:
-        self._connection, self._revision = connection, 0  # Revision 0 asks etcd for the newest one.
+        # Revision 0 asks etcd for the newest one.
+        self._connection = connection
+        self._revision = 0
         self._tokens: dict[str, int] = {}
         self._written: dict[str, str] = {}
 
@@ -179,7 +181,8 @@ class EtcdTransaction(Transaction):
         if key in self._written:
             return self._written[key]
         reply = await self._connection.call("/v3/kv/range", range_of(key) | {"revision": str(self._revision)})
-        version, self._revision = version_of(reply), self._revision or revision_of(reply)
+        version = version_of(reply)
+        self._revision = self._revision or revision_of(reply)
         self._tokens[key] = version.token
         return version.value
 
@@ -206,7 +209,8 @@ class Etcd(Adapter):
     durability = "fsync on a majority of disks before the answer (etcd's default)"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
-        clients, peers = f"http://{node.address}", f"http://{node.peer_address}"
+        clients = f"http://{node.address}"
+        peers = f"http://{node.peer_address}"
         return [
             *self.program,
             *("--name", node.name, "--data-dir", node.data_dir),

@@ -24,7 +24,9 @@ from dkv_harness.systems.maelstrom_node import message_id
 
 Body = Mapping[str, Any]
 
-NOT_SUPPORTED, KEY_DOES_NOT_EXIST, PRECONDITION_FAILED = 10, 20, 22
+NOT_SUPPORTED = 10
+KEY_DOES_NOT_EXIST = 20
+PRECONDITION_FAILED = 22
 DEFINITE = {
     1: "node-not-found",
     NOT_SUPPORTED: "not-supported",
@@ -88,14 +90,16 @@ class Numbering:
 
 def error_of(reply: Body, asked: str) -> NotApplied | Unknown | None:
     """Return the error that a reply to a request of type ``asked`` stands for, or None if the request succeeded."""
-    kind, code = reply.get("type"), reply.get("code")
+    kind = reply.get("type")
+    code = reply.get("code")
     if kind == f"{asked}_ok":
         return None
     if kind != "error" or type(code) is not int:
         return Unknown(f"a {asked} was answered with {json.dumps(reply):.100}")
     if asked == "cas" and code in (KEY_DOES_NOT_EXIST, PRECONDITION_FAILED):
         return Mismatch()
-    name, text = DEFINITE.get(code) or INDEFINITE.get(code, f"error {code}"), reply.get("text")
+    name = DEFINITE.get(code) or INDEFINITE.get(code, f"error {code}")
+    text = reply.get("text")
     message = f"{name}: {text!s:.{TEXT_CHARS_MAX}}".encode(errors="backslashreplace").decode() if text else name
     if code == NOT_SUPPORTED:
         return Unsupported(f"{message} (the testbed's workload is lin-kv)")
@@ -116,8 +120,12 @@ class MaelstromConnection(TcpConnection):
 
         ``number`` is the connected node's number, and ``nodes`` has all nodes by name, both in the program's numbering.
         """
-        self._number, self._nodes, self._keys, self._values = number, nodes, keys, values
-        self._serials, self._unrecorded = serials, OTHERS_FROM + secrets.randbelow(CLIENTS)
+        self._number = number
+        self._nodes = nodes
+        self._keys = keys
+        self._values = values
+        self._unrecorded = OTHERS_FROM + secrets.randbelow(CLIENTS)
+        self._serials = serials
 
     async def read(self, key: str) -> Version:
         try:
@@ -139,7 +147,8 @@ class MaelstromConnection(TcpConnection):
         return Version(value)
 
     async def _call(self, kind: str, key: str, values: Mapping[str, str] | None = None) -> Body:
-        asked, process = message_id(next(self._serials), self._number), acting_process.get()
+        asked = message_id(next(self._serials), self._number)
+        process = acting_process.get()
         client = f"c{self._unrecorded if process is None else process}"
         self.answering = None
         body = {"type": kind, "msg_id": asked, "key": self._keys.number(key)}

@@ -36,7 +36,8 @@ class Carrier:
     """
 
     def __init__(self, home: Path, rng: random.Random) -> None:
-        self._home, self._rng = home, rng
+        self._home = home
+        self._rng = rng
         self._encoded = b""
         self._lines: dict[str, Line] = {}
         self._waiting: dict[str, list[tuple[float, int, bytes]]] = {}
@@ -50,7 +51,8 @@ class Carrier:
 
         Return "lost" or a text such as "5 ms late" for the log, or "" if the message was delivered at once.
         """
-        loop, line = asyncio.get_running_loop(), self._line(address)
+        loop = asyncio.get_running_loop()
+        line = self._line(address)
         self._sent += 1
         now_s = loop.time()
         arrivals = [now_s] if line is None else line.arrivals(now_s, len(message), self._rng)
@@ -91,7 +93,8 @@ class Carrier:
         if encoded != self._encoded:
             shapes = msgspec.json.decode(encoded, type=dict[str, Shape])
             kept = {to: line for to, line in self._lines.items() if line.shape == shapes.get(to)}
-            self._encoded, self._lines = encoded, {to: kept.get(to) or Line(shape) for to, shape in shapes.items()}
+            self._lines = {to: kept.get(to) or Line(shape) for to, shape in shapes.items()}
+            self._encoded = encoded
         return self._lines.get(address)
 
     def _count(self, address: str) -> None:

@@ -34,7 +34,8 @@ LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
 """The limits of one message and of a connection's send buffer. They suffice for a message that holds a whole log."""
 INIT_S = 30.0
 """How long the program may take to start and to answer ``init``, on a busy machine."""
-CONNECT_S, RECONNECT_S = 0.5, 0.05
+CONNECT_S = 0.5
+RECONNECT_S = 0.05
 UNACKNOWLEDGED_MS = 1000
 """A connection whose data goes unacknowledged for this long is closed and reopened.
 
@@ -50,7 +51,8 @@ NOTED_BYTES_MAX = 256 << 20
 SERVICES = ("lin-kv", "seq-kv", "lww-kv", "lin-tso")
 DATA_DIR = "NODE_DATA_DIR"
 """The environment variable that tells a program where it may keep files."""
-PRELOAD, PROGRAMS_PRELOAD = "LD_PRELOAD", "DKV_HARNESS_PRELOAD"
+PRELOAD = "LD_PRELOAD"
+PROGRAMS_PRELOAD = "DKV_HARNESS_PRELOAD"
 
 Message = dict[str, Any]
 
@@ -107,7 +109,8 @@ class MessageLog:
     """
 
     def __init__(self, path: Path, node: str) -> None:
-        self._file, self._node = path.open("ab", buffering=0), node
+        self._file = path.open("ab", buffering=0)
+        self._node = node
 
     def sent(self, message: Message, fate: str = "", at: datetime | None = None) -> None:
         """Log a sent message.
@@ -159,7 +162,9 @@ class Router:
     """
 
     def __init__(self, name: str, nodes: Mapping[str, str], program: asyncio.subprocess.Process, home: Path) -> None:
-        self._name, self._nodes, self._program = name, nodes, program
+        self._name = name
+        self._nodes = nodes
+        self._program = program
         self._links: dict[str, asyncio.StreamWriter] = {}
         self._clients: dict[str, asyncio.StreamWriter] = {}
         self._is_initialized = asyncio.Event()

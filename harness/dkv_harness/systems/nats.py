@@ -30,7 +30,8 @@ SYNCS_SINCE = (2, 10)
 DELETED = "KV-Operation: DEL\r\n"
 RACES_MAX = 20
 """The most attempts of a cas on an absent key. If it loses all these races, it fails with NotApplied."""
-NO_MESSAGE, WRONG_SEQUENCE = 10037, 10071
+NO_MESSAGE = 10037
+WRONG_SEQUENCE = 10071
 """JetStream's error codes for an absent message and for a failed cas.
 
 The code 10164 (the subject is busy) is treated as an unknown outcome, because a deposed leader returns it while the new
@@ -56,7 +57,8 @@ def checked(reply: Document) -> Document:
 class NatsConnection(TcpConnection):
     """A connection to one server, which routes any request to the stream's leader. Tokens are sequence numbers."""
 
-    _inbox, _asked = "", 0
+    _inbox = ""
+    _asked = 0
 
     async def greet(self) -> None:
         """Do the protocol's handshake and subscribe to replies. Raises OSError or EOFError."""
@@ -109,7 +111,8 @@ class NatsConnection(TcpConnection):
         Each request has its own reply subject, since two servers may answer the same one while the leader changes.
         """
         self._asked += 1
-        inbox, head = f"{self._inbox}.{self._asked}", f"NATS/1.0\r\n{header}\r\n".encode() if header else b""
+        inbox = f"{self._inbox}.{self._asked}"
+        head = f"NATS/1.0\r\n{header}\r\n".encode() if header else b""
         line = f"HPUB {subject} {inbox} {len(head)}" if head else f"PUB {subject} {inbox}"
         self.send(b"%b %d\r\n%b%b\r\n" % (line.encode(), len(head) + len(body), head, body))
         while True:

@@ -41,7 +41,8 @@ class PostgresqlConnection(Connection):
     """A connection by asyncpg. Outside a transaction each statement commits, which on one server is linearizable."""
 
     def __init__(self, driver: asyncpg.Connection, level: str) -> None:
-        self._driver, self._level = driver, level
+        self._driver = driver
+        self._level = level
 
     @property
     def is_open(self) -> bool:
@@ -119,7 +120,8 @@ class Postgresql(Adapter):
     durability = "fsync on its one disk before the answer (its default)"
 
     def command(self, node: Node, nodes: Sequence[Node]) -> list[str]:
-        data, initdb = str(node.file("data")), str(Path(self.program[0]).resolve().with_name("initdb"))
+        data = str(node.file("data"))
+        initdb = str(Path(self.program[0]).resolve().with_name("initdb"))
         settings = DEFAULTS | {name: value for name, value in self.settings.items() if name != "isolation"}
         settings |= {"listen_addresses": node.host, "port": node.port, "hba_file": str(node.file("pg_hba.conf"))}
         server = [*self.program, "-D", data, *(f"--{name}={value}" for name, value in settings.items())]

@@ -56,7 +56,8 @@ class Store:
 
     def commit(self, command: dict[str, Any]) -> tuple[int, dict[str, Any]]:
         """Commit a command, and return the reply's status and body: 503 if it had no effect, 504 if that is unknown."""
-        ended, outcomes = threading.Event(), list[tuple[Any, int]]()
+        ended = threading.Event()
+        outcomes = list[tuple[Any, int]]()
 
         def end(result: Any, error: int) -> None:
             outcomes.append((result, error))

@@ -37,7 +37,8 @@ def name_of(system: str | type[Adapter]) -> str:
 
 def find(system: str | type[Adapter]) -> type[Adapter]:
     """Return the adapter class that ``system`` names or is. Raises UsageError unless it is a complete adapter."""
-    found, name = _imported(system) if isinstance(system, str) else system, name_of(system)
+    found = _imported(system) if isinstance(system, str) else system
+    name = name_of(system)
     if not (isinstance(found, type) and issubclass(found, Adapter)):
         raise UsageError(f"{name} is not a subclass of dkv_harness.systems.Adapter")
     if inspect.isabstract(found):

@@ -11,12 +11,24 @@ import struct
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-XID, MULTI_XID = 1, 2
-_CREATE, _GET_DATA, _SET_DATA, _GET_CHILDREN, _SYNC, _MULTI = 1, 4, 5, 8, 9, 14
+XID = 1
+MULTI_XID = 2
+_CREATE = 1
+_GET_DATA = 4
+_SET_DATA = 5
+_GET_CHILDREN = 8
+_SYNC = 9
+_MULTI = 14
 _CLOSE = -11
-OK, ROLLED_BACK, NO_NODE, BAD_VERSION, NODE_EXISTS = 0, -2, -101, -103, -110
+OK = 0
+ROLLED_BACK = -2
+NO_NODE = -101
+BAD_VERSION = -103
+NODE_EXISTS = -110
 _ANY_VERSION = -1
-_INT, _REPLY, _RESULT = struct.Struct(">i"), struct.Struct(">iqi"), struct.Struct(">i?i")
+_INT = struct.Struct(">i")
+_REPLY = struct.Struct(">iqi")
+_RESULT = struct.Struct(">i?i")
 _ERROR = -1
 """The type of a multi's result that is an error."""
 _WORLD_ANYTHING = struct.pack(">ii", 1, 31) + b"".join(_INT.pack(len(word)) + word for word in (b"world", b"anyone"))
@@ -102,7 +114,8 @@ def children_of(body: bytes) -> Iterator[str]:
 
 
 def _text_at(body: bytes, place: int) -> tuple[str | None, int]:
-    (length,), start = _INT.unpack_from(body, place), place + _INT.size
+    (length,) = _INT.unpack_from(body, place)
+    start = place + _INT.size
     return (None, start) if length < 0 else (body[start : start + length].decode(), start + length)
 
 
@@ -128,7 +141,8 @@ class Replies:
 
     def feed(self, data: bytes) -> Iterator[tuple[int, int]]:
         """Take received bytes, and yield the replies that they complete. Raises ValueError if they are malformed."""
-        buffer, place = self._rest + data if self._rest else data, 0
+        buffer = self._rest + data if self._rest else data
+        place = 0
         while len(buffer) - place >= 4:
             (length,) = _INT.unpack_from(buffer, place)
             if not 0 < length <= 2 * PACKET_BYTES_MAX:

@@ -49,7 +49,8 @@ async def balances(client: Client, bank: str) -> dict[str, int]:
 async def transfer(client: Client, bank: str, asked: Mapping[str, Any]) -> Mapping[str, Any]:
     """Read both accounts, and write both in the same transaction."""
     assert isinstance(client, Transactor), "the bank workload is planned only for a system with transactions"
-    keys, amount = [f"{bank}/{asked['from']}", f"{bank}/{asked['to']}"], int(asked["amount"])
+    keys = [f"{bank}/{asked['from']}", f"{bank}/{asked['to']}"]
+    amount = int(asked["amount"])
 
     async def body(transaction: Transaction) -> bool:
         source, target = [_balance(Version(await transaction.read(key))) for key in keys]

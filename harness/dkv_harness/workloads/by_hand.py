@@ -26,7 +26,8 @@ class AsyncStoreClient:
     """
 
     def __init__(self, make: Callable[[], Client], recorder: Recorder) -> None:
-        self._make, self._recorder = make, recorder
+        self._make = make
+        self._recorder = recorder
         self._idle: list[tuple[Client, Actor]] = []
 
     async def get(self, key: str) -> str | None:
@@ -98,7 +99,8 @@ class StoreClient:
 
     def __init__(self, client: AsyncStoreClient) -> None:
         # With a factory, the runner does not replace the thread's current loop, which may be pytest-asyncio's.
-        self._client, self._runner = client, asyncio.Runner(loop_factory=SteadyLoop)
+        self._client = client
+        self._runner = asyncio.Runner(loop_factory=SteadyLoop)
         self._is_closed = False
 
     def get(self, key: str) -> str | None:

@@ -19,7 +19,8 @@ from dkv_harness.workloads.recorder import Recorder
 
 LATE_S = 0.1
 """The delay beyond which an operation counts as late."""
-SHORT_TIMEOUT_EVERY, SHORT_TIMEOUT_S = 3, 0.3
+SHORT_TIMEOUT_EVERY = 3
+SHORT_TIMEOUT_S = 0.3
 """Every third client (SHORT_TIMEOUT_EVERY) has the timeout SHORT_TIMEOUT_S, far shorter than an election. It thus finds
 the new leader while other clients still wait for the old one.
 """

@@ -24,20 +24,28 @@ from dkv_harness.errors import Undecided
 from dkv_harness.plan.plan import Plan
 from dkv_harness.supervised.dkv import DkvSystem
 
-JOBS, DONE, STEP, TREE = "count/{jobs}/", "count/{done}/", "count/step", "count/tree/"
-IDLE, IDLE_KEYS = f"{JOBS}idle/", 10_100
+JOBS = "count/{jobs}/"
+DONE = "count/{done}/"
+STEP = "count/step"
+TREE = "count/tree/"
+IDLE = f"{JOBS}idle/"
+IDLE_KEYS = 10_100
 """The keys between the two ends of ``JOBS``. A node examines 10,000 keys at once, so a count may need two pages."""
 MOVERS = 3
 """Each moves a key from end to end of ``IDLE``. That takes one group, and so is quick enough to fall between pages."""
-TREE_FOLDERS, FOLDER_KEYS = [f"{TREE}{number}/" for number in range(7)], 100
+TREE_FOLDERS = [f"{TREE}{number}/" for number in range(7)]
+FOLDER_KEYS = 100
 """The keys of ``TREE`` never change. They lie in nearly all slots, so every move takes some along."""
-CACHE, CACHE_KEYS, CACHE_S = "count/cache{jobs}/", 20_000, 4.0
+CACHE = "count/cache{jobs}/"
+CACHE_KEYS = 20_000
+CACHE_S = 4.0
 """So many keys expire together in the group of ``JOBS``, so long after the first is set. While over 10,000 expired keys
 are left, a count cannot use the index.
 """
 CACHE_PAUSE_S = 8.0
 BATCH_KEYS = 1000
-PREPARE_S, TIMEOUT_S = 30.0, 3.0
+PREPARE_S = 30.0
+TIMEOUT_S = 3.0
 """The timeouts before the faults and during them. A plan's own may be too short for a transaction over three groups."""
 WAIT_S = 0.2
 """A wait's timeout, and a short time to live. It is the time of a few transactions."""
@@ -59,8 +67,11 @@ class Counts:
     """Runs the clients for the plan's duration. ``clock`` is the history's clock."""
 
     def __init__(self, system: DkvSystem, plan: Plan, clock: Callable[[], float]) -> None:
-        self._system, self._plan, self._clock = system, plan, clock
-        self._rng, self._numbers = random.Random(f"dkv-counts {plan.seed}"), count()
+        self._system = system
+        self._plan = plan
+        self._clock = clock
+        self._rng = random.Random(f"dkv-counts {plan.seed}")
+        self._numbers = count()
         self.answers = Answers(clock)
 
     async def prepare(self) -> None:
@@ -141,7 +152,8 @@ class Counts:
         self.answers.expect("list", TREE, await self._folders(client, TREE), TREE_FOLDERS)
 
     async def _folders(self, client: AsyncClient, prefix: str, *, snapshot: bool = False) -> list[str]:
-        size, level = self._rng.randint(1, 9), self._rng.choice(LEVELS)
+        size = self._rng.randint(1, 9)
+        level = self._rng.choice(LEVELS)
         return [key async for key in client.keys(prefix, delimiter="/", level=level, page_size=size, snapshot=snapshot)]
 
     async def _await_step(self, client: AsyncClient) -> None:
@@ -155,9 +167,11 @@ class Counts:
 
     async def _await_change(self, client: AsyncClient) -> None:
         if before := await client.get_row(STEP):
-            known, step = self.answers.known_step, int(before.value)
+            known = self.answers.known_step
+            step = int(before.value)
             if changed := await self._wait(STEP, f"revision={before.revision}"):
-                known, step = max(known, step + 1), int(changed["val"] or 0)
+                known = max(known, step + 1)
+                step = int(changed["val"] or 0)
             self.answers.hear_step("wait", STEP, step, known)
             await self._count_done(client)
 
@@ -173,8 +187,10 @@ class Counts:
 
         A client's own wait would ask again, and so hide a false ``WAIT_TIMEOUT``.
         """
-        address, user = self._rng.choice(self._system.roster.nodes).rest, self._system.user
-        path, timeout_s = f"/v1/wait/{quote(key)}?{condition}&timeout={WAIT_S}", WAIT_S + self._plan.timeout_s
+        address = self._rng.choice(self._system.roster.nodes).rest
+        user = self._system.user
+        path = f"/v1/wait/{quote(key)}?{condition}&timeout={WAIT_S}"
+        timeout_s = WAIT_S + self._plan.timeout_s
         reply = await asyncio.to_thread(exchange, address, "GET", path, timeout_s=timeout_s, credentials=user)
         if reply.status not in (HTTPStatus.OK, HTTPStatus.CONFLICT):
             raise Unanswered(reply.error, sent=True)

@@ -31,10 +31,13 @@ class LateGrants:
     """Runs the holders, rivals and askers. ``rough_client`` makes a rough caller of the lock workload."""
 
     def __init__(self, rough_client: Callable[[float, str], Client], plan: Plan, clock: Callable[[], float]) -> None:
-        self._rough_client, self._plan, self._clock = rough_client, plan, clock
+        self._rough_client = rough_client
+        self._plan = plan
+        self._clock = clock
 
     async def run(self) -> None:
-        renew, ask = RoughLockClient.keep_renewing, RoughLockClient.keep_asking
+        renew = RoughLockClient.keep_renewing
+        ask = RoughLockClient.keep_asking
         async with asyncio.TaskGroup() as group:
             for fault in self._plan.faults:
                 if fault.kind == Pause.name and "leader" in fault.targets and fault.duration_s >= OUTLASTING_S:

@@ -20,7 +20,8 @@ from dkv_harness.systems.adapter import Transaction, Transactor
 
 LISTS = ("a", "b", "c", "d")
 STEPS_MAX = 4
-SLOW_SHARE, PAUSE_S_MAX = 0.3, 0.06
+SLOW_SHARE = 0.3
+PAUSE_S_MAX = 0.06
 """SLOW_SHARE of the appending transactions pause for up to PAUSE_S_MAX before their last step. Many anomalies need one
 transaction that outlasts two others.
 """
@@ -33,7 +34,8 @@ def draw(operation: PlannedOperation) -> list[Step]:
 
     A planned read becomes a transaction that reads all lists. Any other transaction appends at least once.
     """
-    rng, keys = random.Random(repr(operation)), [f"{operation.key}/{name}" for name in LISTS]
+    rng = random.Random(repr(operation))
+    keys = [f"{operation.key}/{name}" for name in LISTS]
     if operation.f == "read":
         return [["r", key, None] for key in keys]
     appends = [True, *(rng.random() < 0.4 for _ in range(rng.randint(1, STEPS_MAX - 1)))]

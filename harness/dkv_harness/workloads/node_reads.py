@@ -14,7 +14,8 @@ from dkv_harness.system import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Actor, Recorder
 
-NODE_READ_EVERY_S, NODE_READ_WAIT_S = 0.1, 0.1
+NODE_READ_EVERY_S = 0.1
+NODE_READ_WAIT_S = 0.1
 """Between two reads at a node, the reader pauses for NODE_READ_EVERY_S. Then it waits for the next acknowledged write,
 for at most NODE_READ_WAIT_S.
 """
@@ -60,7 +61,8 @@ class NodeReads:
         After the time ``give_up_s``, the first failed read ends the loop. Successful reads go on beyond that time,
         because it is not the node's fault if there are many keys to read.
         """
-        client, actor = self.client_at(node), self.recorder.actor()
+        client = self.client_at(node)
+        actor = self.recorder.actor()
         unread: list[str] = []
         try:
             for place, key in enumerate(keys):
@@ -80,7 +82,8 @@ class NodeReads:
         last_write: LastWrite | None = None,
     ) -> None:
         """Keep reading at every node until ``end_s``, so that partitioned and just resumed nodes are asked too."""
-        known, last_write = set[str](), last_write or LastWrite()
+        known = set[str]()
+        last_write = last_write or LastWrite()
         async with asyncio.TaskGroup() as group:
             while self.recorder.clock() < end_s:
                 for node in nodes():
@@ -97,7 +100,8 @@ class NodeReads:
         end_s: float,
         last_write: LastWrite,
     ) -> None:
-        client, actor = self.client_at(node), self.recorder.actor()
+        client = self.client_at(node)
+        actor = self.recorder.actor()
         rotation = 0
         try:
             while self.recorder.clock() < end_s and node in nodes():

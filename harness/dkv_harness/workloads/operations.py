@@ -52,18 +52,22 @@ class Call:
     """
 
     def __init__(self, invoked: Any, run: Callable[[], Awaitable[Any]], effect: bool = True) -> None:
-        self.invoked, self.run, self.effect = invoked, run, effect
+        self.invoked = invoked
+        self.run = run
+        self.effect = effect
 
 
 async def perform(operation: PlannedOperation, workload: str, client: Client, actor: Actor, known: Known) -> EventType:
     """Run one operation, record it, and return how it ended. Only ``NotApplied`` and ``Unknown`` are caught."""
-    f, key = operation.f, operation.key
+    f = operation.f
+    key = operation.key
     if workload == "store":
         f, call = _store_call(operation, client, known)
     elif workload == "bank":
         call = _bank_call(operation, client)
     elif workload == "transactions":
-        f, call = "txn", _list_append_call(operation, client)
+        f = "txn"
+        call = _list_append_call(operation, client)
     else:
         if f == "cas" and not known.cas_creates and known.versions.get(key, ABSENT).value is None:
             f = "write"
@@ -82,7 +86,8 @@ async def perform(operation: PlannedOperation, workload: str, client: Client, ac
 
 
 def _call(f: str, operation: PlannedOperation, workload: str, client: Client, known: Known) -> Call:
-    key, value = operation.key, operation.value
+    key = operation.key
+    value = operation.value
     if f == "read":
         return Call(None, lambda: _read(client, key, workload, known), effect=False)
     if f == "delete":

@@ -15,7 +15,8 @@ from typing import Protocol
 from dkv_harness.checker.pipelines import Sender, Step, judge
 from dkv_harness.history.records import Check
 
-CONNECTIONS, TASKS = 2, 12
+CONNECTIONS = 2
+TASKS = 12
 """The numbers of senders that own a connection (CONNECTIONS) and of tasks that share one client (TASKS). The tasks
 outnumber that client's connections, so it has to pipeline their requests.
 """
@@ -25,7 +26,8 @@ PAIR_SHARE = 0.7
 """The share of pipelines that are a pair: two sets of keys with different tags (see TAGS). A reader waits until it sees
 the second set and then reads the first key, which is the surest way to catch the second overtaking the first.
 """
-TAGS, KEYS_A_TAG = 4, 2
+TAGS = 4
+KEYS_A_TAG = 2
 """Each sender uses TAGS tags, with KEYS_A_TAG keys each. A tag is the part of a key in braces, and keys with the same
 tag are in the same Raft group. So consecutive requests of a pipeline sometimes stay in one group and sometimes change
 groups.
@@ -51,7 +53,9 @@ MakePipeliner = Callable[[], AbstractAsyncContextManager[Pipeliner]]
 
 def draw_steps(rng: random.Random, name: str, last_number: int, count: int) -> list[Step]:
     """Draw a sender's next ``count`` steps. Its sets are numbered consecutively after ``last_number``."""
-    steps, set_share, tag = [], rng.uniform(0.3, 0.9), rng.randrange(TAGS)
+    steps = []
+    set_share = rng.uniform(0.3, 0.9)
+    tag = rng.randrange(TAGS)
     for _ in range(count):
         tag = rng.randrange(TAGS) if rng.random() < 0.25 else tag
         is_set = rng.random() < set_share
@@ -73,7 +77,10 @@ class Pipelines:
     """Runs the senders until ``duration_s``, and checks what they saw. ``clock`` is the history's clock."""
 
     def __init__(self, make: MakePipeliner, seed: int, clock: Callable[[], float], duration_s: float) -> None:
-        self._make, self._seed, self._clock, self._duration_s = make, seed, clock, duration_s
+        self._make = make
+        self._seed = seed
+        self._clock = clock
+        self._duration_s = duration_s
         self._connections = [Sender(f"connection{number}") for number in range(1, CONNECTIONS + 1)]
         self._tasks = [Sender(f"task{number}") for number in range(1, TASKS + 1)]
 

@@ -17,7 +17,8 @@ from dkv_harness.system import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
-WORKLOAD, CLIENTS = "register", 6
+WORKLOAD = "register"
+CLIENTS = 6
 
 
 @dataclass
@@ -50,10 +51,13 @@ class RandomClients:
             over.set()
 
     async def _work(self, process: int, timeout_s: float, over: asyncio.Event) -> None:
-        client, actor, rng = self.client(timeout_s), self.recorder.actor(), random.Random(process)
+        client = self.client(timeout_s)
+        actor = self.recorder.actor()
+        rng = random.Random(process)
         try:
             while not over.is_set():
-                number, (f,) = next(self._numbers), rng.choices([*self.shares], [*self.shares.values()])
+                number = next(self._numbers)
+                (f,) = rng.choices([*self.shares], [*self.shares.values()])
                 operation = PlannedOperation(0.0, process, f, self.key(number, rng), f"v{number}")
                 await perform(operation, WORKLOAD, client, actor, self.known)
                 await asyncio.sleep(self.pause_s)

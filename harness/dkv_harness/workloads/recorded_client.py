@@ -33,8 +33,10 @@ class RecordedClient:
     """Makes dkv clients whose operations are recorded. ``name_of`` gives the name of the node at ``host:port``."""
 
     def __init__(self, recorder: Recorder, name_of: Callable[[str], str]) -> None:
-        self._recorder, self._name_of = recorder, name_of
-        self._clock, self._processes = recorder.clock, recorder.processes
+        self._recorder = recorder
+        self._name_of = name_of
+        self._clock = recorder.clock
+        self._processes = recorder.processes
         self._values: dict[tuple[str, int], str] = {}
         self._lock = threading.Lock()
 
@@ -97,9 +99,11 @@ class RecordedClient:
             raise UsageError(
                 f"a {event.f} like this one cannot be judged: use get, set (also with cas) and plain delete"
             )
-        f, value = OPERATIONS[event.f], event.value
+        f = OPERATIONS[event.f]
+        value = event.value
         if event.f == "set" and event.cas is not None:
-            f, value = "cas", [self._expected(event.key, event.cas), event.value]
+            f = "cas"
+            value = [self._expected(event.key, event.cas), event.value]
         ended_ok = event.type is users.EventType.OK
         if ended_ok and event.revision and isinstance(event.value, str):
             self._values[event.key, event.revision] = event.value

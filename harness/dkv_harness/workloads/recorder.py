@@ -46,7 +46,8 @@ class Actor:
     """Records one client's operations under a process number, and takes a new number after an unknown outcome."""
 
     def __init__(self, recorder: Recorder, process: int) -> None:
-        self._recorder, self.process = recorder, process
+        self._recorder = recorder
+        self.process = process
         self._began_s = 0.0
 
     def invoke(self, f: str, key: str, value: Any) -> None:

@@ -18,7 +18,10 @@ class Numbered:
     """An acknowledged write with its revision. ``node`` is the node that acknowledged it."""
 
     def __init__(self, revision: Token, key: str, node: str, time_s: float) -> None:
-        self.revision, self.key, self.node, self.time_s = revision, key, node, time_s
+        self.revision = revision
+        self.key = key
+        self.node = node
+        self.time_s = time_s
 
     def describe(self) -> str:
         return f"{self.key} at revision {self.revision} ({self.node or 'a node'}, {self.time_s:.3f} s)"
@@ -42,7 +45,9 @@ class Order:
     def __init__(
         self, clock: Callable[[], float] = lambda: 0.0, is_promised: bool = True, by_key: bool = False
     ) -> None:
-        self.clock, self.is_promised, self.by_key = clock, is_promised, by_key
+        self.clock = clock
+        self.is_promised = is_promised
+        self.by_key = by_key
         self.newest = NOTHING
         self.floor = NOTHING
         """The newest write of the cluster that this one replaced. Every later write, to any key, needs a higher

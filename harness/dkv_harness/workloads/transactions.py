@@ -24,7 +24,8 @@ def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str,
     For the keys in that map, the client compares the revision instead of the value. A value is written to a key only
     once, so the two tests for equality mean the same.
     """
-    rng, root = random.Random(repr(operation)), f"{operation.key}/"
+    rng = random.Random(repr(operation))
+    root = f"{operation.key}/"
     keys = [root + name for name in NAMES]
     if operation.f == "read":
         return "scan", {"prefix": root}, {}
@@ -38,7 +39,8 @@ def draw(operation: PlannedOperation, seen: Mapping[str, Version]) -> tuple[str,
         return "txn", _batch(rng, keys, str(operation.value)), {}
     if operation.f == "write":
         return "txn", {"then": [["w", key, operation.value] for key in rng.sample(keys, rng.randint(1, 3))]}, {}
-    compare, revisions = [], {}
+    compare = []
+    revisions = {}
     for key in rng.sample(keys, rng.choice((1, 1, 2))):
         version = seen.get(key) if rng.random() < 0.8 else None
         if version is None or version.value is None:

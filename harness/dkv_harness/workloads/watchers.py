@@ -36,7 +36,9 @@ class Watchers:
     """
 
     def __init__(self, watches: Watches, nodes: Callable[[], Sequence[str]], clock: Callable[[], float]) -> None:
-        self._watches, self._nodes, self._clock = watches, nodes, clock
+        self._watches = watches
+        self._nodes = nodes
+        self._clock = clock
         self._reached: Sequence[str] = ()
         self._watchers: list[Watcher] = []
         self._tasks: list[asyncio.Task[None]] = []

@@ -21,7 +21,9 @@ most popular record gets about 4 % of the requests, where Zipf's law over 1,000 
 """
 SUMMED = 50
 """How many terms of zeta are summed directly. The Euler-Maclaurin formula gives the rest to seven digits."""
-_FNV_BASIS, _FNV_PRIME, _BITS = 0xCBF29CE484222325, 0x100000001B3, 2**64
+_FNV_BASIS = 0xCBF29CE484222325
+_FNV_PRIME = 0x100000001B3
+_BITS = 2**64
 
 
 @lru_cache(maxsize=4)
@@ -35,7 +37,8 @@ def zeta(count: int) -> float:
 
 def rank(count: int, rng: random.Random) -> int:
     """Draw one of ``count`` ranks; 0 is the most likely."""
-    place, total = rng.random(), zeta(count)
+    place = rng.random()
+    total = zeta(count)
     if place * total < 1:
         return 0
     if place * total < zeta(2) or count == 2:

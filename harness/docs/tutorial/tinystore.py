@@ -16,7 +16,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from socketserver import TCPServer
 from typing import Any
 
-ADDRESS, DIRECTORY, NODES = sys.argv[1], sys.argv[2], sys.argv[3].split(",")
+ADDRESS = sys.argv[1]
+DIRECTORY = sys.argv[2]
+NODES = sys.argv[3].split(",")
 QUORUM = len(NODES) // 2
 PEER_TIMEOUT_S = 0.3
 
@@ -68,7 +70,8 @@ class Handler(BaseHTTPRequestHandler):
             self.reply(503, "no quorum")
 
     def do_PUT(self) -> None:
-        value, newest = self.body(), merge_everywhere(self.path, ABSENT)
+        value = self.body()
+        newest = merge_everywhere(self.path, ABSENT)
         if not newest:
             self.reply(503, "no quorum, nothing was written")
         elif merge_everywhere(self.path, [newest[0] + 1, uuid.uuid4().hex, value]):

@@ -43,11 +43,14 @@ from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
 
 QUESTION = "What does each event cost the programs that use dkv and its peers?"
-NODES, ROUNDS, WINDOW_S = 3, 3, 8
+NODES = 3
+ROUNDS = 3
+WINDOW_S = 8
 """WINDOW_S is how long an event's effect is measured: several times the default election timeouts of dkv and etcd."""
 HEALED_S = 4.0
 """The longest window after ``heal`` and ``resume``, which need to show only a node's return."""
-WARM_S, JIT_WARM_S = 1.0, 30.0
+WARM_S = 1.0
+JIT_WARM_S = 30.0
 """The warm-up load before the quiet window; JIT_WARM_S is for a JVM. After only 10 s on a busy machine, a tenth of
 ZooKeeper's requests were still slow.
 """
@@ -184,7 +187,8 @@ class EventRounds:
 
 
 def _job(name: str, target: Target) -> Job:
-    nodes, warm_s = _members(target), JIT_WARM_S if name in WITH_JIT else WARM_S
+    nodes = _members(target)
+    warm_s = JIT_WARM_S if name in WITH_JIT else WARM_S
     if isinstance(target.system, AdaptedSystem):
         return Job(CONNECTIONS_OF.get(name, name), nodes, Via.COMMON, warm_s)
     return Job(registry.DKV, nodes, next((via for via in Via if SYSTEM_OF[via] == name), Via.COMMON), warm_s)

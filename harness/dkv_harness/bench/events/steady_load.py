@@ -147,10 +147,15 @@ async def _sender(job: Job, on_join: list[Callable[[Node], None]]) -> AsyncItera
 
 async def offer(send: Send, until: Awaitable[object]) -> list[Request]:
     """Start sets and gets alternately on schedule until ``until`` is done. Wait for all, and return their results."""
-    log, period_s, began_s, begun = RequestLog(), 1 / (2 * RATE_PER_S), time.time(), 0
+    log = RequestLog()
+    period_s = 1 / (2 * RATE_PER_S)
+    began_s = time.time()
+    begun = 0
 
     async def request(number: int) -> None:
-        intended_s, is_write, code = began_s + number * period_s, number % 2 == 0, ""
+        intended_s = began_s + number * period_s
+        is_write = number % 2 == 0
+        code = ""
         try:
             await send(key(number // 2 % KEYS), is_write)
         except (DkvError, NotApplied, Unknown) as error:

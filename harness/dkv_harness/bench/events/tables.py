@@ -31,7 +31,8 @@ QUIET_SLOW_PER_CENT_MAX = 1.0
 """The percentage of slow requests in the quiet window above which a system gets a caveat. On an idle machine there are
 none, and one hiccup of 0.1 s stays below this.
 """
-LEFT_OUT, MISSED = "left out", "missed"
+LEFT_OUT = "left out"
+MISSED = "missed"
 
 
 @dataclass(frozen=True)

@@ -69,13 +69,16 @@ async def _work(job: Job) -> LoadResult:
     # This opens the connections before the clock starts.
     await asyncio.gather(*(answer_of(client.read(PROBE_KEY), TIMEOUT_S) for client in clients))
     order = iter(job.traffic.order) if job.once else itertools.cycle(job.traffic.order)
-    latencies_us, failed = Counter[int](), 0
-    cpu_before_s, began_s = cpu_s(), time.monotonic()
+    latencies_us = Counter[int]()
+    failed = 0
+    cpu_before_s = cpu_s()
+    began_s = time.monotonic()
 
     async def loop(client: AdaptedClient) -> None:
         nonlocal failed
         for index in order:
-            request, sent_s = job.traffic.requests[index], time.monotonic()
+            request = job.traffic.requests[index]
+            sent_s = time.monotonic()
             if sent_s - began_s >= job.duration_s:
                 break
             try:

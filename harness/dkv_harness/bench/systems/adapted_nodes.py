@@ -45,7 +45,9 @@ class AdaptedNodes(Contender):
     """The system's protocol, if ``wires`` implements it. The faster ``closed_loop`` then generates the load."""
 
     def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
-        self.name, self.durability, self._adapter = name, adapter.durability, adapter
+        self.name = name
+        self.durability = adapter.durability
+        self._adapter = adapter
         self.system = AdaptedSystem(
             adapter, RunDir(path), ClusterSpec(system=name, nodes=count, port_offset=port_offset)
         )

@@ -26,7 +26,8 @@ class DkvNodes(HttpContender):
     connection_counts = (1, 4, 16, ONE_EACH)
 
     def __init__(self, path: Path, count: int, build: Build, port_offset: int = 0, layout: Layout = ONE_GROUP) -> None:
-        self.name, self.build = build.name, build
+        self.name = build.name
+        self.build = build
         spec = ClusterSpec(
             nodes=count, node_command=build.command, port_offset=port_offset, layout=layout, fault_ports=False
         )

@@ -136,7 +136,8 @@ def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:
 
 def present(systems: tuple[str, ...], programs: Programs) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return those of ``systems`` that can run on this machine, and a message for each of the others."""
-    here, missing = [], []
+    here = []
+    missing = []
     for system in systems:
         try:
             if system not in (OURS, *(build.name for build in programs.builds)):

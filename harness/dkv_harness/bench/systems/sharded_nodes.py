@@ -79,7 +79,8 @@ class ShardedNodes(DkvNodes):
 
     async def wait_placed(self) -> Table:
         """Wait until two reads in a row show the same settled table, with a leader for each group."""
-        deadline, last = time.monotonic() + SETTLE_S, None
+        deadline = time.monotonic() + SETTLE_S
+        last = None
         while time.monotonic() < deadline:
             table = await self.ask(Client.shards)
             groups = table["groups"] if table["version"] and table["settled"] else None
@@ -137,14 +138,17 @@ class ShardedNodes(DkvNodes):
         is missed. Otherwise the load continues, so every client is busy for the whole period. That is needed for an
         accurate rate when requests take long.
         """
-        before_s, own_s, began_s = self.cpu_s(), time.process_time(), time.monotonic()
+        before_s = self.cpu_s()
+        own_s = time.process_time()
+        began_s = time.monotonic()
         counts = generator.counts = Counts(failures=generator.counts.failures)
         await meanwhile
         if ends:
             await generator.stop()
         else:
             generator.counts = Counts(failures=counts.failures)
-        duration_s, own_s = time.monotonic() - began_s, time.process_time() - own_s
+        duration_s = time.monotonic() - began_s
+        own_s = time.process_time() - own_s
         if not counts.latencies_s:
             raise HarnessError(f"{self.name} acknowledged no write in {duration_s:.1f} s: {dict(counts.failures)}")
         return RoutedBlock(

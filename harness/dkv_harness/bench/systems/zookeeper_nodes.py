@@ -73,7 +73,8 @@ def _connection(address: str, timeout_s: float) -> socket.socket:
 
 def _ask(address: str, request: bytes, timeout_s: float) -> int:
     """Send one request in a new session, and return ZooKeeper's error code. Raises OSError and ValueError."""
-    replies, answers = Replies(), list[tuple[int, int]]()
+    replies = Replies()
+    answers = list[tuple[int, int]]()
     with _connection(address, timeout_s) as link:
         link.sendall(connect(SESSION_MS) + request + close())
         while len(answers) < 2:

@@ -63,14 +63,21 @@ class EtcdGrpcDialect:
 
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
-DATA, HEADERS, RESET, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+DATA = 0
+HEADERS = 1
+RESET = 3
+SETTINGS = 4
+PING = 6
+GOAWAY = 7
+WINDOW_UPDATE = 8
 END_STREAM = ACK = 1
 END_HEADERS = 4
 HEAD = struct.Struct(">IBI")
 """A frame's header: ``length << 8 | type``, the flags, and the stream id."""
 INITIAL_WINDOW_SIZE = 4
 """The identifier of the HTTP/2 setting SETTINGS_INITIAL_WINDOW_SIZE."""
-WINDOW_BYTES, FRAME_BYTES_MAX = 65_535, 16_384
+WINDOW_BYTES = 65_535
+FRAME_BYTES_MAX = 16_384
 """HTTP/2's default flow-control window and maximum frame size, which apply unless the server raises them."""
 OUR_WINDOW_BYTES = 1 << 30
 """Our flow-control window, so large that no reply ever waits for it."""
@@ -99,7 +106,9 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         super().__init__(address, number)
         window = struct.pack(">HI", INITIAL_WINDOW_SIZE, OUR_WINDOW_BYTES)
         self._pending = PREFACE + frame(SETTINGS, 0, 0, window) + _more_window(OUR_WINDOW_BYTES)
-        self._address, self._stream, self._rest = address, -1, b""
+        self._address = address
+        self._stream = -1
+        self._rest = b""
         self._table: list[tuple[str, str]] = []
         """HPACK's dynamic table, the newest field first. A few paths never fill it, so nothing is evicted."""
         self._headers: dict[str, bytes] = {}
@@ -115,12 +124,15 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return request.path, struct.pack(">BI", 0, len(request.body)) + request.body
 
     def send(self, requests: Sequence[tuple[str, bytes]], now_ns: int) -> bytes:
-        parts, self._pending, pack = [self._pending], b"", HEAD.pack
+        parts = [self._pending]
+        self._pending = b""
+        pack = HEAD.pack
         small_bytes = min(FRAME_BYTES_MAX, self._stream_window_bytes)
         for path, message in requests:
             stream = self._stream = self._stream + 2
             self._calls[stream] = now_ns
-            headers, size_bytes = self._headers.get(path) or self._first_headers(path), len(message)
+            headers = self._headers.get(path) or self._first_headers(path)
+            size_bytes = len(message)
             parts += pack(len(headers) << 8 | HEADERS, END_HEADERS, stream), headers
             if size_bytes <= small_bytes and size_bytes <= self._window_bytes and not self._unsent:
                 self._window_bytes -= size_bytes
@@ -133,7 +145,8 @@ class GrpcWire(Wire[tuple[str, bytes]]):
 
     def _first_headers(self, path: str) -> bytes:
         fields = [(":path", path), (":authority", self._address), ("content-type", "application/grpc")]
-        block, known = POST_OVER_HTTP, len(self._table)
+        block = POST_OVER_HTTP
+        known = len(self._table)
         for field in [*fields, ("te", "trailers")]:
             if field in self._table:
                 block += bytes([0x80 | FIRST_DYNAMIC_INDEX + self._table.index(field)])
@@ -152,7 +165,8 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         frames = []
         for unsent in self._unsent:
             while size_bytes := max(0, min(len(unsent.rest), unsent.window_bytes, self._window_bytes, FRAME_BYTES_MAX)):
-                part, unsent.rest = unsent.rest[:size_bytes], unsent.rest[size_bytes:]
+                part = unsent.rest[:size_bytes]
+                unsent.rest = unsent.rest[size_bytes:]
                 frames.append(frame(DATA, 0 if unsent.rest else END_STREAM, unsent.stream, part))
                 unsent.window_bytes -= size_bytes
                 self._window_bytes -= size_bytes
@@ -160,10 +174,13 @@ class GrpcWire(Wire[tuple[str, bytes]]):
         return frames
 
     def feed(self, data: bytes) -> list[int]:
-        buffer, place, answered = self._rest + data, 0, list[int]()
+        buffer = self._rest + data
+        place = 0
+        answered = list[int]()
         while len(buffer) - place >= HEAD.size:
             length_and_kind, flags, stream = HEAD.unpack_from(buffer, place)
-            size_bytes, kind = length_and_kind >> 8, length_and_kind & 0xFF
+            size_bytes = length_and_kind >> 8
+            kind = length_and_kind & 0xFF
             if (end := place + HEAD.size + size_bytes) > len(buffer):
                 break
             if kind == DATA:

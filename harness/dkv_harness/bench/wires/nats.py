@@ -33,7 +33,8 @@ class NatsWire(Wire[tuple[bytes, bytes]]):
 
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
-        self._inbox, self._rest = b"_INBOX.%d" % number, b""
+        self._inbox = b"_INBOX.%d" % number
+        self._rest = b""
         self._pending = b'CONNECT {"verbose":false}\r\nSUB %b 1\r\n' % self._inbox
 
     @staticmethod

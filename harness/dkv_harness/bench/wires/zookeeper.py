@@ -41,10 +41,12 @@ class ZooKeeperWire(Wire[tuple[bytes, int]]):
 
     def __init__(self, address: str, number: int) -> None:
         super().__init__(address, number)
-        self._pending, self._reader = jute.connect(SESSION_MS), jute.Replies()
+        self._pending = jute.connect(SESSION_MS)
+        self._reader = jute.Replies()
         self._packets: deque[int] = deque()
         """For each request in flight, how many replies are still to come."""
-        self._is_good, self._has_session = True, False
+        self._is_good = True
+        self._has_session = False
 
     @staticmethod
     def prepare(request: Request, address: str) -> tuple[bytes, int]:
@@ -55,7 +57,8 @@ class ZooKeeperWire(Wire[tuple[bytes, int]]):
         return self._with_pending(b"".join([body for body, _ in requests]), len(requests), now_ns)
 
     def feed(self, data: bytes) -> list[int]:
-        successes, packets = [], self._packets
+        successes = []
+        packets = self._packets
         for error, _ in self._reader.feed(data):
             self.replies += 1
             if not self._has_session:

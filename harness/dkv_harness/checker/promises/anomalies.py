@@ -24,7 +24,11 @@ from dkv_harness.checker.words import described, shown
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Validity
 
-WW, WR, RW, PROCESS, REALTIME = "ww", "wr", "rw", "process", "realtime"
+WW = "ww"
+WR = "wr"
+RW = "rw"
+PROCESS = "process"
+REALTIME = "realtime"
 CORE_MAX = 40
 """The most transactions in a core that is searched for a cycle. Comparing all their pairs takes a second or two."""
 CORES_MAX = 20
@@ -72,7 +76,8 @@ class Anomaly:
 
 def anomaly_of(footprints: Footprints, promise: Promise, steps_max: int) -> Anomaly:
     """Explain why the transactions in ``footprints`` violate the promise. The caller must have found that they do."""
-    left, ambiguous = steps_max, False
+    left = steps_max
+    ambiguous = False
 
     def refuted(transactions: Sequence[Transaction]) -> bool:
         nonlocal left
@@ -84,7 +89,8 @@ def anomaly_of(footprints: Footprints, promise: Promise, steps_max: int) -> Anom
         return validity is Validity.INVALID
 
     ambiguous = not refuted(footprints.transactions)
-    found, rest = list[Anomaly](), footprints.transactions
+    found = list[Anomaly]()
+    rest = footprints.transactions
     for _ in range(CORES_MAX):
         core = minimize(rest, refuted)
         found.append(_anomaly(replace(footprints, transactions=core), promise, ambiguous))
@@ -110,7 +116,8 @@ def _anomaly(core: Footprints, promise: Promise, ambiguous: bool) -> Anomaly:
 def clauses(cycle: Sequence[Dependency]) -> Iterator[str]:
     """Yield a clause for each edge of the cycle."""
     for number, each in enumerate(cycle, 1):
-        before, after = f"T{number}", f"T{number % len(cycle) + 1}"
+        before = f"T{number}"
+        after = f"T{number % len(cycle) + 1}"
         yield {
             WW: f"{after} wrote {'the register' if each.key is None else f'key {shown(each.key)}'} after {before}",
             WR: f"{after} {each.words} and so saw the write of {before}",
@@ -121,7 +128,8 @@ def clauses(cycle: Sequence[Dependency]) -> Iterator[str]:
 
 
 def _cycle(core: Footprints, promise: Promise) -> list[Dependency] | None:
-    seen, solver = list(_seen(core, promise)), Solver(core, promise, ambiguous=False)
+    seen = list(_seen(core, promise))
+    solver = Solver(core, promise, ambiguous=False)
     if not solver.graph.acyclic:
         return _shortest(seen, seen, adjacent=True)
     edges = [*seen, *_inferred(core, solver.order(), seen)]
@@ -152,7 +160,8 @@ def _seen(core: Footprints, promise: Promise) -> Iterator[Dependency]:
             writers = [each for each in core.transactions if each in read.sources or each in read.earlier]
             yield from (Dependency(writer, reader, WR, read.key, read.words) for writer in writers)
     for first, second in combinations(core.transactions, 2):
-        earlier, later = first.operation, second.operation
+        earlier = first.operation
+        later = second.operation
         if promise is Promise.LINEARIZABLE and earlier.returned < later.invoked:
             yield Dependency(first, second, REALTIME)
         elif promise in OF_SESSIONS and earlier.answered and earlier.process == later.process:
@@ -186,7 +195,8 @@ def _shortest(firsts: Sequence[Dependency], rest: Sequence[Dependency], *, adjac
     leaving: dict[Transaction, list[Dependency]] = {}
     for edge in rest:
         leaving.setdefault(edge.before, []).append(edge)
-    waiting, visited = deque([first] for first in firsts), set()
+    waiting = deque([first] for first in firsts)
+    visited = set()
     while waiting:
         path = waiting.popleft()
         if path[-1].after is path[0].before:
@@ -199,7 +209,8 @@ def _shortest(firsts: Sequence[Dependency], rest: Sequence[Dependency], *, adjac
 
 
 def _name(cycle: Sequence[Dependency]) -> str:
-    kinds, keys = [each.kind for each in cycle], {each.key for each in cycle}
+    kinds = [each.kind for each in cycle]
+    keys = {each.key for each in cycle}
     if RW not in kinds:
         name = "G1c" if WR in kinds else "G0"
     elif kinds.count(RW) == 1:

@@ -11,9 +11,12 @@ from dkv_harness.checker.words import described
 from dkv_harness.history.operations import Operation
 from dkv_harness.terminal import clean
 
-WIDTH, LEFT, LINE = 760, 64, 20
+WIDTH = 760
+LEFT = 64
+LINE = 20
 LINE_CHARS = 72
-INK, GREY = "#1f2328", "#59636e"
+INK = "#1f2328"
+GREY = "#59636e"
 COLOURS = {WW: "#8250df", WR: "#0969da", RW: "#cf222e"}
 
 
@@ -45,7 +48,9 @@ def _label(dependency: Dependency) -> str:
 
 def svg(anomaly: Anomaly) -> str:
     """Return the drawing as a self-contained SVG document."""
-    parts, y, x = [_text(24, 38, anomaly.name, INK, 'font-size="20" font-weight="bold"')], 60, LEFT + 28
+    parts = [_text(24, 38, anomaly.name, INK, 'font-size="20" font-weight="bold"')]
+    y = 60
+    x = LEFT + 28
     for number, (each, clause) in enumerate(zip(anomaly.cycle, clauses(anomaly.cycle), strict=True), 1):
         lines = wrap(described(each.before.operation), LINE_CHARS)
         height = LINE * (len(lines) + 2)
@@ -55,11 +60,14 @@ def svg(anomaly: Anomaly) -> str:
         parts += _paragraph(x + 24, y + 25, lines, INK)
         parts.append(_text(x + 24, y + height - 14, _origin(each.before.operation), GREY, 'font-size="12"'))
         y += height
-        lines, colour = wrap(f"{_label(each)}: {clause}", LINE_CHARS), COLOURS.get(each.kind, GREY)
+        lines = wrap(f"{_label(each)}: {clause}", LINE_CHARS)
+        colour = COLOURS.get(each.kind, GREY)
         end = y + LINE * (len(lines) + 2)
-        way, head = f"M{x} {y}V{end - 10}", f"M{x} {end}l-6 -12h12z"
+        way = f"M{x} {y}V{end - 10}"
+        head = f"M{x} {end}l-6 -12h12z"
         if number == len(anomaly.cycle):
-            way, head = f"M{x} {y}V{end - 16}H28V90H{LEFT - 10}", f"M{LEFT} 90l-12 -6v12z"
+            way = f"M{x} {y}V{end - 16}H28V90H{LEFT - 10}"
+            head = f"M{LEFT} 90l-12 -6v12z"
         dashes = ' stroke-dasharray="6 4"' * each.assumed
         parts.append(f'<path d="{way}" fill="none" stroke="{colour}" stroke-width="2"{dashes}/>')
         parts += [f'<path d="{head}" fill="{colour}"/>', *_paragraph(x + 24, y + 34, lines, colour)]

@@ -23,8 +23,12 @@ from dkv_harness.history.requests import WIDE
 
 SOURCES_MAX = 5_000_000
 """The most pairs of a read and a write that may be its source. Comparing that many takes seconds."""
-ABORTED, INTERMEDIATE, GARBAGE = "G1a (aborted read)", "G1b (intermediate read)", "garbage read"
-INTERNAL, INCOMPATIBLE, DUPLICATE = "internal inconsistency", "incompatible order", "duplicate elements"
+ABORTED = "G1a (aborted read)"
+INTERMEDIATE = "G1b (intermediate read)"
+GARBAGE = "garbage read"
+INTERNAL = "internal inconsistency"
+INCOMPATIBLE = "incompatible order"
+DUPLICATE = "duplicate elements"
 REASONS = {
     ABORTED: "but the transaction that wrote it failed",
     INTERMEDIATE: "which shows only a part of what one transaction did to that key",
@@ -104,7 +108,8 @@ class BadRead(Exception):
 
     def __init__(self, name: str, words: str, reader: Operation, *others: Operation) -> None:
         super().__init__(f"{answerer(reader)} {words}, {REASONS[name]}")
-        self.name, self.operations = name, (*others, reader)
+        self.name = name
+        self.operations = (*others, reader)
 
 
 def footprints_of(model: Model, operations: Sequence[Operation]) -> Footprints:
@@ -139,7 +144,9 @@ class _Registers:
     """Makes the footprints of a history of registers."""
 
     def __init__(self, model: Model, operations: Sequence[Operation]) -> None:
-        self._model, self._exact, self._compared = model, True, 0
+        self._model = model
+        self._exact = True
+        self._compared = 0
         self._programs: dict[Operation, list[Program]] = {}
         for part in _stores(operations).values():
             self._programs |= programs_of(part, model.initials if model.name == "store" else ())
@@ -180,8 +187,10 @@ class _Registers:
         return Footprints(list(self._transactions), exact=self._exact)
 
     def _read(self, reader: Transaction, observer: Observation) -> Read:
-        (condition,), wanted = observer.conditions, bool(observer.least)
-        key, writers = condition.key, self._writers[condition.key]
+        (condition,) = observer.conditions
+        wanted = bool(observer.least)
+        key = condition.key
+        writers = self._writers[condition.key]
         if wanted and condition.relation == "=":
             values = [condition.operand]
         else:
@@ -247,7 +256,8 @@ class _Lists:
 
     def _chain(self, key: Any, elements: tuple[Any, ...], reader: Operation) -> list[Transaction]:
         """Return the transaction that appended each element of a list that was read, and mark them as committed."""
-        words, chain = reading(key, elements), []
+        words = reading(key, elements)
+        chain = []
         if len(set(elements)) < len(elements):
             raise BadRead(DUPLICATE, words, reader)
         parts: dict[Transaction, tuple[Any, ...]] = defaultdict(tuple)
@@ -269,7 +279,8 @@ class _Lists:
     def _read(
         self, reader: Transaction, key: Any, elements: tuple[Any, ...], own: tuple[Any, ...], chain: list[Transaction]
     ) -> Read:
-        words, (longest, other) = reading(key, elements), self._longest[key]
+        words = reading(key, elements)
+        longest, other = self._longest[key]
         if longest[: len(elements)] != elements:
             # This raises if an element was aborted or never written, which is a better explanation.
             self._chain(key, elements, reader.operation)

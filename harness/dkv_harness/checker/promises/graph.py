@@ -24,7 +24,8 @@ class Graph:
         missing = [len(before) for before in self._in]
         self.steps = len(times) + sum(missing) // 4
         ready = sorted((time, node) for node, time in enumerate(times) if not missing[node])
-        self.place, placed = [0] * len(times), 0
+        self.place = [0] * len(times)
+        placed = 0
         while ready:
             node = heappop(ready)[1]
             self.place[node], placed = placed, placed + 1
@@ -54,7 +55,8 @@ class Graph:
         """Add an edge, and update the order if necessary. The edge must be new and have no ``obstacle``."""
         start, end = edge
         if not self.follows(edge):
-            before, behind = self._reach(start, edge, self._in), self._reach(end, edge, self._out)
+            before = self._reach(start, edge, self._in)
+            behind = self._reach(end, edge, self._out)
             assert start not in behind, "an edge that closes a cycle was added"
             moved = [node for nodes in (before, behind) for node in sorted(nodes, key=self.place.__getitem__)]
             for node, place in zip(moved, sorted(self.place[node] for node in moved), strict=True):
@@ -72,7 +74,8 @@ class Graph:
         depend on few choices are preferred.
         """
         low, high = self.place[between[1]], self.place[between[0]]
-        found, waiting = dict[int, int](), deque([(first, 0)])
+        found = dict[int, int]()
+        waiting = deque([(first, 0)])
         while waiting:
             node, reasons = waiting.popleft()
             if node in found:

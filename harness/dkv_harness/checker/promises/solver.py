@@ -61,7 +61,8 @@ class Solver:
     """The search for one promise. Without ``ambiguous``, reads with several possible sources are left out."""
 
     def __init__(self, footprints: Footprints, promise: Promise, *, ambiguous: bool = True) -> None:
-        self._promise, self._transactions = promise, footprints.transactions
+        self._promise = promise
+        self._transactions = footprints.transactions
         self._reads = footprints.reads(ambiguous=ambiguous)
         self._nodes = 2 if promise is Promise.SNAPSHOT_ISOLATION else 1
         self._start = {each: number * self._nodes for number, each in enumerate(self._transactions)}
@@ -126,7 +127,8 @@ class Solver:
         while not self._choose(demand):
             if not demand.reason:
                 return False
-            reason, latest = demand.reason, 1 << demand.reason.bit_length() - 1
+            reason = demand.reason
+            latest = 1 << demand.reason.bit_length() - 1
             demand = self._take_back(latest)
             demand.reason |= reason ^ latest
         return True
@@ -137,7 +139,8 @@ class Solver:
         Other later choices stay, because in a long history they concern unrelated transactions.
         """
         first = next(place for place in reversed(range(len(self._choices))) if self._choices[place].bit == bit)
-        later, gone = self._choices[first:], bit
+        later = self._choices[first:]
+        gone = bit
         del self._choices[first:]
         self.graph.steps += len(later) // 8
         for demand in later:
@@ -254,7 +257,8 @@ class _Visibility:
     """Tracks which earlier writes each transaction has to see. Call ``learn`` in the order of commits."""
 
     def __init__(self, promise: Promise, numbers: dict[Transaction, int]) -> None:
-        self._promise, self._numbers = promise, numbers
+        self._promise = promise
+        self._numbers = numbers
         self._pasts: dict[Transaction, tuple[int, int]] = {}
         self._first_seen: dict[tuple[int, Any, Transaction | None], tuple[int, int]] = {}
 
@@ -270,12 +274,14 @@ class _Visibility:
             for read, source, reason in reads:
                 for cause in (source, *reversed(read.earlier)):
                     if cause is not None and cause in self._pasts and not past >> self._numbers[cause] & 1:
-                        past, reasons = past | self._pasts[cause][0], reasons | reason | self._pasts[cause][1]
+                        past = past | self._pasts[cause][0]
+                        reasons = reasons | reason | self._pasts[cause][1]
             self._pasts[each] = past | 1 << self._numbers[each], reasons
 
     def reason(self, reader: Transaction, writer: Transaction, key: Any) -> int | None:
         """Return the mask of the choices that force the reader to see the writer's write, or None if it need not."""
-        reading, writing = reader.operation, writer.operation
+        reading = reader.operation
+        writing = writer.operation
         if self._promise is Promise.READ_YOUR_WRITES:
             own = writing.process == reading.process and writing.answered and writing.invoked < reading.invoked
             return 0 if own else None
@@ -294,7 +300,8 @@ def _end(each: Transaction) -> int:
 
 def _real_time(transactions: Sequence[Transaction]) -> Iterator[tuple[Transaction, Transaction]]:
     """Yield the pairs in which the first ended before the second began, without those that follow transitively."""
-    coming, latest = sorted(transactions, key=lambda each: -each.operation.returned), list[Transaction]()
+    coming = sorted(transactions, key=lambda each: -each.operation.returned)
+    latest = list[Transaction]()
     for each in transactions:
         while coming[-1].operation.returned < each.operation.invoked:
             ended = coming.pop()

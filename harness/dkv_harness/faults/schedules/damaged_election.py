@@ -28,7 +28,8 @@ START_S = 10.0
 """How long the nodes of step 3 may take to answer or to exit. Each needs a second of processor time, which takes much
 longer on a busy machine.
 """
-ELECTION_S, LAST_S = 2.5, 0.5
+ELECTION_S = 2.5
+LAST_S = 0.5
 """ELECTION_S is the time that the nodes of step 3 get to elect a leader, if they can: two election timeouts. If they
 have all started by the end of the planned duration, which includes that time, ``probe`` waits only LAST_S more.
 """

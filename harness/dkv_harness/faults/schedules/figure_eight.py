@@ -28,7 +28,8 @@ from dkv_harness.system import Ability, Shape
 if TYPE_CHECKING:
     import random
 
-WRITES, WRITE_BYTES = 24, 400_000
+WRITES = 24
+WRITE_BYTES = 400_000
 """The number and size of the writes that form the first leader's tail. Together they are twice what one AppendEntries
 holds (4 MiB), and they are more entries than the second leader appends before the testbed detects it.
 """
@@ -55,7 +56,8 @@ class FigureEight(Kind):
     Its parameters are ``delay_s`` (drawn from DELAY_S) and ``rate_bytes_s`` (drawn from RATE_BYTES_S).
     """
 
-    name, family = "figure-eight", Family.PARTITION
+    name = "figure-eight"
+    family = Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE, Ability.PROCESS})
     nodes_min = 3
 

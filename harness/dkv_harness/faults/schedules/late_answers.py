@@ -23,7 +23,9 @@ from dkv_harness.system import Ability, MessageKind, Shape
 if TYPE_CHECKING:
     import random
 
-WRITES, WRITE_BYTES, AT_ONCE = 60, 100, 3
+WRITES = 60
+WRITE_BYTES = 100
+AT_ONCE = 3
 """The first leader's tail is AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. It is longer than what
 the second leader appends before it hands the leadership back, so the old replies cover the indexes of the first
 leader's new entries.
@@ -38,7 +40,8 @@ OBSERVE_S = 1.5
 class LateAnswers(Kind):
     """Runs the four steps in the module docstring, with the current leader as the first. It has no parameters."""
 
-    name, family = "late-answers", Family.MESSAGES
+    name = "late-answers"
+    family = Family.MESSAGES
     needs = frozenset({Ability.CUT, Ability.SORT, Ability.MEMBERS})
     nodes_min = 5
 

@@ -23,7 +23,9 @@ from dkv_harness.system import Ability, Shape
 if TYPE_CHECKING:
     import random
 
-WRITES, WRITE_BYTES, AT_ONCE = 60, 600, 3
+WRITES = 60
+WRITE_BYTES = 600
+AT_ONCE = 3
 """The first leader is sent AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. That is as many as it
 accepts before it notices that it is cut off (1.2 s), and more than its successor gets from clients before being killed.
 """
@@ -51,7 +53,8 @@ class LoneWitness(Kind):
     for a majority. TOGETHER_S later it kills the successor.
     """
 
-    name, family = "lone-witness", Family.PARTITION
+    name = "lone-witness"
+    family = Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.PROCESS})
     nodes_min = 3
 

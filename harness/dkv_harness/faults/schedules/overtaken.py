@@ -25,7 +25,8 @@ from dkv_harness.system import Ability, Shape
 if TYPE_CHECKING:
     import random
 
-SENT_WRITES, WRITE_BYTES = 48, 600
+SENT_WRITES = 48
+WRITE_BYTES = 600
 """The number and size of the writes sent to the old leader. Each becomes a log entry of its own, and sending them all
 takes less than the 1.2 s after which a leader without replies steps down.
 """
@@ -44,7 +45,8 @@ AFTER_S = 2.0
 class Overtaken(Kind):
     """Isolates the leader under load, writes to the successor that the others elect, and reconnects the old leader."""
 
-    name, family = "overtaken", Family.PARTITION
+    name = "overtaken"
+    family = Family.PARTITION
     needs = frozenset({Ability.CUT, Ability.SHAPE})
     nodes_min = 3
 
@@ -61,7 +63,8 @@ class Overtaken(Kind):
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str:
         """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
-        before, inwards = world.survey.term, list(product(others, [first]))
+        before = world.survey.term
+        inwards = list(product(others, [first]))
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(delay_s=INBOUND_DELAY_S)))
         async with asyncio.TaskGroup() as group:
             group.create_task(world.press(first, SENT_WRITES, WRITE_BYTES))

@@ -49,7 +49,8 @@ class Purge(MembersKind):
             raise Refused("there is no leader, or another fault is using some nodes")
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         spare = ClusterShape(len(nodes)).spare
-        company, missed = [leader, *others[: spare - 1]], others[spare - 1 :]
+        company = [leader, *others[: spare - 1]]
+        missed = others[spare - 1 :]
         # Remove just enough nodes to make ``company`` a majority of those that stay.
         removed = missed[: len(nodes) - 2 * len(company) + 1]
         world.leaving |= {*removed}

@@ -27,7 +27,8 @@ HELD = Shape(delay_s=30.0)
 LOST = Shape(loss=1.0)
 BEHIND_S = 1.5
 """The delay of AppendEntries to the follower after its last restart, which keeps it behind the other nodes."""
-ASKED_S, ANSWERED_S = 0.6, 0.6
+ASKED_S = 0.6
+ANSWERED_S = 0.6
 """ASKED_S is the wait for the follower's request to join a round of probes. ANSWERED_S is the wait for the follower to
 use the late reply.
 """
@@ -41,7 +42,8 @@ class SecondLife(Kind):
     It reserves all nodes, because the leader needs a majority throughout.
     """
 
-    name, family = "second-life", Family.MESSAGES
+    name = "second-life"
+    family = Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})
     nodes_min = 3
 

@@ -29,7 +29,9 @@ HELD_S = 30.0
 """A delay that is longer than the fault lasts. The messages are released when the shape changes."""
 OBSERVE_S = 1.5
 """Time for the votes, and to observe a wrongly elected leader, which steps down after 1.2 s without a majority."""
-LOST, TWICE, HELD = Shape(loss=1.0), Shape(duplicate=1.0), Shape(delay_s=HELD_S)
+LOST = Shape(loss=1.0)
+TWICE = Shape(duplicate=1.0)
+HELD = Shape(delay_s=HELD_S)
 PRE_VOTES = (MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_REPLY)
 
 
@@ -39,7 +41,8 @@ class SplitVote(Kind):
     It has no parameters; the halves are chosen when it is injected.
     """
 
-    name, family = "split-vote", Family.MESSAGES
+    name = "split-vote"
+    family = Family.MESSAGES
     needs = frozenset({Ability.SORT, Ability.PROCESS})
     nodes_min = 5
 

@@ -29,13 +29,16 @@ from dkv_harness.system import Ability, MessageKind, Shape
 if TYPE_CHECKING:
     import random
 
-WRITES, WRITE_BYTES, AT_ONCE = 100, 100, 3
+WRITES = 100
+WRITE_BYTES = 100
+AT_ONCE = 3
 """The leader is sent up to AT_ONCE concurrent series of WRITES writes, of WRITE_BYTES each. That is more than it can
 accept in the time given, and each becomes a log entry of its own.
 """
 ANSWERS_S = (0.5, 0.7)
 """Range of the delay of the followers' replies: about half the time after which a leader without replies steps down."""
-UNDER_WAY, FLOW_S = 50, 2.0
+UNDER_WAY = 50
+FLOW_S = 2.0
 """The leader is sent writes until it has UNDER_WAY uncommitted entries, but for at most FLOW_S on a busy machine."""
 MORE_S = 0.35
 """How long further writes are sent after that. Their replies arrive only after the leader has made its checkpoint."""
@@ -58,7 +61,8 @@ AFTER_S = 2.0
 class ThinMajority(Kind):
     """Runs the five steps in the module docstring. ``delay_s`` is the delay of the followers' replies (ANSWERS_S)."""
 
-    name, family = "thin-majority", Family.PARTITION
+    name = "thin-majority"
+    family = Family.PARTITION
     needs = frozenset({Ability.SHAPE, Ability.SORT, Ability.PROCESS})
     nodes_min = 3
 
@@ -72,7 +76,8 @@ class ThinMajority(Kind):
         others = [name for name in nodes if name != first]
         away = rng.sample(others, ClusterShape(len(nodes)).spare)
         near = [name for name in others if name not in away]
-        lines, answers = [(first, name) for name in near], [(name, first) for name in near]
+        lines = [(first, name) for name in near]
+        answers = [(name, first) for name in near]
         # Drop instead of cutting: after a cut, what the kernel has buffered would still arrive when the leader is dead.
         silent = dict.fromkeys(both_ways(away, nodes), SILENCE)
         await world.links.shape(fault.number, silent)

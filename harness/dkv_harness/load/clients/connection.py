@@ -31,10 +31,13 @@ class Connection:
     """An HTTP connection for one request at a time. It opens on demand, and closes after any error."""
 
     def __init__(self, node: str, tls: ssl.SSLContext | None, headers: Mapping[str, str], timeout_s: float) -> None:
-        self._node, self._tls, self._timeout_s = node, tls, timeout_s
+        self._node = node
+        self._tls = tls
+        self._timeout_s = timeout_s
         target = Target(node, tls is not None)
         lines = "".join(f"{name}: {value}\r\n" for name, value in {"Host": target.header, **headers}.items())
-        self._prefix, self._rest = target.prefix, f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
+        self._prefix = target.prefix
+        self._rest = f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
         self._socket: socket.socket | None = None
         self._readable: Any = None
         self._used_s = 0.0

@@ -13,13 +13,15 @@ from dkv.client.kernel.nodes import Nodes
 from dkv_harness.load.clients.connection import Connection
 from dkv_harness.load.clients.targets import Access
 
-CHECK_S, RECHECK_S = 1.0, 0.1
+CHECK_S = 1.0
+RECHECK_S = 0.1
 """A healthy node is checked every CHECK_S, and an avoided one every RECHECK_S. So the measured end of an outage may be
 late by RECHECK_S.
 """
 ANSWER_S = 1.0
 """The timeout of a check. A slower node counts as silent; the others would soon hold an election without it."""
-NOT_READY_S, SILENT_S = 60.0, 600.0
+NOT_READY_S = 60.0
+SILENT_S = 600.0
 """How long a node that is not ready, or silent, is excluded unless it passes a check.
 
 If all nodes are excluded, ``Nodes`` picks the one whose exclusion ends first. SILENT_S is the longer, so that during an
@@ -76,7 +78,8 @@ class Health:
 
     def watch(self, access: Access) -> None:
         """Check each node in a greenlet of its own, until the calling greenlet is killed."""
-        checks, running = Group(), dict[str, gevent.Greenlet]()
+        checks = Group()
+        running = dict[str, gevent.Greenlet]()
         try:
             while True:
                 for node in self._nodes().known:

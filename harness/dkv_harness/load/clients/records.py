@@ -16,9 +16,11 @@ if TYPE_CHECKING:
     from dkv_harness.workloads.zipf import Zipf
 
 PREFIX = "load:"
-BATCH_COMMANDS_MAX, BATCH_BYTES_MAX = 500, 512 * 1024
+BATCH_COMMANDS_MAX = 500
+BATCH_BYTES_MAX = 512 * 1024
 """The limits of one batch when records are preloaded. They are well within what a node accepts."""
-FEW_KEYS_MAX, FEW_BYTES_MAX = 10_000, 10_000_000
+FEW_KEYS_MAX = 10_000
+FEW_BYTES_MAX = 10_000_000
 """The most that is preloaded without ``--dkv-workload``: what dkv writes in about a second."""
 
 
@@ -51,7 +53,10 @@ class Records:
     """
 
     def __init__(self, workload: Workload, loaded: int, infix: str, zipf: Zipf | None = None) -> None:
-        self.workload, self._loaded, self._infix, self._zipf = workload, loaded, infix, zipf
+        self.workload = workload
+        self._loaded = loaded
+        self._infix = infix
+        self._zipf = zipf
         self._numbers = count(loaded)
         self._inserted = array("Q")
 

@@ -46,8 +46,11 @@ class Response:
         error: BaseException | None = None,
     ) -> None:
         """``headers`` is a mapping with lower-case names, or the raw reply, which is then parsed only on demand."""
-        self.status_code, self.content, self._headers = status_code, content, headers
-        self.shards, self.error = shards, error
+        self.status_code = status_code
+        self.content = content
+        self._headers = headers
+        self.shards = shards
+        self.error = error
 
     @classmethod
     def of(cls, status_code: int, content: bytes, headers: Mapping[str, str]) -> Response:
@@ -98,7 +101,8 @@ def usual_reply(data: bytes) -> Response | None:
 
     The caller then uses the full parser, whose callback for each header would be a fifth of a request's CPU cost.
     """
-    begun, end = _USUAL.match(data), data.find(b"\r\n\r\n")
+    begun = _USUAL.match(data)
+    end = data.find(b"\r\n\r\n")
     if begun is None or end < 0 or len(data) != end + 4 + int(begun[2]):
         return None
     head = data[: end + 2]

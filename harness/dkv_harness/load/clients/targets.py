@@ -23,7 +23,8 @@ from dkv_harness.load.clients.replies import document
 from dkv_harness.masking import hide
 
 ASK_S = 3.0
-VARIABLE, TOKEN_VARIABLE = "DKV_NODES", "DKV_TOKEN_FILE"
+VARIABLE = "DKV_NODES"
+TOKEN_VARIABLE = "DKV_TOKEN_FILE"
 
 
 class NoCluster(Exception):
@@ -108,7 +109,8 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
         if environ.get(VARIABLE, "").strip():
             return _named(environ[VARIABLE], VARIABLE, environ)
         raise
-    directory, access = _directory(run_dir), find_access(None, run_dir, environ)
+    directory = _directory(run_dir)
+    access = find_access(None, run_dir, environ)
     return Target(tuple(addresses), access, f"the run directory {directory.path}", directory, follows=True)
 
 
@@ -118,7 +120,8 @@ def typed_target(host: str, run_dir: str | None, environ: Mapping[str, str]) -> 
 
 
 def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
-    access, addresses = find_access(text, None, environ), _given(text, source)
+    access = find_access(text, None, environ)
+    addresses = _given(text, source)
     if len(addresses) > 1:
         return Target(tuple(addresses), access, source)
     members, is_direct = _members(addresses[0], access)
@@ -149,10 +152,12 @@ def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str
     Without ``host``, they default to the testbed's own files. They are not flags, because a master sends its flags to
     the workers and shows them in the web UI.
     """
-    token_file, ca = environ.get(TOKEN_VARIABLE) or None, environ.get("DKV_TLS_CA") or None
+    token_file = environ.get(TOKEN_VARIABLE) or None
+    ca = environ.get("DKV_TLS_CA") or None
     if not host:
         directory = _directory(run_dir)
-        token_file, ca = token_file or _if_there(directory.root_token), ca or _if_there(directory.authority)
+        token_file = token_file or _if_there(directory.root_token)
+        ca = ca or _if_there(directory.authority)
     try:
         token = None if token_file is None else first_token_in(Path(token_file).read_bytes())
         hide(token or "")

@@ -28,7 +28,8 @@ from dkv_harness.survey.survey import Member, State, Survey
 
 STATUS_S = 1.0
 """The timeout for a node's metrics or version. A slower node is left out."""
-CALM_S, CALM_POLL_S = 2.0, 2.0
+CALM_S = 2.0
+CALM_POLL_S = 2.0
 """A cluster is calm ``CALM_S`` after its last command, change or fault. All its nodes are then asked only once in
 ``CALM_POLL_S``, for the troubles that their leader cannot see.
 """
@@ -63,17 +64,21 @@ class ClusterPoller:
     """
 
     def __init__(self, run_dir: RunDir) -> None:
-        self.run_dir, self._kept = run_dir, KeptConnections()
+        self.run_dir = run_dir
+        self._kept = KeptConnections()
         self._known_pids: set[int] = set()
         """The processes that ran at the first poll or have answered since. Any other is reported as starting."""
-        self._last, self._polled_s = Poll(()), -math.inf
+        self._last = Poll(())
+        self._polled_s = -math.inf
         self._leader: Member | None = None
-        self._acts_bytes, self._changed_s = 0, time.monotonic()
+        self._acts_bytes = 0
+        self._changed_s = time.monotonic()
 
     def is_calm(self) -> bool:
         with suppress(OSError):
             if (size_bytes := self.run_dir.acts.stat().st_size) != self._acts_bytes:
-                self._acts_bytes, self._changed_s = size_bytes, time.monotonic()
+                self._acts_bytes = size_bytes
+                self._changed_s = time.monotonic()
         return time.monotonic() - self._changed_s > CALM_S
 
     def poll(self) -> Poll:
@@ -84,7 +89,8 @@ class ClusterPoller:
         poll = self._ask_all()
         if poll != self._last or any(condition.is_fault for condition in poll.conditions):
             self._changed_s = time.monotonic()
-        self._last, self._polled_s = poll, time.monotonic()
+        self._last = poll
+        self._polled_s = time.monotonic()
         return poll
 
     def close(self) -> None:
@@ -104,7 +110,8 @@ class ClusterPoller:
     def _ask_all(self) -> Poll:
         run_dir = self.run_dir
         try:
-            broken, survey = partitions.current_faults(run_dir), observe.survey(run_dir, kept=self._kept)
+            broken = partitions.current_faults(run_dir)
+            survey = observe.survey(run_dir, kept=self._kept)
             serving = {node["pid"] for node in ask(run_dir, "state")["nodes"] if node["asked"] == "start"}
         except HarnessError:
             return Poll([Condition("the testbed does not answer")])

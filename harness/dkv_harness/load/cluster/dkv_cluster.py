@@ -69,7 +69,8 @@ class DkvCluster(UnderLoad):
             elif (
                 self._are_users_ordinary and not options.dkv_events and (self._for_application or not _is_at_terminal())
             ):
-                target, self._for_application = targets.NO_NODES, True
+                target = targets.NO_NODES
+                self._for_application = True
             else:
                 raise
         self._adopt(target)
@@ -80,7 +81,8 @@ class DkvCluster(UnderLoad):
 
     def _target_of(self, host: str) -> Target:
         """Find the cluster of ``host``. Anybody may have typed a host into a page without a login."""
-        options, page = self._options, self._environment.web_ui
+        options = self._options
+        page = self._environment.web_ui
         if host and page and getattr(options, "host", None) != self._given_host and not page.web_login:
             if host not in self._own_urls:
                 return targets.typed_target(host, options.dkv_run_dir, os.environ)
@@ -96,7 +98,8 @@ class DkvCluster(UnderLoad):
         return self._temporary.target
 
     def _adopt(self, target: Target) -> None:
-        self._target, self.access = target, target.access
+        self._target = target
+        self.access = target.access
         if target.addresses:
             self.nodes = Nodes(target.addresses, random.Random())
 
@@ -115,7 +118,8 @@ class DkvCluster(UnderLoad):
         if self._for_application or not self.addresses:
             return
         self.health.check(self.addresses, self.access)
-        checked, first = self.addresses, min(self.addresses, key=self._is_avoided)
+        checked = self.addresses
+        first = min(self.addresses, key=self._is_avoided)
         if self._target.follows and not self._is_avoided(first):
             self._ask_for_members(first)
             self.health.check([node for node in self.addresses if node not in checked], self.access)

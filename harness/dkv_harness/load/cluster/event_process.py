@@ -76,7 +76,9 @@ class EventProcess:
     def __init__(self, setup: Setup) -> None:
         self._child = ChildProcess("the process of the events", _work, setup, start_s=START_S, grace_s=END_S)
         try:
-            self.setup, self.pid, self.nodes = setup, self._child.pid, self._child.receive(Report).nodes
+            self.setup = setup
+            self.pid = self._child.pid
+            self.nodes = self._child.receive(Report).nodes
         except BaseException as error:
             self.close()
             if isinstance(error, ChildLost):
@@ -116,7 +118,8 @@ async def _serve(setup: Setup, parent: Parent) -> None:
             system = AdaptedSystem(adapter, run_dir, spec, kernel=kernel)
             stack.push_async_callback(system.stop)
             await system.start()
-            cluster, nodes = cluster_of(adapted_target(system, kernel)), system.layout
+            cluster = cluster_of(adapted_target(system, kernel))
+            nodes = system.layout
         parent.send(Report("ready", nodes=nodes))
         while order := await asyncio.to_thread(parent.receive, Order):
             await _carry_out(order, cluster, parent)
@@ -141,7 +144,8 @@ async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
         lead_s=order.lead_s,
     )
     cluster.cancelled.clear()
-    ending, error = asyncio.create_task(asyncio.to_thread(wait_for_end)), "a defect of the testbed; see its traceback"
+    ending = asyncio.create_task(asyncio.to_thread(wait_for_end))
+    error = "a defect of the testbed; see its traceback"
     try:
         await driver.run(keep_faults_until_end)
         error = ""

@@ -95,7 +95,8 @@ class Foreign(UnderLoad):
             raise NoCluster("the master has named no nodes")
         if self._process is None:
             has_kernel = not self._for_application and self._enter_namespace(events)
-            system, count = self._options.dkv_system, self._options.dkv_nodes or flags.NODES
+            system = self._options.dkv_system
+            count = self._options.dkv_nodes or flags.NODES
             setup = Setup(tempfile.mkdtemp(prefix="dkv-"), system, count, has_kernel, uses_fuse(events), sys.path)
             try:
                 self._process = EventProcess(setup)
@@ -126,7 +127,8 @@ class Foreign(UnderLoad):
 
     def client(self, rng: random.Random, timeout_s: float) -> AdaptedClient:
         """Create a client for one Locust user."""
-        order, targets = rng.sample(self.nodes, len(self.nodes)), list[Node]()
+        order = rng.sample(self.nodes, len(self.nodes))
+        targets = list[Node]()
         client = AdaptedClient(self.adapter, self.nodes, targets, timeout_s)
         self._targets[client] = order, targets
         self._narrow(order, targets)

@@ -23,11 +23,13 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
     effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes.
     """
-    poll, noted_s = Poll(()), time.monotonic()
+    poll = Poll(())
+    noted_s = time.monotonic()
 
     def note() -> None:
         nonlocal noted_s
-        harmed, noted_s = cluster.harmed(), time.monotonic()
+        harmed = cluster.harmed()
+        noted_s = time.monotonic()
         timeline.note_poll(time.time(), [*poll.conditions, *harmed], users(), poll.voters)
 
     def keep_polling() -> None:

@@ -35,7 +35,8 @@ class UnderLoad(ABC):
     """
 
     def __init__(self, environment: Any, options: Any) -> None:
-        self._environment, self._options = environment, options
+        self._environment = environment
+        self._options = options
         self.access = OPEN
         self.description: Any = None
         """The cluster, as a worker's ``follow_master`` takes it."""
@@ -112,7 +113,8 @@ class UnderLoad(ABC):
             return "dkv: no cluster runs or is named, so only the application's requests are judged"
         if not (environment.host or has_application):
             self.default_host = self._as_host()
-        nodes, verb = counted(len(self.addresses), "node"), "watching" if self._for_application else "loading"
+        nodes = counted(len(self.addresses), "node")
+        verb = "watching" if self._for_application else "loading"
         return f"{self._options.dkv_system}: {verb} {nodes} of {source}: {', '.join(self.addresses)}"
 
     def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:

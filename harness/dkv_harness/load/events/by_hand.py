@@ -103,7 +103,8 @@ def _commands(seen: Seen, window_s: float) -> Iterator[EventWindow]:
         if act.pid != seen.listed_by:
             commands.setdefault((act.pid, act.given_s), []).append(act)
     for acts in commands.values():
-        first, done_s = acts[0], acts[-1].done_s
+        first = acts[0]
+        done_s = acts[-1].done_s
         at_s, lead_s = (done_s, 0.0) if Event(first.command).ends_a_fault else (first.began_s, LEAD_S)
         until_s = done_s if first.verb in ("kill", "stop") else ended_s(first, seen.acts)
         window = _window(f"{first.command}, by hand", at_s, lead_s, max(until_s, done_s + window_s))
@@ -134,7 +135,8 @@ def _polled(seen: Seen, listed: Sequence[EventWindow], window_s: float) -> Itera
     polled_s = max((span.to_s for span in seen.spans), default=0)
     first_leader = next((span for span in seen.spans if span.condition.state == LEADS), None)
     for span in seen.spans:
-        node, state = span.condition.node, span.condition.state
+        node = span.condition.node
+        state = span.condition.state
         if state not in _POLLED or span is first_leader:
             continue
         if state == State.PAUSED:

@@ -51,7 +51,9 @@ class Course:
     """The course of one test. ``trouble`` says why it could not be followed to its end."""
 
     def __init__(self, run: Steered, events: EventRun, edits: Edits) -> None:
-        self._run, self._events, self._edits = run, events, edits
+        self._run = run
+        self._events = events
+        self._edits = edits
         self._rates = Rates(run.environment, run.offer, lambda: run.ledger.window)
         self.steps: list[Step] = []
         self.all_spawned = gevent.event.Event()
@@ -60,7 +62,8 @@ class Course:
 
     def follow(self) -> None:
         """Return at the test's planned end. At a plain rate there is none."""
-        run, plan = self._run, self._run.plan
+        run = self._run
+        plan = self._run.plan
         if not plan.rate_per_s:
             run.say("dkv: the events begin when all users run; -r starts them sooner")
             self._wait_spawned()
@@ -83,7 +86,8 @@ class Course:
     def _wait_spawned(self) -> None:
         """Wait until all users run. A master says so after a second, even if its workers still prepare their data."""
         self.all_spawned.wait()
-        workers, until_s = getattr(self._run.environment.runner, "clients", None), time.monotonic() + READY_S
+        workers = getattr(self._run.environment.runner, "clients", None)
+        until_s = time.monotonic() + READY_S
         while workers and workers.spawning and time.monotonic() < until_s:
             sleep(SHARE_S)
 
@@ -121,7 +125,8 @@ class Course:
         sleep(max(0, until_s - time.time()))
 
     def _events_at(self, rate_per_s: float, lowerings: int) -> None:
-        run, began_s = self._run, self._begin()
+        run = self._run
+        began_s = self._begin()
         self._measure_from_now()
         offering = run.tasks.spawn(self._rates.follow, lambda _: rate_per_s)
         self._wait_quiet(began_s)
@@ -171,7 +176,8 @@ class Course:
 
         A hang that began late in the list looks like a request that is merely under way.
         """
-        run, ended_s = self._run, time.time()
+        run = self._run
+        ended_s = time.time()
         events = self._events.disturbances(ended_s)
         run.collect()
         run.ledger.prolong()

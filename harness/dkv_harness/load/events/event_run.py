@@ -42,14 +42,18 @@ class EventRun:
     """The events of one test. Every test has one, since events may be made by hand; ``prepare`` adds listed events."""
 
     def __init__(self, cluster: UnderLoad, timeline: Timeline, log: RequestLog, window_s: float) -> None:
-        self._cluster, self._timeline, self._log, self._window_s = cluster, timeline, log, window_s
+        self._cluster = cluster
+        self._timeline = timeline
+        self._log = log
+        self._window_s = window_s
         self.windows: list[EventWindow] = []
         """The quiet window and those of the listed events, as last reported."""
         self.error = ""
         """Why the listed events broke off, if they did."""
         self.judged: recorded_clients.Judged | None = None
         """The recorded clients' history and its verdict; final after ``finish``."""
-        self._began_s, self._ended_s = time.time(), 0.0
+        self._began_s = time.time()
+        self._ended_s = 0.0
         self._process: EventProcess | None = None
         self._of_process = ExitStack()
         self._listed_by = 0
@@ -104,7 +108,8 @@ class EventRun:
 
     def carry_out(self, order: Order, say: Callable[..., None]) -> None:
         """Have the events carried out, and return when the load may stop."""
-        process, over = self._process, gevent.event.Event()
+        process = self._process
+        over = gevent.event.Event()
         assert process is not None, "the events were not prepared"
         if self._ended_s:
             return
@@ -142,7 +147,9 @@ class EventRun:
         if self._listener is not None:
             self._listener.join(END_S)
             self._listener.kill()
-        recorded, self._process, self._recorded = self._recorded, None, None
+        recorded = self._recorded
+        self._process = None
+        self._recorded = None
         self._of_process.close()
         if recorded is not None:
             self.judged = recorded.verdict()
@@ -172,7 +179,8 @@ class EventRun:
 
     def rows_so_far(self) -> list[Cost]:
         """Return the table of a running test. Finished rows are cached, since computing them delays the load."""
-        now_s, rows = time.time(), list[Cost]()
+        now_s = time.time()
+        rows = list[Cost]()
         for window in self._windows(self._ended_s or now_s):
             if window.to_s is None or window.to_s > now_s - TAIL_S:
                 rows.append(Cost(window))

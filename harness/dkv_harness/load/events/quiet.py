@@ -11,7 +11,8 @@ from dkv_harness.measures.request_log import Request
 
 JUDGED_S_MIN = 2.0
 """The shortest load whose rate is judged. In a shorter one, opening the connections would decide."""
-ENDED_SHARE_MIN, BEHIND_S_MAX = 0.9, 0.5
+ENDED_SHARE_MIN = 0.9
+BEHIND_S_MAX = 0.5
 """A rate is not held if under ENDED_SHARE_MIN of it is answered, and more than BEHIND_S_MAX of requests are missing."""
 LEAD_S_MAX = 2.0
 """The most by which a window opens before its event, so that half of a usual window is left to the event before."""

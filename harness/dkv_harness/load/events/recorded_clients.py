@@ -48,7 +48,8 @@ from the final reads.
 SHARES = {"read": 0.4, "write": 0.6}
 TIMEOUTS_S = (5.0, 5.0, 0.3)
 """The clients' timeouts. As in ``chaos``, every third client gives up long before an election is over."""
-UNREAD_S, VERDICT_S = 15.0, 120.0
+UNREAD_S = 15.0
+VERDICT_S = 120.0
 """The final reads give up when none has succeeded for UNREAD_S. VERDICT_S is the timeout for the process's verdict."""
 
 
@@ -127,8 +128,11 @@ async def record_and_judge(make_client: Callable[[float], Client], wait_for_end:
 
     ``make_client`` creates a client with the given timeout.
     """
-    events, began_s, prefix = list[Event](), time.monotonic(), f"load-check-{uuid.uuid4().hex[:8]}-"
-    recorder, known = Recorder(lambda: time.monotonic() - began_s, (events.append,)), Known()
+    events = list[Event]()
+    began_s = time.monotonic()
+    prefix = f"load-check-{uuid.uuid4().hex[:8]}-"
+    recorder = Recorder(lambda: time.monotonic() - began_s, (events.append,))
+    known = Known()
     clients = RandomClients(
         recorder, known, make_client, lambda number, _: f"{prefix}{number // OPERATIONS_PER_KEY}", SHARES, PAUSE_S
     )
@@ -137,7 +141,9 @@ async def record_and_judge(make_client: Callable[[float], Client], wait_for_end:
     unread = [*{event.key: None for event in events if event.key}]
 
     async def read_keys() -> None:
-        client, actor, until_s = make_client(TIMEOUTS_S[0]), recorder.actor(), time.monotonic() + UNREAD_S
+        client = make_client(TIMEOUTS_S[0])
+        actor = recorder.actor()
+        until_s = time.monotonic() + UNREAD_S
         while unread and time.monotonic() < until_s:
             key = unread.pop()
             if await perform(PlannedOperation(0.0, 0, "read", key, ""), WORKLOAD, client, actor, known) is EventType.OK:

@@ -94,9 +94,11 @@ def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, ma
     Only dkv's users can keep a rate, so only their test can search for the highest one. Users that never pause,
     and yet seldom wait for an answer, wait for their turn in the generator.
     """
-    in_flight, waiting = waited_s / window.seconds, min(1.0, waited_s / window.user_s)
+    in_flight = waited_s / window.seconds
+    waiting = min(1.0, waited_s / window.user_s)
     system = "cluster" if has_our_users else "application"
-    succeeded, failed = window.latencies.successes(), window.latencies.failure_count()
+    succeeded = window.latencies.successes()
+    failed = window.latencies.failure_count()
     if failed > succeeded or (not succeeded and waiting >= WAITING_SHARE_MIN):
         told = f"{failed:,} of {counted(failed + succeeded, 'request')} failed" if failed else "no request was answered"
         return f"limited by the {system}: {told}, so the rate says nothing about its speed"

@@ -6,7 +6,8 @@ that became due meanwhile. A request that is still unanswered after that was del
 
 from __future__ import annotations
 
-BEAT_S, STILL_S = 0.01, 0.03
+BEAT_S = 0.01
+STILL_S = 0.03
 """The generator shows every BEAT_S that it runs, and a gap of over STILL_S is a hiccup. A shorter one delays too few
 requests to move an event's recovery.
 """

@@ -18,7 +18,8 @@ from dkv_harness.load.measurements.window import BY_PROCESS, PAUSE_S_MIN, Window
 from dkv_harness.masking import masked
 from dkv_harness.measures.request_log import RequestLog
 
-NAMES_MAX, OTHERS = 100, "(other names)"
+NAMES_MAX = 100
+OTHERS = "(other names)"
 """A process counts NAMES_MAX names apart, besides those of terms, and the rest together. A locustfile that does not
 name its requests has a name for each URL.
 """
@@ -61,7 +62,9 @@ class Ledger:
     """The counts since the last reset (``window``), and if they are wanted each second's and each request's figures."""
 
     def __init__(self, began_s: float) -> None:
-        self.window, self.timeline, self.log = Window(began_s), Timeline(), RequestLog()
+        self.window = Window(began_s)
+        self.timeline = Timeline()
+        self.log = RequestLog()
         self.keeps_seconds = self.keeps_requests = False
         self.users: dict[str, Users] = {}
         self.abandoned: list[Wait] = []
@@ -98,7 +101,8 @@ class Ledger:
 
     def note(self, now_s: float, took_s: float | None, method: str, name: str, code: str, held_s: float = 0.0) -> None:
         """Count a request that has just ended. ``code`` is "" for a success; ``held_s`` is as in ``Request``."""
-        window, (name, writes, has_term) = self.window, self.row(method, name)
+        window = self.window
+        name, writes, has_term = self.row(method, name)
         due_s = now_s - (took_s or 0)
         part = self._part(due_s, now_s)
         if code:
@@ -156,18 +160,23 @@ class Ledger:
     def prolong(self) -> None:
         """Note that the measurement goes on beyond its list of events."""
         ended = self.at_list_end = copy(self)
-        ended.window, ended.users, ended.abandoned = deepcopy(self.window), {**self.users}, [*self.abandoned]
+        ended.window = deepcopy(self.window)
+        ended.users = {**self.users}
+        ended.abandoned = [*self.abandoned]
 
     def freeze(self) -> None:
         """End what is ``measured``, although the load goes on."""
         frozen = self._frozen = copy(self)
         frozen.window, frozen.log, frozen.users = deepcopy((self.window, self.log, self.users))
-        frozen.abandoned, frozen._frozen = [*self.abandoned], None
+        frozen.abandoned = [*self.abandoned]
+        frozen._frozen = None
 
     def stop(self) -> None:
         """Note that the test stops. Its users may still send, and a master's workers do so until it has cleaned up."""
         stopped = self._stopped = copy(self)
-        stopped.window, stopped.users, stopped.abandoned = copy(self.window), {**self.users}, [*self.abandoned]
+        stopped.window = copy(self.window)
+        stopped.users = {**self.users}
+        stopped.abandoned = [*self.abandoned]
         stopped.window.failed_at, stopped.window.last_s = copy(self.window.failed_at), copy(self.window.last_s)
         stopped.window.answered = copy(self.window.answered)
         self.is_stopping = True
@@ -198,7 +207,9 @@ class Ledger:
 
     def cut(self) -> Window:
         """End the current window, begin the next, and return the one that ended."""
-        window, self.window, self.abandoned = self.window, Window(self.window.ended_s), []
+        window = self.window
+        self.window = Window(self.window.ended_s)
+        self.abandoned = []
         self.reset_s = window.ended_s
         return window
 

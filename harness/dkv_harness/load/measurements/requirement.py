@@ -21,7 +21,8 @@ from dkv_harness.measures.request_log import Route
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
-RATE, FAILURES = "rate", "failures"
+RATE = "rate"
+FAILURES = "failures"
 SLOW = "slow"
 STALL = "stall"
 EVENT_TIMES = {
@@ -175,7 +176,8 @@ def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
         each = [found for found in each if found.value is not None] or each
     if each and (rest := costs[0].outside.get(REST)) and (value := _of_event(term, rest)) is not None:
         each.append(Finding(term, value, f" in the {REST}"))
-    sign, no_event = -1 if term.measure == RATE else 1, Finding(term, None, ", since no event came")
+    sign = -1 if term.measure == RATE else 1
+    no_event = Finding(term, None, ", since no event came")
     return max(each, key=lambda found: math.inf if found.value is None else sign * found.value, default=no_event)
 
 

@@ -18,8 +18,12 @@ from dkv_harness.measures.percentiles import percentile
 
 BITS = 7
 """The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
-LEADS, JOINS, LEAVES, SILENT = "leads", "joins", "leaves", "does not answer"
-STARTING, LEADERLESS = "starting", "no leader"
+LEADS = "leads"
+JOINS = "joins"
+LEAVES = "leaves"
+SILENT = "does not answer"
+STARTING = "starting"
+LEADERLESS = "no leader"
 
 
 class Second(NamedTuple):
@@ -113,7 +117,8 @@ class Timeline:
         self.users = {zero_s: 0} | {at_s: count for at_s, count in self.users.items() if at_s >= zero_s}
         self.spans = list(self._open.values())
         for span in self.spans:
-            span.from_s, span.to_s = max(span.from_s, zero_s), max(span.to_s, zero_s)
+            span.from_s = max(span.from_s, zero_s)
+            span.to_s = max(span.to_s, zero_s)
 
     def request(self, now_s: float, took_ms: float, *, failed: bool) -> None:
         """Count a request that ended at ``now_s``."""
@@ -133,7 +138,8 @@ class Timeline:
     def during(self, seconds: Iterable[int]) -> Second:
         """Return the combined counts of the requests that ended in these seconds."""
         self._pack()
-        failed, micros = 0, Counter[int]()
+        failed = 0
+        micros = Counter[int]()
         for at_s in seconds:
             failed += self._failed[at_s]
             packed = self._packed.get(at_s, ())

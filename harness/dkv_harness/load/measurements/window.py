@@ -29,7 +29,8 @@ LATE_SHARE_MAX = 0.5
 """How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
 about the generator than about the cluster.
 """
-UNSENT_SHARE_MAX, UNSENT_S_MAX = 0.01, 1.0
+UNSENT_SHARE_MAX = 0.01
+UNSENT_S_MAX = 1.0
 """An open loop may fall short by UNSENT_SHARE_MAX of its requests, or by those due in UNSENT_S_MAX if that is more. The
 latter allows for the test's start and end, and for moving a dead worker's load to the others.
 """
@@ -101,7 +102,8 @@ class Window:
 
     def shortfall(self, rate_per_s: float) -> str:
         """Return a message if an open loop sent too few requests, else "". ``rate_per_s`` is used if ``due`` is 0."""
-        due, made = self.due or rate_per_s * self.seconds, self.late_micros.total() + self.counts["queued"]
+        due = self.due or rate_per_s * self.seconds
+        made = self.late_micros.total() + self.counts["queued"]
         if due - made <= max(1, due * UNSENT_SHARE_MAX, due / self.seconds * UNSENT_S_MAX):
             return ""
         return f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent"

@@ -24,11 +24,14 @@ CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 SPREAD = "spread"
 EVENTS_RATE_PER_S = 500
 """The default rate of a test with events: a tenth of what two cores serve, and still one request every 2 ms."""
-COMMAND_S, EVENT_REQUESTS_MAX = 1, 5_000_000
+COMMAND_S = 1
+EVENT_REQUESTS_MAX = 5_000_000
 """COMMAND_S is about how long an event's command takes. EVENT_REQUESTS_MAX is the most requests that are logged for the
 table of events; that many take a gigabyte.
 """
-VALUE_BYTES, RECORD_BYTES, VALUE_BYTES_MAX = 100, 1_000, 64 * 1024 * 1024
+VALUE_BYTES = 100
+RECORD_BYTES = 1_000
+VALUE_BYTES_MAX = 64 * 1024 * 1024
 """VALUE_BYTES is the default size of a value. RECORD_BYTES is the default with ``--dkv-workload``: a YCSB record has
 ten fields of 100 bytes.
 """
@@ -157,7 +160,8 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     for name, (least, most) in LIMITS.items():
         if (value := getattr(options, name)) is not None and not least <= value <= most:
             raise ValueError(f"--{name.replace('_', '-')} {value}: expected a number from {least:g} to {most:.15g}")
-    (rate_per_s, stages), required = parse_rate(options.dkv_rate), options.dkv_require.strip()
+    rate_per_s, stages = parse_rate(options.dkv_rate)
+    required = options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
     events = _events(options.dkv_events if listed is None else listed, options, rate_per_s or EVENTS_RATE_PER_S, terms)
     if not can_pace and (rate_per_s or options.dkv_find_limit):

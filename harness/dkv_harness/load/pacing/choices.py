@@ -11,7 +11,8 @@ from locust.runners import WorkerRunner
 
 from dkv_harness.load.pacing.stages import Stage, parse_stages, users_at
 
-PROPOSED_USERS, PROPOSED_SPAWN_RATE = 12, 6
+PROPOSED_USERS = 12
+PROPOSED_SPAWN_RATE = 6
 """What the page's form proposes for dkv's users. With their pauses they make about 500 requests a second, which five
 nodes on two cores can serve, and in which a failover stands out.
 """
@@ -25,7 +26,8 @@ class Ramp(LoadTestShape):
 
     def __init__(self, stages: Sequence[Stage], limit_s: float | None) -> None:
         super().__init__()  # type: ignore[no-untyped-call]
-        self.stages, self._limit_s = stages, limit_s
+        self.stages = stages
+        self._limit_s = limit_s
 
     def tick(self) -> tuple[int, float] | None:
         """Return the number of users and a spawn rate, or None to end the test.
@@ -60,7 +62,8 @@ def propose_users(environment: Any, options: Any) -> None:
     """Fill in the form of Locust's page, unless a number of users was given or the test starts without the form."""
     has_form = environment.web_ui is not None and not getattr(options, "autostart", False)
     if has_form and getattr(options, "num_users", 0) is None and all(map(is_ours, environment.user_classes)):
-        options.num_users, options.spawn_rate = PROPOSED_USERS, options.spawn_rate or PROPOSED_SPAWN_RATE
+        options.num_users = PROPOSED_USERS
+        options.spawn_rate = options.spawn_rate or PROPOSED_SPAWN_RATE
 
 
 def follow_ramp(environment: Any, options: Any) -> None:

@@ -16,7 +16,8 @@ def by_weight(users: Mapping[str, int], weights: Mapping[str, float]) -> dict[st
 
     Locust rounds to whole users, and starts only one by default. The pacer adds the users that a share needs.
     """
-    divided, total = max(1, sum(users.get(name, 0) for name in weights)), sum(weights.values())
+    divided = max(1, sum(users.get(name, 0) for name in weights))
+    total = sum(weights.values())
     exact = {**users, **{name: divided * weight / total for name, weight in weights.items() if weight}}
     return {name: count for name, count in exact.items() if count}
 
@@ -40,11 +41,13 @@ class Mix:
 
     def first(self, names: Iterable[str]) -> str | None:
         """Return the class among ``names`` that is most due to send, or None if ``names`` is empty."""
-        first, most = None, -math.inf
+        first = None
+        most = -math.inf
         for name in names:  # This runs three times for each request, and ``max`` would call its key for each name.
             owed = self._owed.get(name, -OWED_MAX - 1) + self.shares.get(name, 0)
             if owed > most:
-                first, most = name, owed
+                first = name
+                most = owed
         return first
 
     def behind(self) -> str | None:

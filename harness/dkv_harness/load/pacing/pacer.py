@@ -59,7 +59,8 @@ class Pacer:
     """
 
     def __init__(self, environment: Any, window: Callable[[], Window]) -> None:
-        self._environment, self._window = environment, window
+        self._environment = environment
+        self._window = window
         self._schedule: Schedule | None = None
         self._rate_per_s = 0.0
         self._mix = Mix()
@@ -108,7 +109,8 @@ class Pacer:
 
     def _add_spare_users(self) -> None:
         self._has_spare_users = True
-        runner, classes = self._environment.runner, self._environment.user_classes_by_name
+        runner = self._environment.runner
+        classes = self._environment.user_classes_by_name
         ours = [name for name, user in classes.items() if is_addable(user)]
         names = [name for name in ours if runner.user_classes_count.get(name)]
         for name in islice(cycle(names), max(0, TLS_USERS_MIN - runner.user_count)):
@@ -121,7 +123,8 @@ class Pacer:
             at_s = max(self._handshakes_from_s, perf_counter())
             self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
             gevent.sleep(at_s - perf_counter())
-        self._connecting, began_s = self._connecting + 1, perf_counter()
+        self._connecting = self._connecting + 1
+        began_s = perf_counter()
         self._adds_from_s = began_s + ADDS_PAUSE_S_MAX
         try:
             yield
@@ -156,7 +159,8 @@ class Pacer:
         if rate_per_s == self._rate_per_s or (rate_per_s and self._is_stopped):
             return
         self._timer.close()
-        self._rate_per_s, wait_s = rate_per_s, 0.0
+        self._rate_per_s = rate_per_s
+        wait_s = 0.0
         if self._schedule and not rate_per_s:
             self._window().counts["unsent"] += self._schedule.overdue(max(self._ticked_s, self._sent_s))
             self._schedule = None
@@ -236,7 +240,8 @@ class Pacer:
         This runs in gevent's hub, so it must not block. The most recently used user is woken first, since its
         connections are open.
         """
-        schedule, now_s = self._schedule, perf_counter()
+        schedule = self._schedule
+        now_s = perf_counter()
         if schedule is None:
             return
         self._ticked_s = now_s

@@ -39,7 +39,9 @@ class Rates:
     """
 
     def __init__(self, environment: Any, offer: Offer, window: Callable[[], Window]) -> None:
-        self._environment, self._offer, self._window = environment, offer, window
+        self._environment = environment
+        self._offer = offer
+        self._window = window
         self._users: dict[str, float] = {}
         self._counted_s = -math.inf
 

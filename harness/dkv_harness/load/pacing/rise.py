@@ -18,7 +18,8 @@ class Rise:
     """The rise ends at its top, or with the first fall. ``stages`` are those of ``--dkv-ramp``, if it was given."""
 
     def __init__(self, stages: Sequence[Stage] = ()) -> None:
-        self._users, self._is_over = 0, False
+        self._users = 0
+        self._is_over = False
         self._top = _first_top(stages) if stages else math.inf
 
     def continues_to(self, users: int) -> bool:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
-RATE_PER_S_MIN, RATE_PER_S_MAX = 0.01, 1_000_000
+RATE_PER_S_MIN = 0.01
+RATE_PER_S_MAX = 1_000_000
 
 
 @dataclass(slots=True)

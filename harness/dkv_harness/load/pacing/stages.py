@@ -50,7 +50,8 @@ def level_at(stages: Sequence[Stage], time_s: float) -> float | None:
     for duration_s, level in stages:
         if time_s < duration_s:
             return before + (level - before) * time_s / duration_s
-        before, time_s = level, time_s - duration_s
+        before = level
+        time_s = time_s - duration_s
     return None
 
 

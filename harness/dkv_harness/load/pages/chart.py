@@ -16,8 +16,13 @@ from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import Cost
 from dkv_harness.node_names import by_number, listed
 
-WIDTH, LEFT, RIGHT = 1150, 56, 1120
-PANEL, GAP, TEXT, BAR = 100, 44, 20, 7
+WIDTH = 1150
+LEFT = 56
+RIGHT = 1120
+PANEL = 100
+GAP = 44
+TEXT = 20
+BAR = 7
 """Heights in pixels: of a plot, of the space for its title, of a line of text, and of an event's or condition's bar."""
 CHARACTER = 8
 """A generous mean width of a label's characters, in pixels. Only the browser knows the true one."""
@@ -27,8 +32,14 @@ UPPER_PANELS = 2
 """The number of plots above the rows of events: request rate and latency."""
 STEPS_MAX = 600
 """The most steps in a line of the chart. In a longer test, each step covers several seconds."""
-GREEN, RED, AMBER, BLUE, BROWN = "var(--good)", "var(--bad)", "var(--warn)", "var(--p50)", "var(--p99)"
-GREY, FAINT, GRID = "var(--ink-3)", "var(--gone)", "var(--line)"
+GREEN = "var(--good)"
+RED = "var(--bad)"
+AMBER = "var(--warn)"
+BLUE = "var(--p50)"
+BROWN = "var(--p99)"
+GREY = "var(--ink-3)"
+FAINT = "var(--gone)"
+GRID = "var(--line)"
 NODE_COLOURS = (BLUE, BROWN, GREEN, "var(--fault)", "var(--ink)", "#cc79a7")
 """The colours of the nodes that use most. The others are FAINT, and only their tooltips name them."""
 LATENCY = "Latency of successes, ms"
@@ -50,7 +61,8 @@ class Axis:
 
         The first and last second are left out: they are partial, and would look like a drop in the rate.
         """
-        whole, size = self.seconds[1:-1], self.step_s
+        whole = self.seconds[1:-1]
+        size = self.step_s
         return [whole[first : first + size] for first in range(0, len(whole), size)]
 
     @property
@@ -115,7 +127,8 @@ def _bar_rows(axis: Axis, top: int, events: Sequence[Span], conditions: Sequence
 def _alike(spans: Sequence[Span]) -> list[list[Span]]:
     """Divide spans into rows, with the faults last. A node's fault has a label that begins with that node."""
     faults = {span.condition: span.condition.label.partition(" ")[2] for span in spans if span.condition.is_fault}
-    counts, rows = Counter(faults.values()), dict[str, list[Span]]()
+    counts = Counter(faults.values())
+    rows = dict[str, list[Span]]()
     for span in sorted(spans, key=lambda span: span.condition.is_fault):
         fault = faults.get(span.condition, "")
         rows.setdefault(fault if counts[fault] > ALIKE_MAX else span.condition.label, []).append(span)
@@ -135,7 +148,8 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
     latencies: dict[float, dict[int, float | None]] = {50: {}, 99: {}, 100: {}}
     for step in axis.steps:
         succeeded, failed, percentiles_ms = timeline.figures(step)
-        rates[0][step.start], rates[1][step.start] = succeeded / len(step), failed / len(step)
+        rates[0][step.start] = succeeded / len(step)
+        rates[1][step.start] = failed / len(step)
         for per_cent, values in latencies.items():
             values[step.start] = percentiles_ms[per_cent]
     panels: dict[str, list[Line]] = {
@@ -174,7 +188,8 @@ def _panel(axis: Axis, top: int, title: str, lines: list[Line]) -> Iterator[str]
         y = top + PANEL * (1 - share_of(tick))
         yield f'<path d="M{LEFT} {y:.1f}H{RIGHT}" stroke="{GRID}"/>' + _text(LEFT - 8, y + 4, wording.short(tick))
     for name, colour, values in reversed(lines):  # The first lies on top, so "longest" never hides p99.
-        steps, pen = [], "M"
+        steps = []
+        pen = "M"
         for at, value in values.items():
             if value is not None:
                 end_s = min(at + axis.step_s, axis.seconds[-1])
@@ -202,7 +217,8 @@ def _ticks(axis: Axis, bottom: int) -> Iterator[str]:
 
 
 def _bar(axis: Axis, span: Span, top: int, height: int, colour: str = "") -> str:
-    left, zero_s = axis.x(span.from_s), axis.seconds.start
+    left = axis.x(span.from_s)
+    zero_s = axis.seconds.start
     title = f"{escape(span.condition.label)}: {span.when(zero_s)}"
     return (
         f'<rect x="{left}" y="{top}" width="{max(axis.x(span.to_s) - left, 4):.1f}" height="{height}" '

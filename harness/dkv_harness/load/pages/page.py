@@ -23,7 +23,9 @@ from dkv_harness.report import theme
 MARK = 'id="dkv-timeline"'
 ROOT = '<div id="root">'
 ROUTE = "dkv/section"
-RED, GREEN, AMBER = chart.RED, chart.GREEN, chart.AMBER
+RED = chart.RED
+GREEN = chart.GREEN
+AMBER = chart.AMBER
 GUARDED_OPTIONS = (
     *("dkv_run_dir", "dkv_system", "locustfile", "config", "config_users", "html_file", "json_file", "csv_prefix"),
     *("logfile", "tls_cert", "tls_key", "build_path", "dkv_nodes"),

@@ -38,7 +38,10 @@ from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles,
 from dkv_harness.report import fields, theme
 from dkv_harness.workloads import ycsb
 
-PAGE, SUMMARY, SECONDS, PLOTS = "report.html", "summary.md", "seconds.jsonl", "plots"
+PAGE = "report.html"
+SUMMARY = "summary.md"
+SECONDS = "seconds.jsonl"
+PLOTS = "plots"
 HISTORY = "recorded-clients"
 """The folder with the recorded clients' history and its page, if that is not linearizable."""
 ROUNDS_MAX = 10
@@ -122,7 +125,8 @@ def write(path: Path, outcome: Outcome) -> None:
         "warnings": outcome.verdict.warnings,
         DEFINITIONS: {HIGHEST_RATE: 2},
     }
-    files, kept = RunFiles(path, outcome.manifest | judged), list(samples(outcome))
+    files = RunFiles(path, outcome.manifest | judged)
+    kept = list(samples(outcome))
     for sample in kept:
         files.sample(sample)
     if outcome.verdict.steps:
@@ -281,7 +285,8 @@ def abstract(outcome: Outcome) -> str:
     """Summarise the test in a sentence, for the report and for the index of all results."""
     if outcome.verdict.steps:
         return f"Search for the {next(limit.conclusion(outcome.verdict.steps))}."
-    window, cell = outcome.verdict.window, outcome.cell
+    window = outcome.verdict.window
+    cell = outcome.cell
     latencies = window.latencies
     load = (
         f"{cell.offered_per_s:,} requests a second offered" if cell.offered_per_s else counted(cell.connections, "user")
@@ -295,7 +300,8 @@ def abstract(outcome: Outcome) -> str:
 
 
 def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
-    manifest, timeline = outcome.manifest, outcome.timeline
+    manifest = outcome.manifest
+    timeline = outcome.timeline
     events = (f"{span.condition.label} ({span.when(timeline.zero_s)})" for span in timeline.spans)
     host = manifest["host"]
     facts = {
@@ -316,7 +322,8 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
 
     Only the timeline is embedded as markup, and ``chart`` escapes its texts. The other plots are data URLs.
     """
-    title, verdict = escape(_title(outcome)), outcome.verdict
+    title = escape(_title(outcome))
+    verdict = outcome.verdict
     head = f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"
     if verdict.history and verdict.history.validity is Validity.INVALID:
         head += f'<p><a href="{HISTORY}/{PAGE}">The recorded clients&#39; history, and its violation</a></p>'

@@ -19,12 +19,14 @@ class Exits:
     """Calls ``breaking_off`` with each exit that skips Locust's shutdown, so that it can report or change the code."""
 
     def __init__(self, environment: Any, breaking_off: Callable[[SystemExit], None]) -> None:
-        self._environment, self._breaking_off = environment, breaking_off
+        self._environment = environment
+        self._breaking_off = breaking_off
         self._has_shut_down = False
 
     def install(self) -> None:
         """Wrap gevent's hub and Locust's last two events. Call it once, and only under Locust's own command."""
-        hub, hooks = get_hub(), self._environment.events
+        hub = get_hub()
+        hooks = self._environment.events
         hub.handle_system_error = partial(self._on_system_error, hub.handle_system_error)
         hooks.quitting.fire = partial(self._fire, hooks.quitting, hooks.quitting.fire)
         hooks.quit.fire = partial(self._fire_quit, hooks.quit, hooks.quit.fire)

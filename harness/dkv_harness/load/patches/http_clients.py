@@ -67,8 +67,11 @@ class PacedEvent:
     WAITED = "dkv_waited_ms"
 
     def __init__(self, client: Any, wait_until_due: Callable[[], float]) -> None:
-        self._event, self._request, self._wait_until_due = client.request_event, client.request, wait_until_due
-        client.request_event, client.request = self, self._paced
+        self._event = client.request_event
+        self._request = client.request
+        self._wait_until_due = wait_until_due
+        client.request_event = self
+        client.request = self._paced
 
     def _paced(self, *arguments: Any, context: Mapping[str, Any] | None = None, **options: Any) -> Any:
         intended_s = self._wait_until_due()

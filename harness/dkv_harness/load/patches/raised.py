@@ -18,7 +18,8 @@ from locust import exception as control
 
 from dkv_harness.masking import masked
 
-USER, LISTENER = "user", "listener"
+USER = "user"
+LISTENER = "listener"
 OWN = "dkv"
 """The source of a defect in dkv's own listeners and greenlets."""
 DEFECT = "a defect in dkv's own code broke the test, so its figures may be wrong; please report the log's traceback"
@@ -49,7 +50,8 @@ class Raised:
     def take(self) -> dict[str, str]:
         """Remove the exceptions, and return their texts by source. Locust keeps no text of an event's listener."""
         if locust.log.unhandled_greenlet_exception:
-            locust.log.unhandled_greenlet_exception, self.has_taken_flag = False, True
+            locust.log.unhandled_greenlet_exception = False
+            self.has_taken_flag = True
             self.add({LISTENER: ""})
         first, self._first = self._first, {}
         return first

@@ -14,7 +14,8 @@ from dkv_harness.load.patches.parts import wrap
 from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
 
 Method = Callable[..., Any]
-TICK_S, POLL_S = 1.0, 0.01
+TICK_S = 1.0
+POLL_S = 0.01
 """How often Locust asks a shape, and how often a shape that is held looks whether its test has begun."""
 
 

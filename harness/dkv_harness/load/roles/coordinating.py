@@ -123,14 +123,17 @@ class CoordinatingRun(Run):
     # Starting a test.
 
     def starting(self, **_: Any) -> None:
-        self.refusal, self._started_s = "", time.monotonic()
+        self.refusal = ""
+        self._started_s = time.monotonic()
         with self._ending:
-            self._phase, self.verdict = Phase.STARTING, None
+            self._phase = Phase.STARTING
+            self.verdict = None
             super().starting()
 
     def begin(self, **_: Any) -> None:
         with self._ending:
-            self._phase, self.verdict = Phase.PREPARING, None
+            self._phase = Phase.PREPARING
+            self.verdict = None
             try:
                 super().begin()
             except BaseException:
@@ -152,7 +155,8 @@ class CoordinatingRun(Run):
         self._adopt(flags.plan_of(options, can_pace=self._has_our_users))
         if self._has_only_packaged_users:
             check_names(self.plan.terms)
-        plan, out = self.plan, Path(options.dkv_out).absolute() if options.dkv_out else None
+        plan = self.plan
+        out = Path(options.dkv_out).absolute() if options.dkv_out else None
         if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
             results.reserve(out)
         self._out = out
@@ -174,7 +178,8 @@ class CoordinatingRun(Run):
 
     def _preload(self) -> None:
         """Write each key once. Only a workload depends on that, so any other test begins even if it fails."""
-        options, workload = self.options, self.plan.workload
+        options = self.options
+        workload = self.plan.workload
         if self._preloaded == (wanted := (self.environment.host, options.dkv_keys, self.plan.value_bytes)):
             return
         who = f"{options.dkv_workload} ({workload.title})" if workload else options.dkv_system
@@ -215,7 +220,8 @@ class CoordinatingRun(Run):
         self._course = Course(self, self._events, self._edits)
 
     def _start(self) -> None:
-        plan, options = self.plan, self.options
+        plan = self.plan
+        options = self.options
         self._nodes_at_start = len(self.cluster.addresses)
         self._began_preloaded = self._preloaded is not None and not self._has_preload_failed
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
@@ -309,7 +315,8 @@ class CoordinatingRun(Run):
     # Ending a test.
 
     def _end_test(self) -> None:
-        runner, web_ui = self.environment.runner, self.environment.web_ui
+        runner = self.environment.runner
+        web_ui = self.environment.web_ui
         if not self.is_running:
             return
         if web_ui is None:
@@ -322,7 +329,8 @@ class CoordinatingRun(Run):
             web_ui.stop()
 
     def _stop(self) -> None:
-        self._preloaded, ran_s = None, time.monotonic() - self._started_s
+        self._preloaded = None
+        ran_s = time.monotonic() - self._started_s
         is_by_locustfile = runners.is_stopped_by_locustfile() and not self.plan.finds_limit
         has_run_time = getattr(self.options, "run_time", None) and not self.environment.shape_class
         self._wanted_users = bool(has_run_time) and not is_by_locustfile
@@ -334,7 +342,8 @@ class CoordinatingRun(Run):
 
     def _is_cut_short(self, ran_s: float) -> bool:
         """Whether the test has a planned end, and has not reached it. The rows tell that of a list of events."""
-        run_time_s, shape = getattr(self.options, "run_time", None), self.environment.shape_class
+        run_time_s = getattr(self.options, "run_time", None)
+        shape = self.environment.shape_class
         if self._course.is_over or self.plan.events or (run_time_s and ran_s >= run_time_s - EARLY_S):
             return False
         if shape is not None:
@@ -407,7 +416,8 @@ class CoordinatingRun(Run):
 
     def _exceptions(self) -> Iterator[Reason]:
         """Yield what was raised in any process. Locust would hold a listener's against all later tests of the page."""
-        raised, of_tasks = RAISED.take(), list(self.environment.runner.exceptions.values())
+        raised = RAISED.take()
+        of_tasks = list(self.environment.runner.exceptions.values())
         if of_tasks:
             yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(of_tasks[0]['msg'])}")
         elif USER in raised:
@@ -470,7 +480,8 @@ class CoordinatingRun(Run):
         )
 
     def _keep(self, verdict: Verdict, figures: list[str]) -> None:
-        options, environment = self.options, self.environment
+        options = self.options
+        environment = self.environment
         names = [user.__name__ for user in environment.user_classes]
         cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
@@ -481,7 +492,8 @@ class CoordinatingRun(Run):
             options, self.plan, self._edits.rates if self._edits.rate_varies else ()
         )
         name = time.strftime(f"%Y-%m-%d-%H%M%S-{'limit' if self.plan.finds_limit else 'events'}")
-        path, system = results.free_place(self._out or Path("runs", name)), options.dkv_system
+        path = results.free_place(self._out or Path("runs", name))
+        system = options.dkv_system
         if (judged := self._events.judged) and judged.events:
             history = recorded_clients.keep(path / results.HISTORY, judged, system, self._events.seen().acts)
             self._unprinted += screen.lines(Rank.ALWAYS, f"history: {history}")
@@ -516,7 +528,8 @@ class CoordinatingRun(Run):
         if not self.timeline.users:
             return ""
         if self.verdict is not None:
-            rows, top = self.verdict.costs, page.verdict_banner(self.verdict)
+            rows = self.verdict.costs
+            top = page.verdict_banner(self.verdict)
         else:
             rows = self._events.rows_so_far()
             missed = verdict_lines(missed_so_far(self.plan.terms, rows))
@@ -540,7 +553,8 @@ class MasterRun(CoordinatingRun):
 
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
-        self._workers, self._lost_workers = Workers(environment.runner, self.receive), False
+        self._workers = Workers(environment.runner, self.receive)
+        self._lost_workers = False
         self._awaits_load = False
 
     def listen(self, hooks: Any) -> None:
@@ -562,7 +576,8 @@ class MasterRun(CoordinatingRun):
     def _brief(self, client_id: str | None = None, **_: Any) -> None:
         """Tell one worker or all about the test, before Locust has them start it."""
         if self.is_running:
-            cluster, keeps_requests = self.cluster.description, self.ledger.keeps_requests
+            cluster = self.cluster.description
+            keeps_requests = self.ledger.keeps_requests
             default_host = self.cluster.default_host
             briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, default_host)
             self.environment.runner.send_message(BRIEFING, briefing, client_id)

@@ -41,7 +41,8 @@ class Run(ABC):
     """
 
     def __init__(self, environment: Any) -> None:
-        self.environment, self.options = environment, flags.completed(environment.parsed_options)
+        self.environment = environment
+        self.options = flags.completed(environment.parsed_options)
         self._system = ""
         self._choose_system()
         self.plan = flags.Plan()
@@ -50,7 +51,8 @@ class Run(ABC):
         self.ledger = Ledger(time.time())
         self.is_running = False
         # Take over --reset-stats (see ``Rise``). The process that leads the test decides for all.
-        self._leaves_out_rise, environment.reset_stats = getattr(environment, "reset_stats", False), False
+        self._leaves_out_rise = getattr(environment, "reset_stats", False)
+        environment.reset_stats = False
         self.hide_secrets()
         self._clear()
 
@@ -63,7 +65,8 @@ class Run(ABC):
         self.foreign: Foreign | None = None
         if self._system == registry.DKV:
             self.cluster = self._dkv = DkvCluster(self.environment, self.options)
-            self.health, self.renew_routes = self._dkv.health, self._dkv.renew_routes
+            self.health = self._dkv.health
+            self.renew_routes = self._dkv.renew_routes
         else:
             self.cluster = self.foreign = Foreign(self.environment, self.options)
 
@@ -144,7 +147,8 @@ class Run(ABC):
     def _adopt(self, plan: flags.Plan) -> None:
         self.plan = plan
         self.ledger.require(plan.terms)
-        self.zipf, self.value = Zipf(self.options.dkv_keys, self.options.dkv_zipf), "v" * self.plan.value_bytes
+        self.zipf = Zipf(self.options.dkv_keys, self.options.dkv_zipf)
+        self.value = "v" * self.plan.value_bytes
 
     def _clear(self) -> None:
         self._hiccups: Hiccups | None = None
@@ -170,7 +174,8 @@ class Run(ABC):
         **_: Any,
     ) -> None:
         """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
-        now_s, took_s = time.time(), None if response_time is None else response_time / 1e3
+        now_s = time.time()
+        took_s = None if response_time is None else response_time / 1e3
         code = replies.code_of(exception, response) if exception else ""
         if took_s and not code and CALLS.is_cut_off():
             self.ledger.abandoned.append(Wait(now_s - took_s, took_s, str(request_type), str(name), may_be_asleep=True))

@@ -47,7 +47,8 @@ class SendingRun(Run):
 
     def _start(self) -> None:
         super()._start()
-        plan, options = self.plan, self.options
+        plan = self.plan
+        options = self.options
         CALLS.ledger = self.ledger
         CALLS.user_ended_s = time.time()
         gc.freeze()  # A collection of the imported modules' objects would hold up all users for a tenth of a second.
@@ -179,7 +180,8 @@ class WorkerRun(SendingRun):
 
     def prepare(self) -> None:
         briefing = self._master.briefing
-        self.ledger.keeps_seconds, self.ledger.keeps_requests = True, briefing.keeps_requests
+        self.ledger.keeps_seconds = True
+        self.ledger.keeps_requests = briefing.keeps_requests
         self._adopt(flags.plan_of(self.options, can_pace=briefing.can_pace, listed=briefing.listed))
         self._choose_system()
         self.cluster.default_host = briefing.default_host

@@ -20,9 +20,14 @@ from locust.runners import STATE_RUNNING
 
 from dkv_harness.load.patches import runners
 
-BRIEFING, RATE, ASK, REPORT, RESET = "dkv_briefing", "dkv_rate", "dkv_ask", "dkv_report", "dkv_reset"
+BRIEFING = "dkv_briefing"
+RATE = "dkv_rate"
+ASK = "dkv_ask"
+REPORT = "dkv_report"
+RESET = "dkv_reset"
 PROVIDE = "dkv_provide"
-LEDGER, EXCEPTIONS = "dkv_ledger", "dkv_exceptions"
+LEDGER = "dkv_ledger"
+EXCEPTIONS = "dkv_exceptions"
 """The fields of a report that have the worker's measurements, and what was raised there."""
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
@@ -65,7 +70,8 @@ class Workers:
     """
 
     def __init__(self, runner: Any, receive: Callable[..., None]) -> None:
-        self._runner, self._receive = runner, receive
+        self._runner = runner
+        self._receive = receive
         self._questions = count()
         self._answered: dict[str, int] = {}
         self._ready: dict[str, tuple[float, str]] = {}
@@ -120,7 +126,8 @@ class Workers:
 
         Locust itself does that only a minute after a worker dies, and not always in the other cases.
         """
-        runner, distributed_to = self._runner, self._alive()
+        runner = self._runner
+        distributed_to = self._alive()
         self._ready.clear()
         self._reported_s.clear()
         self._ending.clear()
@@ -139,14 +146,16 @@ class Workers:
             if newest_s - self._reported_s.get(worker.id, newest_s) >= SILENT_S:
                 share = worker.user_count / max(1, self._runner.target_user_count)
                 self.lost_users_s += share * (newest_s - self._counted_until_s[worker.id])
-                self._counted_until_s[worker.id], worker.heartbeat = newest_s, -1
+                self._counted_until_s[worker.id] = newest_s
+                worker.heartbeat = -1
 
     def _alive(self) -> set[str]:
         return {*self._active(), *(worker.id for worker in self._runner.clients.ready)}
 
     def collect(self) -> None:
         """Ask every active worker to report now, and wait up to ANSWER_S for the reports."""
-        question, until_s = next(self._questions), monotonic() + ANSWER_S
+        question = next(self._questions)
+        until_s = monotonic() + ANSWER_S
         asked = self._active()
         for worker in asked:
             self._runner.send_message(ASK, question, worker)
@@ -233,7 +242,9 @@ class Master:
     """
 
     def __init__(self, runner: Any, send: Callable[..., None], set_rate: Callable[..., object]) -> None:
-        self._runner, self._fill_report, self._set_rate = runner, send, set_rate
+        self._runner = runner
+        self._fill_report = send
+        self._set_rate = set_rate
         self._delayed: Any = None
         self._order: Mapping[str, Any] = {}
         self._is_ending = False

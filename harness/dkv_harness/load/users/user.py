@@ -161,7 +161,8 @@ class KvUser(FastHttpUser):
     @tag("txn", "write")
     def txn(self) -> None:
         """Run a transaction that writes two keys if the first exists, and otherwise only the first."""
-        first, second = self._key(), self._key()
+        first = self._key()
+        second = self._key()
         both = [first] if first == second else [first, second]
         sets = [{"cmd": "set", "key": key, "val": self.run_of.value} for key in both]
         document = {"compare": [{"key": first, "exists": True}], "then": sets, "else": sets[:1]}
@@ -232,7 +233,8 @@ class KvUser(FastHttpUser):
 
     def _do_by_client(self, command: dict[str, Any]) -> bool:
         """Run an operation through a client that picks nodes and retries by itself: dkv's, or another system's."""
-        run, began_s = self.run_of, self._begin()
+        run = self.run_of
+        began_s = self._begin()
 
         def on_empty() -> None:
             run.ledger.window.empty[command["cmd"]] += 1
@@ -284,7 +286,9 @@ class KvUser(FastHttpUser):
             response = self._send(node, method, path, body)
             hops = 0
             while response.status_code == 307 and hops < HOPS_MAX and (leader := _redirect(nodes, node, response, key)):
-                node, response, hops = leader, self._send(leader, method, path, body), hops + 1
+                response = self._send(leader, method, path, body)
+                hops = hops + 1
+                node = leader
         except BaseException as error:
             CALLS.close(error)
             raise

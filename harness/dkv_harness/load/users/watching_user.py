@@ -52,7 +52,8 @@ class WatchingUser(KvUser):
         super().on_stop()
 
     def _open(self) -> bool:
-        began_s, access = time.monotonic(), self.run_of.access
+        began_s = time.monotonic()
+        access = self.run_of.access
         try:
             with Client(self.run_of.nodes.known, self.network_timeout, token=access.token, ca=access.tls) as client:
                 watch = client.watch(self._own_key)  # The watch has its own connection, and outlives the client.

@@ -22,16 +22,20 @@ from dkv_harness.load.options.flags import Plan
 from dkv_harness.measures.event_costs import EventWindow
 from dkv_harness.measures.request_log import Request
 
-UNANSWERED_S, PACED_UNANSWERED_S, UNKNOWN_NAME_S = 2.0, 1.0, 10.0
+UNANSWERED_S = 2.0
+PACED_UNANSWERED_S = 1.0
+UNKNOWN_NAME_S = 10.0
 """An open request has failed if it is older than UNANSWERED_S, and than twice the slowest answer of its name or
 the longest pause of its streams. A name without any answer may be a slow one, so it gets half of the test, up to
 UNKNOWN_NAME_S. dkv's own requests at a rate take milliseconds, and get PACED_UNANSWERED_S, except in a search.
 """
 RECONNECT_S = 1.0
 """How long after a change of the cluster is over failures still belong to that change."""
-ENDED_S_MIN, ENDED_GAPS = 0.5, 2
+ENDED_S_MIN = 0.5
+ENDED_GAPS = 2
 """Failures have ended once none came for ENDED_S_MIN, and for ENDED_GAPS times the longest gap between them."""
-CHANCE_TO_FAIL, CHANCE_TO_WAIT = 0.001, 0.05
+CHANCE_TO_FAIL = 0.001
+CHANCE_TO_WAIT = 0.05
 """A name that has not come since its last failure may just be rare. If that is less likely than CHANCE_TO_FAIL, its
 users have given it up. Below CHANCE_TO_WAIT, the load goes on after a list to find out.
 """
@@ -61,7 +65,8 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
 
     The limits come from what was measured, so that a late answer after the list's end does not excuse those that hang.
     """
-    window, log = ledger.measured.window, ledger.measured.log
+    window = ledger.measured.window
+    log = ledger.measured.log
 
     @cache
     def calm_s() -> float:
@@ -151,7 +156,8 @@ def _have_ended(failed_s: Sequence[float], window: Window, writes: bool) -> bool
     One later success does not show that: only one route may be broken, or one process of the application. So one of the
     names that failed must have recovered. A name without any success is left out, since it may be a URL that came once.
     """
-    answered_s, last_failed_s = _last_s(window, writes, has_failed=False), _last_s(window, writes, has_failed=True)
+    answered_s = _last_s(window, writes, has_failed=False)
+    last_failed_s = _last_s(window, writes, has_failed=True)
     names = [name for name, at_s in last_failed_s.items() if name in answered_s and round(at_s, 1) >= failed_s[0]]
     if names and not any(answered_s[name] > last_failed_s[name] for name in names):
         return False
@@ -171,7 +177,8 @@ def _given_up_at(window: Window, writes: bool, chance: float) -> dict[str, float
     successes would fall before that failure by that time's share of the test. The chance is divided among the names
     that failed, since one of many rare ones would meet it.
     """
-    answered_s, failed_s = _last_s(window, writes, has_failed=False), _last_s(window, writes, has_failed=True)
+    answered_s = _last_s(window, writes, has_failed=False)
+    failed_s = _last_s(window, writes, has_failed=True)
     served_s = max(answered_s.values(), default=0)
     shares = {
         name: (at_s - window.began_s) / (served_s - window.began_s)

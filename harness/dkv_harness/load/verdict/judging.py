@@ -135,8 +135,10 @@ def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan
     ledgers = (ledger, ledger.at_stop) if plan.events else (ledger,)
     lasting = max((failures.lasting(each, happened.events, plan, happened.windows) for each in ledgers), key=sum)
     if happened.own_exit_code == 0 and not plan.events:
-        before, lasting = before._replace(reported=0), lasting._replace(reported=0)
-    failed, rows = sum(before), [row for _, row in event_costs.numbered(costs[:1]) if row.command != REST]
+        before = before._replace(reported=0)
+        lasting = lasting._replace(reported=0)
+    failed = sum(before)
+    rows = [row for _, row in event_costs.numbered(costs[:1]) if row.command != REST]
     requests = max(failed, sum(row.requests for row in rows))
     if failed and not _are_allowed(failed, requests, plan):
         share = f" of {requests:,}" if plan.events else ""
@@ -162,7 +164,8 @@ def _has_requests(ledger: Ledger, costs: Sequence[Cost], happened: Happened, pla
     """Whether a request ended, or a stream brought data. Locust also counts a ``measure`` that it has cut off."""
     if plan.events:
         return any(cost.requests for cost in costs)
-    window, cut_off = ledger.window, sum(wait.may_be_asleep for wait in ledger.abandoned)
+    window = ledger.window
+    cut_off = sum(wait.may_be_asleep for wait in ledger.abandoned)
     ended = window.latencies.successes() + window.latencies.failure_count() + window.counts[STREAMS]
     return bool(ended or happened.requests_by_locust > cut_off or happened.steps)
 

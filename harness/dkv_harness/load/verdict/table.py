@@ -54,7 +54,8 @@ def _with_waits(row: Cost, waits: Sequence[Request]) -> Cost:
 
     A user that hangs sends no more late requests, which would look like a recovery.
     """
-    from_s, to_s = row.window.from_s, row.window.to_s or 0
+    from_s = row.window.from_s
+    to_s = row.window.to_s or 0
 
     def stall_s(wait: Request) -> float:
         return wait.took_s if wait.is_open else wait.took_s - max(0, from_s - wait.began_s)

@@ -21,7 +21,8 @@ from dkv_harness.measures import event_costs
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
 OVERTIME = "failures lasted beyond the list, so the load went on for {:.1f} s; only Locust's own tables have that time"
-PASSED, FAILED = "PASSED", "FAILED"
+PASSED = "PASSED"
+FAILED = "FAILED"
 CLOSED_LOOP = (
     "users wait for their answers, so they send less during a stall: that hides a part of it, in slow % and p99"
 )
@@ -106,10 +107,13 @@ class Verdict:
 
         After a search, the first table shows the highest step that held.
         """
-        window, rate_per_s = self.window, self.plan.rate_per_s
+        window = self.window
+        rate_per_s = self.plan.rate_per_s
         if self.steps:
             shown = limit.best(self.steps) or self.steps[-1]
-            window, rate_per_s, shares = shown.window, shown.rate_per_s, ()
+            window = shown.window
+            rate_per_s = shown.rate_per_s
+            shares = ()
         loop = f"open loop, {rate_per_s:,.10g} a second offered" if rate_per_s else "closed loop"
         if rate_varies:
             loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
