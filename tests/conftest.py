@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.linux import processors
+from dkv_harness.runtime.linux import processors
 from hypothesis import HealthCheck, settings
 
 import dkv

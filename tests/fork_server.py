@@ -36,14 +36,14 @@ from typing import Any, NamedTuple
 if __name__ == "__main__":  # A server runs this checkout, as pytest does, also where another dkv is installed.
     sys.path[:0] = [str(Path(__file__).parents[1] / folder) for folder in (".", "harness")]
 
-from dkv_harness.cluster.process import die_with_parent
+from dkv_harness.cluster.processes.process import die_with_parent
 
 from dkv.runtime.linux import call_libc
 
 ROOT = Path(__file__).parent.parent
-PARENT_PROGRAMS = ("dkv_harness", "dkv_harness.cluster.supervisor")
+PARENT_PROGRAMS = ("dkv_harness", "dkv_harness.cluster.supervision.supervisor")
 """The programs that start others. Each gets a server of its own, since only an ancestor can adopt a process."""
-PROGRAMS = (*PARENT_PROGRAMS, "dkv", "dkv_harness.cluster.child_process", "tests.zoo.node")
+PROGRAMS = (*PARENT_PROGRAMS, "dkv", "dkv_harness.cluster.processes.child_process", "tests.zoo.node")
 IMPORTED = (
     *("dkv.cli.main", "dkv.cli.keys", "dkv.node.process", "dkv.node.node"),
     *("dkv_harness.cli.main", "dkv_harness.chaos.commands", "rich.console", "rich.table", "psutil"),

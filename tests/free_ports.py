@@ -9,7 +9,7 @@ from contextlib import ExitStack
 
 PORTS = range(25_000, 30_000)
 """Below those that the kernel gives away: a port that was any free one a moment ago may be some connection's by now.
-Between those of the harness's clusters (dkv_harness.cluster.ports)."""
+Between those of the harness's clusters (dkv_harness.cluster.configuration.ports)."""
 
 _begun = itertools.count(random.SystemRandom().randrange(len(PORTS)))
 

@@ -13,7 +13,7 @@ import sys
 from functools import cache
 from typing import Literal
 
-from dkv_harness.linux import unshare_network
+from dkv_harness.runtime.linux import unshare_network
 
 LAUNCHER = (
     *("unshare", "--map-current-user", "--keep-caps", "--net"),

@@ -125,8 +125,8 @@ LINUX_ONLY = re.compile(
 BESIDE_THE_DOOR = {
     "dkv/cli/lock_watchdog.py": {"CLOCK_BOOTTIME", "ctypes", "prctl"},  # It runs by its path, without dkv.
     "harness/dkv_harness/bench/control_groups.py": {"/proc/self/cgroup", "/proc/self/mountinfo"},
-    "harness/dkv_harness/disk/namespace.py": {"/proc/", "ctypes"},  # There is no substitute, as for networks.
-    "harness/dkv_harness/disk/operations.py": {"O_PATH", "/proc/self/fd/"},
+    "harness/dkv_harness/faults/disk/namespace.py": {"/proc/", "ctypes"},  # There is no substitute, as for networks.
+    "harness/dkv_harness/faults/disk/operations.py": {"O_PATH", "/proc/self/fd/"},
     "harness/dkv_harness/bench/machine.py": {"io_counters"},  # `bench` refuses to run on other systems.
 }
 
@@ -145,6 +145,6 @@ def linux_only(source: str) -> set[str]:
 def test_what_is_linuxs_own_is_behind_one_door_in_each_package() -> None:
     found = {str(path.relative_to(ROOT)): linux_only(path.read_text()) for path in sources(*PACKAGES)}
     assert {"TCP_USER_TIMEOUT", "ctypes", "fsync"} <= found.pop("dkv/runtime/linux.py")
-    assert {"/proc/self/stat", "prctl"} <= found.pop("harness/dkv_harness/linux.py")
+    assert {"/proc/self/stat", "prctl"} <= found.pop("harness/dkv_harness/runtime/linux.py")
     beside = {name: words - BESIDE_THE_DOOR.get(name, set()) for name, words in found.items()}
     assert {name: words for name, words in beside.items() if words} == {}

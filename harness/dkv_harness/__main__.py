@@ -6,9 +6,9 @@ import gc
 import sys
 from typing import Any
 
-from dkv_harness import signals, terminal
 from dkv_harness.cli.main import verbs
 from dkv_harness.errors import explained
+from dkv_harness.runtime import signals, terminal
 
 
 def main() -> None:

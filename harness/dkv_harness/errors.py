@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from dkv.errors import VerbExit
-from dkv_harness.masking import masked
+from dkv_harness.runtime.masking import masked
 
 
 class HarnessError(Exception):

@@ -19,7 +19,7 @@ import click
 from dkv.errors import VerdictExit
 from dkv_harness.errors import AdapterBug, AdapterCode, HarnessError, UsageError, explained
 from dkv_harness.history.records import Validity
-from dkv_harness.masking import hide_arguments, masked
+from dkv_harness.runtime.masking import hide_arguments, masked
 
 VERDICTS = {
     Validity.VALID: VerdictExit.VALID,

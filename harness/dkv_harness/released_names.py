@@ -13,6 +13,9 @@ from types import ModuleType
 
 PREFIX = "dkv_harness."
 MOVED = {
+    "cluster.rundir": "cluster.configuration.rundir",
+    "linux": "runtime.linux",
+    "system": "interfaces",
     "bench.load.dkv_users": "load.dkv_users",
     "bench.load.run": "load.run",
     "bench.load.verdict": "load.verdict.verdict",
@@ -68,7 +71,7 @@ MOVED = {
     "load.window": "load.measurements.window",
     "load.workers": "load.roles.workers",
     "load.zipf": "workloads.zipf",
-    "rundir": "cluster.rundir",
+    "rundir": "cluster.configuration.rundir",
 }
 """Each released path below ``dkv_harness``, with today's. A row for ``load.…`` also holds for ``bench.load.…``."""
 

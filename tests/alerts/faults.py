@@ -9,11 +9,11 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, ExitStack, a
 from functools import partial
 from typing import Any
 
-from dkv_harness.cluster.damage import Aim, DamageKind
-from dkv_harness.faults.disks import DiskKind
+from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, Kind
+from dkv_harness.faults.kinds.disks import DiskKind
+from dkv_harness.faults.plan.drawing import WARM_UP_S
 from dkv_harness.faults.world import World
-from dkv_harness.plan.drawing import WARM_UP_S
 
 from dkv.client import AsyncClient, DkvError, Retry
 from dkv.errors import NoSpace

@@ -15,13 +15,13 @@ from typing import NamedTuple
 
 import msgspec
 from dkv_harness.chaos.execution import Setting, execute
-from dkv_harness.cluster.awake_clock import AwakeDeadline
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
+from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.history.records import Validity, Verdict
-from dkv_harness.plan.drawing import draw
-from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.runtime.awake_clock import AwakeDeadline
+from dkv_harness.systems.supervised.dkv import DkvSystem
 
 from tests.alerts import node
 from tests.alerts.prometheus import Prometheus

@@ -18,7 +18,7 @@ from urllib.request import urlopen
 
 import aiohttp
 from dkv_harness.cluster.cluster import Cluster as Testbed
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
 
 from dkv.errors import DkvError
 

@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from urllib.request import urlopen
 
-from dkv_harness.cluster import membership
+from dkv_harness.cluster.verbs import membership
 
 from dkv.client import Client, Set
 from tests.benchmarks import callers

@@ -25,7 +25,7 @@ from pathlib import Path
 import msgspec
 from dkv_harness.bench.runner import in_turn
 from dkv_harness.bench.traffic import DRAWS, Traffic
-from dkv_harness.cluster import builds
+from dkv_harness.cluster.processes import builds
 from dkv_harness.generators.dialects import LINEARIZABLE, DkvDialect, Request
 from dkv_harness.load.clients import records
 from dkv_harness.measures import recording

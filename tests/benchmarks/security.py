@@ -33,7 +33,7 @@ from pathlib import Path
 import msgspec
 import psutil
 from dkv_harness.bench.traffic import Traffic, key
-from dkv_harness.cluster.process import die_with_parent
+from dkv_harness.cluster.processes.process import die_with_parent
 from dkv_harness.generators.dialects import DkvDialect
 
 import dkv

@@ -19,8 +19,8 @@ from urllib.request import urlopen
 
 import psutil
 import uvloop
-from dkv_harness.cluster import membership
-from dkv_harness.cluster.exchange import exchange
+from dkv_harness.cluster.access.exchange import exchange
+from dkv_harness.cluster.verbs import membership
 
 from dkv.client import AsyncClient, Client, Set
 from tests.benchmarks import callers

@@ -17,8 +17,8 @@ from typing import Any
 from dkv_harness.errors import Refused
 from dkv_harness.experiment.target import Target
 from dkv_harness.history.records import NodeSample
+from dkv_harness.interfaces import Ability, Link, Mismatch, NotApplied, Shape, Unknown, Version
 from dkv_harness.survey.survey import Survey
-from dkv_harness.system import Ability, Link, Mismatch, NotApplied, Shape, Unknown, Version
 
 from tests.harness.surveys import survey_from
 
@@ -56,7 +56,7 @@ class Entry:
 
 
 class FakeSystem:
-    """See ``dkv_harness.system``: a system that is its own network. ``bugs``: what is wrong with it."""
+    """See ``dkv_harness.interfaces``: a system that is its own network. ``bugs``: what is wrong with it."""
 
     name = "fake"
     abilities = frozenset(Ability)

@@ -9,9 +9,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from dkv_harness.cluster.damage import Aim
+from dkv_harness.cluster.file_damage.damage import Aim
 from dkv_harness.errors import Refused
-from dkv_harness.system import Link
+from dkv_harness.interfaces import Link
 
 from tests.harness.fake_system import FakeNode, FakeSystem
 

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import pytest
-from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.processes.process import module_command
 
 pytestmark = pytest.mark.real_starts
 

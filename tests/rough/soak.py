@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 import msgspec
 import psutil
 import uvloop
-from dkv_harness.clients.rough_http import FILLERS, WATCH, Conversation, Ending, Script, draw_script
-from dkv_harness.cluster.exchange import Credentials
+from dkv_harness.cluster.access.exchange import Credentials
+from dkv_harness.systems.clients.rough_http import FILLERS, WATCH, Conversation, Ending, Script, draw_script
 
 from dkv.client import Client
 from dkv.client.requests.protocol import Request

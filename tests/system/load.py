@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from types import TracebackType
 
-from dkv_harness.cluster.awake_clock import AwakeDeadline
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 
 from dkv.client import CasMismatch, Client, DkvError, Event, EventType, Outcome
 

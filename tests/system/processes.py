@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from dkv_harness.cluster.awake_clock import AwakeDeadline
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 
 PATIENCE_S = 60.0
 

@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 
 import pytest
-from dkv_harness.cluster import membership
+from dkv_harness.cluster.verbs import membership
 from dkv_harness.survey.survey import Member
 
 from dkv.client import DkvError

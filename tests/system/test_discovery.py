@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 import psutil
 import pytest
-from dkv_harness.cluster import membership
+from dkv_harness.cluster.verbs import membership
 from dkv_harness.survey.gossip import described
 from dkv_harness.survey.survey import Survey
 

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import psutil
 import pytest
-from dkv_harness.cluster.damage import Aim, DamageKind
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
 from dkv_harness.cluster.startup import NODE_COMMAND
-from dkv_harness.disk import mounts
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import build
+from dkv_harness.faults.disk import mounts
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.records import FaultRecord, Phase
 from dkv_harness.pytest_plugin import MakeCluster
@@ -96,7 +96,9 @@ async def test_a_disk_that_breaks_is_not_blamed_on_its_node(tmp_path: Path) -> N
     target = build(ClusterSpec(system=Idle, nodes=1, port_offset=int(PORT_OFFSET), fuse=True), tmp_path)
     await target.system.start()
     try:
-        (server,) = (child for child in psutil.Process().children() if "dkv_harness.disk.server" in child.cmdline())
+        (server,) = (
+            child for child in psutil.Process().children() if "dkv_harness.faults.disk.server" in child.cmdline()
+        )
         server.kill()
         with pytest.raises(Refused):
             await target.disks.disk_effects("n1")

@@ -7,9 +7,9 @@ import subprocess
 import sys
 
 import pytest
-from dkv_harness.disk import mounts
 from dkv_harness.faults.catalog import KINDS, chosen
-from dkv_harness.injectors import faketime, network_kernel, relay
+from dkv_harness.faults.disk import mounts
+from dkv_harness.faults.injectors import faketime, network_kernel, relay
 
 pytestmark = [pytest.mark.slow, pytest.mark.root]
 

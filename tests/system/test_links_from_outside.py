@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.injectors import network_kernel, relay
+from dkv_harness.faults.injectors import network_kernel, relay
 from dkv_harness.pytest_plugin import MakeCluster
 from dkv_harness.systems import NotApplied, Unknown
 

@@ -19,7 +19,8 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
-from dkv_harness.cluster import acts, partitions
+from dkv_harness.cluster import acts
+from dkv_harness.cluster.verbs import partitions
 from dkv_harness.measures import recording
 
 from tests.free_ports import free_pair

@@ -19,8 +19,9 @@ from urllib.request import ProxyHandler, build_opener
 
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
-from dkv_harness.cluster import observe, partitions
-from dkv_harness.injectors import network_kernel, relay
+from dkv_harness.cluster.access import observe
+from dkv_harness.cluster.verbs import partitions
+from dkv_harness.faults.injectors import network_kernel, relay
 from dkv_harness.measures import recording
 
 from dkv.client import Client

@@ -12,7 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
-from dkv_harness.cluster import acts, partitions
+from dkv_harness.cluster import acts
+from dkv_harness.cluster.verbs import partitions
 from dkv_harness.measures import recording
 
 from dkv.client import Client

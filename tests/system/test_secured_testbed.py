@@ -13,10 +13,10 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
-from dkv_harness.cluster import security
+from dkv_harness.cluster.access import security
+from dkv_harness.cluster.access.exchange import Credentials, KeptConnections, exchange
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.exchange import Credentials, KeptConnections, exchange
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
 
 import dkv
 from tests.harness.command import Harness

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from dkv_harness.cluster import moves
+from dkv_harness.cluster.verbs import moves
 from dkv_harness.experiment import shard_checks
 from dkv_harness.experiment.files import load_manifest
 from dkv_harness.pytest_plugin import MakeCluster

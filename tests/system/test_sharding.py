@@ -11,9 +11,9 @@ from contextlib import contextmanager
 
 import pytest
 from dkv_harness.checker.pipelines import Sender, judge
-from dkv_harness.clients.dkv_pipeline import DkvPipeliner
-from dkv_harness.cluster.exchange import ANONYMOUS
+from dkv_harness.cluster.access.exchange import ANONYMOUS
 from dkv_harness.history.records import Validity
+from dkv_harness.systems.clients.dkv_pipeline import DkvPipeliner
 from dkv_harness.workloads.pipelines import draw_steps
 
 from dkv.client import AsyncClient, Client, Get, Retry, Set

@@ -15,10 +15,10 @@ import time
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
-from dkv_harness.cluster.awake_clock import AwakeDeadline
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import Health, Member, Survey, health
 
 from dkv.client import Client, Event

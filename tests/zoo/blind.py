@@ -19,7 +19,7 @@ from dkv_harness.chaos.seeds import ROWS
 from dkv_harness.chaos.triage import Result, Row
 from dkv_harness.experiment.files import load_manifest, load_plan, load_verdict
 from dkv_harness.faults.catalog import KINDS, chosen
-from dkv_harness.plan.plan import ROUGH_EVERY, Plan
+from dkv_harness.faults.plan.plan import ROUGH_EVERY, Plan
 
 from tests.zoo import trials
 from tests.zoo.backups import BACKUPS

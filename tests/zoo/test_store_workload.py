@@ -8,13 +8,13 @@ import time
 
 import pytest
 from dkv_harness.checker.checker import check
-from dkv_harness.clients.dkv_txn import TxnClient
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.faults.plan.operations import draw_mix, operations
 from dkv_harness.history.events import EventType
 from dkv_harness.history.records import Validity
-from dkv_harness.plan.operations import draw_mix, operations
-from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.systems.clients.dkv_txn import TxnClient
+from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 

@@ -10,7 +10,7 @@ import asyncio
 import uvloop
 from aiohttp import web
 
-from dkv_harness.cluster.child_process import Parent
+from dkv_harness.cluster.processes.child_process import Parent
 
 BODY = b'{"val":"0123456789abcdef","revision":123456,"found":true}'
 

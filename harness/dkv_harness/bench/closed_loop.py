@@ -23,7 +23,7 @@ from dkv_harness.bench import generator_process
 from dkv_harness.bench.generator_process import LoadResult, cpu_s, divided
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.bench.wires.wire import FAILED, Wire
-from dkv_harness.cluster.child_process import Parent
+from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.generators.dialects import Request
 from dkv_harness.generators.link import CONNECT_S, DIALLING_MAX
 

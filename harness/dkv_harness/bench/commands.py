@@ -28,7 +28,6 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv.notation import counted
-from dkv_harness import signals
 from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.events import rounds as event_rounds
@@ -38,14 +37,15 @@ from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
-from dkv_harness.cluster.builds import builds, part, this_build
-from dkv_harness.cluster.layout import ONE_GROUP
-from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.configuration.layout import ONE_GROUP
+from dkv_harness.cluster.processes.builds import builds, part, this_build
+from dkv_harness.cluster.processes.process import module_command
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
 from dkv_harness.experiment.event_targets import prepare_network
 from dkv_harness.measures import recording, wording
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.recording import RunFiles
+from dkv_harness.runtime import signals
 
 PACKAGES = ("dkv", "dkv_harness")
 

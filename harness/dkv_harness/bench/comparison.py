@@ -30,7 +30,7 @@ from dkv_harness.measures.measurements import DEFINITIONS, HIGHEST_RATE, LIMIT_G
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
-from dkv_harness.terminal import clean, table
+from dkv_harness.runtime.terminal import clean, table
 
 MATTERS = 0.05
 """The smallest relative difference that is reported, however certain: two runs of one program differ by this much."""

@@ -27,13 +27,13 @@ import psutil
 from dkv_harness.bench import fairness
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.traffic import Traffic, Values
-from dkv_harness.cluster.awake_clock import AwakeDeadline
-from dkv_harness.cluster.exchange import Unanswered, exchange
+from dkv_harness.cluster.access.exchange import Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.generators.dialects import Dialect
 from dkv_harness.measures.measurements import Cell
-from dkv_harness.supervised.adapted import AdaptedSystem
-from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.runtime.awake_clock import AwakeDeadline
+from dkv_harness.systems.supervised.adapted import AdaptedSystem
+from dkv_harness.systems.supervised.dkv import DkvSystem
 
 SERVE_S = 60.0
 """The timeout for the first write of a new cluster, or after a leader's death."""

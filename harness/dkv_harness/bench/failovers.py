@@ -18,8 +18,8 @@ from dkv_harness.bench.contenders import Contender, Leader
 from dkv_harness.bench.matrix import BUSY
 from dkv_harness.bench.run import measure as load
 from dkv_harness.bench.runner import Runner, in_turn
-from dkv_harness.cluster import membership
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.verbs import membership
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.statistics import p99_ms
 from dkv_harness.measures.wording import OURS

@@ -18,8 +18,8 @@ from typing import Any, TypeVar
 import msgspec
 import uvloop
 
-from dkv_harness.cluster.child_process import ChildProcess, Parent, death
-from dkv_harness.cluster.process import die_with_parent, without_settings
+from dkv_harness.cluster.processes.child_process import ChildProcess, Parent, death
+from dkv_harness.cluster.processes.process import die_with_parent, without_settings
 from dkv_harness.errors import HarnessError
 
 SLACK_S = 60.0

@@ -12,7 +12,7 @@ from dkv_harness.bench.contenders import STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.http1 import Http1Wire
-from dkv_harness.cluster.exchange import Reply, Unanswered, exchange
+from dkv_harness.cluster.access.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.startup import PROBE_KEY
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.dialects import NONE, Request

@@ -22,8 +22,8 @@ from dkv.runtime import linux
 from dkv_harness.bench import closed_loop, traffic
 from dkv_harness.bench.matrix import BUSY
 from dkv_harness.bench.wires.http1 import Http1Wire
-from dkv_harness.cluster.child_process import ChildProcess
-from dkv_harness.cluster.ports import HOST
+from dkv_harness.cluster.configuration.ports import HOST
+from dkv_harness.cluster.processes.child_process import ChildProcess
 from dkv_harness.generators.dialects import DkvDialect
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.recording import Recording, RunFiles

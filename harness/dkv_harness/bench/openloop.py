@@ -15,13 +15,13 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from dkv_harness import linux
 from dkv_harness.bench import generator_process
 from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
-from dkv_harness.cluster.child_process import Parent
+from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.generators.link import LAST_ANSWERS_S, Link, connect
 from dkv_harness.measures.statistics import p99_ms
+from dkv_harness.runtime import linux
 
 TICK_NS_MIN = 200_000
 """The shortest timer period. Over 5,000 wake-ups per second would only cost CPU; all due requests go in one tick."""

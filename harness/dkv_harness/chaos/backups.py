@@ -11,11 +11,11 @@ from pathlib import Path
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import copies
+from dkv_harness.faults.plan.plan import Plan, PlannedOperation
 from dkv_harness.faults.world import World
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Assumption, Check, Validity
-from dkv_harness.plan.plan import Plan, PlannedOperation
-from dkv_harness.system import Backups, NotApplied, Unrestorable
+from dkv_harness.interfaces import Backups, NotApplied, Unrestorable
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 

@@ -19,9 +19,9 @@ from dkv_harness.chaos.triage import Row
 from dkv_harness.errors import Undecided, UsageError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import PLAN, load_plan
+from dkv_harness.faults.plan.dealing import Deal, Dealer
 from dkv_harness.history.records import Check, Validity, Verdict
-from dkv_harness.plan.dealing import Deal, Dealer
-from dkv_harness.terminal import clean
+from dkv_harness.runtime.terminal import clean
 
 RESERVE_S = 7.0
 """The part of a budget that no run may use: for Python's start, ending the last nodes, and the summary."""

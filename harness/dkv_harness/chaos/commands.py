@@ -26,10 +26,9 @@ from dkv_harness.chaos.coverage import Coverage, Scope
 from dkv_harness.chaos.execution import REFUSED_SETTING, Setting, Trials, execute, recorded, run_or_keep
 from dkv_harness.chaos.seeds import Attempt
 from dkv_harness.chaos.shrink import Candidate, Shrinker
-from dkv_harness.cluster import flood
-from dkv_harness.cluster.process import module_command
-from dkv_harness.cluster.spec import OF_DKV, ClusterSpec
-from dkv_harness.disk import mounts
+from dkv_harness.cluster.configuration.spec import OF_DKV, ClusterSpec
+from dkv_harness.cluster.floods import flood
+from dkv_harness.cluster.processes.process import module_command
 from dkv_harness.errors import NodeDied, Refused, UsageError
 from dkv_harness.exits import VERDICTS
 from dkv_harness.experiment.command import present
@@ -46,17 +45,18 @@ from dkv_harness.experiment.target import (
     lacking,
 )
 from dkv_harness.faults.catalog import EVERYTHING
+from dkv_harness.faults.disk import mounts
+from dkv_harness.faults.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
+from dkv_harness.faults.plan.dealing import Deal, Dealer, Size
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.operations import clients_for
+from dkv_harness.faults.plan.plan import Pair, Plan
 from dkv_harness.history.records import Validity
-from dkv_harness.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
-from dkv_harness.masking import MASK
-from dkv_harness.plan.dealing import Deal, Dealer, Size
-from dkv_harness.plan.drawing import draw
-from dkv_harness.plan.operations import clients_for
-from dkv_harness.plan.plan import Pair, Plan
-from dkv_harness.system import Ability
+from dkv_harness.interfaces import Ability
+from dkv_harness.runtime.masking import MASK
+from dkv_harness.runtime.terminal import clean
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
-from dkv_harness.terminal import clean
 
 NODES = 5
 SEEDS = 2**31

@@ -20,9 +20,8 @@ from dkv_harness.chaos.run import Controller, Run
 from dkv_harness.chaos.seeds import Attempt
 from dkv_harness.chaos.shrink import Outcome
 from dkv_harness.checker.promises.ladder import Promise
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
-from dkv_harness.disk import mounts
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided, UsageError
 from dkv_harness.experiment.command import run_to_end
 from dkv_harness.experiment.files import (
@@ -41,9 +40,10 @@ from dkv_harness.experiment.target import (
     set_up,
 )
 from dkv_harness.faults.catalog import needs_disks
+from dkv_harness.faults.disk import mounts
+from dkv_harness.faults.injectors.network_kernel import KernelNetwork
+from dkv_harness.faults.plan.plan import Pair, Plan, to_json
 from dkv_harness.history.records import Validity, Verdict
-from dkv_harness.injectors.network_kernel import KernelNetwork
-from dkv_harness.plan.plan import Pair, Plan, to_json
 from dkv_harness.report import files as reports
 
 REFUSED_SETTING = "--setting names something that the nodes refuse"

@@ -7,16 +7,16 @@ from dataclasses import fields, replace
 from typing import Any, TypeVar
 
 from dkv_harness.chaos.coverage import Scope
-from dkv_harness.cluster.layout import ONE_GROUP, Layout
+from dkv_harness.cluster.configuration.layout import ONE_GROUP, Layout
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.means import Means
 from dkv_harness.experiment.target import promise_for, workloads_of
 from dkv_harness.faults.catalog import EVERYTHING, KINDS
-from dkv_harness.faults.shards import AddGroup
-from dkv_harness.plan.dealing import Fixed, Offer, Size
-from dkv_harness.supervised.adapted import CLOCKS
+from dkv_harness.faults.kinds.shards import AddGroup
+from dkv_harness.faults.plan.dealing import Fixed, Offer, Size
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
+from dkv_harness.systems.supervised.adapted import CLOCKS
 
 T = TypeVar("T")
 

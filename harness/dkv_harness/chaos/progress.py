@@ -15,8 +15,8 @@ from dkv.notation import counted
 from dkv_harness.chaos.run import Progress
 from dkv_harness.experiment.command import STYLE
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.plan.plan import Plan
-from dkv_harness.terminal import clean
+from dkv_harness.faults.plan.plan import Plan
+from dkv_harness.runtime.terminal import clean
 
 LINE_EVERY_S = 5.0
 """The interval between progress lines when stderr is not a terminal; frequent enough for a CI log."""

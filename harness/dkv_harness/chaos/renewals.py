@@ -6,9 +6,9 @@ import asyncio
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.plan.plan import Plan
-from dkv_harness.system import Certificates
+from dkv_harness.interfaces import Certificates
 
 NAME = "certificates renewed"
 EVERY_S = 10.0

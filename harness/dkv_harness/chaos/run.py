@@ -25,8 +25,6 @@ from dkv_harness.chaos.backups import BackupTaker
 from dkv_harness.chaos.flooding import Flooding
 from dkv_harness.chaos.renewals import Renewals
 from dkv_harness.chaos.shard_audit import ShardAudit
-from dkv_harness.clients.dkv_default_clients import DefaultClients
-from dkv_harness.clients.dkv_rough import RoughClient
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
@@ -35,13 +33,15 @@ from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.experiment.online_checker import OnlineChecker
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
-from dkv_harness.faults.shards import AddGroup
+from dkv_harness.faults.kinds.shards import AddGroup
+from dkv_harness.faults.plan.operations import keys_of
+from dkv_harness.faults.plan.plan import ROUGH_EVERY, Plan, PlannedOperation
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
-from dkv_harness.plan.operations import keys_of
-from dkv_harness.plan.plan import ROUGH_EVERY, Plan, PlannedOperation
-from dkv_harness.system import Client, NotApplied, Unknown
+from dkv_harness.interfaces import Client, NotApplied, Unknown
+from dkv_harness.systems.clients.dkv_default_clients import DefaultClients
+from dkv_harness.systems.clients.dkv_rough import RoughClient
 from dkv_harness.workloads.clients import Clients
 from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.large_writes import press

@@ -23,7 +23,7 @@ from dkv_harness.exits import Results
 from dkv_harness.history import text
 from dkv_harness.history.records import Verdict
 from dkv_harness.report.files import TEXT
-from dkv_harness.terminal import clean
+from dkv_harness.runtime.terminal import clean
 
 ROWS = "seeds.jsonl"
 SUMMARY = "summary.md"

@@ -21,7 +21,7 @@ from dkv.client import Answer, AsyncClient, DkvError, Get, Set
 from dkv.slots import slot_of
 from dkv_harness.experiment.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.systems.supervised.dkv import DkvSystem
 
 NAME = "marker keys"
 TABLES = "shards.jsonl"

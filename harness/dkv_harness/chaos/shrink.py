@@ -16,8 +16,8 @@ from pathlib import Path
 
 from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.faults.fault import milli
-from dkv_harness.plan import plan
-from dkv_harness.plan.plan import Pair
+from dkv_harness.faults.plan import plan
+from dkv_harness.faults.plan.plan import Pair
 
 MARGIN_S = 1.5
 """How long a truncated plan continues after the violation, which may come a little later in a rerun."""

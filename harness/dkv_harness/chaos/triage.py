@@ -15,7 +15,7 @@ from dkv.errors import VerdictExit
 from dkv.notation import counted
 from dkv_harness.chaos.coverage import Coverage, covered_by
 from dkv_harness.history.records import Check, Validity, Verdict
-from dkv_harness.terminal import clean
+from dkv_harness.runtime.terminal import clean
 
 
 class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

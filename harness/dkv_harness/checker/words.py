@@ -8,7 +8,7 @@ from typing import Any
 from dkv_harness.history.edn import Keyword, written
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.requests import phrase
-from dkv_harness.terminal import bare
+from dkv_harness.runtime.terminal import bare
 
 CHARS_MAX = 60
 ENTRIES_MAX = 16

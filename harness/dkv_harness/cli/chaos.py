@@ -17,7 +17,7 @@ from dkv.notation import quoted
 from dkv.runtime.command_line import Time, output_option
 from dkv_harness.checker.promises.ladder import ISOLATIONS
 from dkv_harness.cli.options import node_options, port_offset_option
-from dkv_harness.cluster.layout import GROUPS_MAX, PER_NODE
+from dkv_harness.cluster.configuration.layout import GROUPS_MAX, PER_NODE
 from dkv_harness.exits import ended, wants_json
 
 PLANNED = (

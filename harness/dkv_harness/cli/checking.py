@@ -28,7 +28,7 @@ from dkv_harness.history.operations import MISMATCH, NEVER, HistoryError, Operat
 from dkv_harness.history.records import Assumption, Check, Validity, Verdict
 from dkv_harness.report import files as reports
 from dkv_harness.report.recording import Recording
-from dkv_harness.terminal import clean, table
+from dkv_harness.runtime.terminal import clean, table
 
 WORDS = {Validity.VALID: "linearizable", Validity.INVALID: "NOT linearizable", Validity.UNKNOWN: "unknown"}
 KEYS_SHOWN_MAX = 20

@@ -15,11 +15,7 @@ import msgspec
 import uvloop
 
 from dkv.errors import DoctorExit
-from dkv_harness import signals
-from dkv_harness.cluster.process import module_command
-from dkv_harness.cluster.spec import ClusterSpec
-from dkv_harness.cluster.view import WIDE, View, print_fitting, table_of
-from dkv_harness.doctor import (
+from dkv_harness.cli.doctor import (
     NODES,
     Doctor,
     Finding,
@@ -30,17 +26,21 @@ from dkv_harness.doctor import (
     examine_relay,
     examine_reset,
 )
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.processes.process import module_command
+from dkv_harness.cluster.views.view import WIDE, View, print_fitting, table_of
 from dkv_harness.experiment.target import build
-from dkv_harness.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
-from dkv_harness.system import CLIENTS
-from dkv_harness.terminal import clean
+from dkv_harness.faults.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
+from dkv_harness.interfaces import CLIENTS
+from dkv_harness.runtime import signals
+from dkv_harness.runtime.terminal import clean
 
 _COLUMNS = (("family", "kind", "here", "by", "remark"), ("kind", "here", "remark"))
 """The table's columns: all of them, and the essential ones for a narrow terminal."""
 REMARK = 30
 """The width, in characters, that a remark needs to be readable."""
 RELAYED = {"delay": ("n1", "n2"), "delay-clients": ("n1", CLIENTS)}
-"""The kinds of faults that are tried through the packet relay (``injectors.relay``), each with a link to try it on."""
+"""The kinds of faults that are tried through the packet relay, each with a link to try it on."""
 _STYLE = {State.WORKS: "green", State.SUBSTITUTE: "yellow", State.NOT_AVAILABLE: "bold red"}
 
 

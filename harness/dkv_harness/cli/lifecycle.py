@@ -17,25 +17,20 @@ import click
 from click.core import ParameterSource
 
 from dkv.notation import counted
-from dkv_harness import linux
 from dkv_harness.cli.options import node_options
 from dkv_harness.cli.verb import verb
-from dkv_harness.cluster import (
-    foreground,
-    layout,
-    moves,
-    ports,
-    rundir,
-    security,
-    startup,
-)
+from dkv_harness.cluster import foreground, startup
+from dkv_harness.cluster.access import security
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.configuration import layout, ports, rundir
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import DKV, OF_DKV, ClusterSpec
 from dkv_harness.cluster.operator import GRACE_S
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import DKV, OF_DKV, ClusterSpec
 from dkv_harness.cluster.startup import PreparedCluster, Serving
-from dkv_harness.cluster.view import View
+from dkv_harness.cluster.verbs import moves
+from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import HarnessError, Refused, UsageError
+from dkv_harness.runtime import linux
 from dkv_harness.survey.survey import Survey
 
 
@@ -119,7 +114,7 @@ def _system_for(run_dir: RunDir, asked: str | None) -> str:
 
 
 def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool) -> None:
-    from dkv_harness.supervised import adapted_cluster
+    from dkv_harness.systems.supervised import adapted_cluster
 
     context = click.get_current_context()
     for option in context.command.params:

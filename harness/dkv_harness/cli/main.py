@@ -22,9 +22,7 @@ from dkv_harness.cli.check import check
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
-from dkv_harness.cluster import (
-    commands,
-)
+from dkv_harness.cluster.verbs import commands
 
 TASKS = {
     "Run a local cluster": "up status ui top logs down clean",

@@ -12,18 +12,13 @@ from collections.abc import Callable, Sequence
 import click
 
 from dkv_harness.cli.verb import cluster_in, verb
-from dkv_harness.cluster import (
-    commands,
-    corruption,
-    moves,
-    partitions,
-    succession,
-)
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.damage import Aim, DamageKind
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.file_damage import corruption
+from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
 from dkv_harness.cluster.operator import Command
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.view import View
+from dkv_harness.cluster.verbs import commands, moves, partitions, succession
+from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import UsageError
 from dkv_harness.survey import shards
 

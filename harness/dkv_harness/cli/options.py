@@ -7,7 +7,7 @@ from typing import TypeVar
 
 import click
 
-from dkv_harness.cluster.ports import OFFSET_MAX
+from dkv_harness.cluster.configuration.ports import OFFSET_MAX
 
 Command = TypeVar("Command", bound=Callable[..., None])
 
@@ -19,7 +19,7 @@ _NODE_OPTIONS = (
     click.option("--tls", is_flag=True, help="Make certificates: HTTPS only, and mutual TLS between nodes."),
     click.option("--tokens", is_flag=True, help="Make a root token: nodes refuse callers without a token."),
 )
-"""An option for each of ``cluster.spec.SWITCHES``."""
+"""An option for each of ``cluster.configuration.spec.SWITCHES``."""
 
 
 def node_options(command: Command) -> Command:

@@ -1,4 +1,4 @@
-"""The options of the subcommand ``scenario``. ``dkv_harness.scenarios`` does the work."""
+"""The options of the subcommand ``scenario``. ``dkv_harness.chaos.scenarios`` does the work."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import click
 from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
 from dkv_harness.cli.options import node_options, port_offset_option
-from dkv_harness.cluster.layout import GROUPS_MAX
+from dkv_harness.cluster.configuration.layout import GROUPS_MAX
 from dkv_harness.exits import ended, wants_json
 
 
@@ -57,7 +57,7 @@ def scenario(context: click.Context, /, output: str | None, **options: Any) -> N
         raise click.UsageError("--replicas is for a cluster with several --groups.")
 
     def work(as_json: bool) -> int:
-        from dkv_harness.scenarios import commands
+        from dkv_harness.chaos.scenarios import commands
 
         return commands.scenario(as_json=as_json, **options)
 

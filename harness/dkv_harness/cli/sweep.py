@@ -1,4 +1,4 @@
-"""The options of the subcommand ``sweep``. ``dkv_harness.sweep`` does the work."""
+"""The options of the subcommand ``sweep``. ``dkv_harness.chaos.sweep`` does the work."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def sweep(context: click.Context, /, output: str | None, **options: Any) -> None
     """
 
     def work(as_json: bool) -> int:
-        from dkv_harness.sweep import (
+        from dkv_harness.chaos.sweep import (
             commands,  # Imported late, so that the other subcommands start quickly.
         )
 

@@ -17,19 +17,17 @@ import click
 
 from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
-from dkv_harness.cluster import (
-    commands,
-    rundir,
-)
 from dkv_harness.cluster.cluster import Cluster, Say
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration import rundir
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import DKV
 from dkv_harness.cluster.selectors import ROLES
-from dkv_harness.cluster.spec import DKV
-from dkv_harness.cluster.view import View
+from dkv_harness.cluster.verbs import commands
+from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import HarnessError, Refused, in_words
 
 if TYPE_CHECKING:
-    from dkv_harness.supervised.adapted_cluster import AdaptedCluster
+    from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
 
 SELECTOR = f"SELECTOR: names (n1 or n1,n2), or {', '.join(ROLES)}, or leader:3 for the leader of group 3."
 
@@ -89,7 +87,9 @@ def adapted_cluster_in(run_dir: RunDir, say: Say = lambda _: None) -> AdaptedClu
     """Return the run directory's cluster if it is of a system other than dkv, and else None."""
     if _system_in(run_dir) == DKV or (roster := run_dir.load()) is None:
         return None
-    from dkv_harness.supervised.adapted_cluster import AdaptedCluster  # Late, so that verbs on dkv start faster.
+    from dkv_harness.systems.supervised.adapted_cluster import (
+        AdaptedCluster,  # Late, so that verbs on dkv start faster.
+    )
 
     return AdaptedCluster(run_dir, roster, random.Random(), say)
 

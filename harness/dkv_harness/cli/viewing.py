@@ -9,14 +9,15 @@ import click
 
 from dkv.errors import VerbExit
 from dkv.notation import counted
-from dkv_harness import terminal
 from dkv_harness.cli.verb import adapted_cluster_in, cluster_in, verb
-from dkv_harness.cluster import partitions, rundir
-from dkv_harness.cluster import view as view_module
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration import rundir
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.selectors import ROLES, groups_named, select
-from dkv_harness.cluster.view import View
+from dkv_harness.cluster.verbs import partitions
+from dkv_harness.cluster.views import view as view_module
+from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused
+from dkv_harness.runtime import terminal
 from dkv_harness.survey.survey import serves
 
 LOG_LINES = 100

@@ -10,7 +10,7 @@ from contextlib import suppress
 
 import msgspec
 
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
 
 
 class Act(msgspec.Struct, frozen=True):

@@ -17,15 +17,16 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import closing, suppress
 
 from dkv.slots import HOME
-from dkv_harness.cluster import flood, observe, security
-from dkv_harness.cluster.awake_clock import AwakeDeadline
-from dkv_harness.cluster.exchange import Credentials, KeptConnections, get_all
-from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.access import observe, security
+from dkv_harness.cluster.access.exchange import Credentials, KeptConnections, get_all
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.configuration.roster import HERE, Places
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
-from dkv_harness.cluster.roster import HERE, Places
-from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_runs
 
 LOG_LINES = 50

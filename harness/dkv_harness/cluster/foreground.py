@@ -5,13 +5,14 @@ from __future__ import annotations
 import subprocess
 import time
 
-from dkv_harness import terminal
-from dkv_harness.cluster import partitions, startup
+from dkv_harness.cluster import startup
+from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.links import Broken
 from dkv_harness.cluster.operator import GRACE_S
-from dkv_harness.cluster.view import View
+from dkv_harness.cluster.verbs import partitions
+from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import HarnessError
+from dkv_harness.runtime import terminal
 from dkv_harness.survey.survey import Survey
 from dkv_harness.survey.wording import changes
 

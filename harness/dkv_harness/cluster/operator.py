@@ -19,17 +19,17 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from dkv_harness.cluster import acts
+from dkv_harness.cluster.access.fault_ports import FaultPorts
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.access.observe import cpu_share, state_of
 from dkv_harness.cluster.acts import Act
-from dkv_harness.cluster.awake_clock import AwakeDeadline
-from dkv_harness.cluster.control import ANSWER_S, ask
-from dkv_harness.cluster.fault_ports import FaultPorts
-from dkv_harness.cluster.flood import Flood
-from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.observe import cpu_share, state_of
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.floods.flood import Flood
+from dkv_harness.cluster.supervision.control import ANSWER_S, ask
 from dkv_harness.errors import HarnessError
+from dkv_harness.interfaces import Link
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import State
-from dkv_harness.system import Link
 
 GRACE_S = 10.0
 """The time that a node gets to stop after SIGTERM, before it is killed."""
@@ -73,7 +73,7 @@ class LinkInjector(Protocol):
 
 
 class DiskInjector(Protocol):
-    """One node's FUSE disk (``disk.mounts.Mount``)."""
+    """One node's FUSE disk (``faults.disk.mounts.Mount``)."""
 
     faults: Mapping[str, Any]
 

@@ -16,18 +16,21 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 
 from dkv.notation import counted
-from dkv_harness import linux
-from dkv_harness.cluster import damage_log, moves, observe, ports, roster, security
-from dkv_harness.cluster.awake_clock import AwakeDeadline
+from dkv_harness.cluster.access import observe, security
+from dkv_harness.cluster.access.exchange import Credentials, Reply, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import Credentials, Reply, Unanswered, exchange
-from dkv_harness.cluster.ports import Held
-from dkv_harness.cluster.process import module_command
-from dkv_harness.cluster.roster import Places, Roster
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration import ports, roster
+from dkv_harness.cluster.configuration.ports import Held
+from dkv_harness.cluster.configuration.roster import Places, Roster
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.file_damage import damage_log
+from dkv_harness.cluster.processes.process import module_command
+from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.cluster.verbs import moves
 from dkv_harness.errors import Refused, Undecided, UsageError
+from dkv_harness.runtime import linux
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import Survey, quorum
 from dkv_harness.survey.wording import causes
 
@@ -212,7 +215,7 @@ def launch(
     the run directory. ``allowed_hosts`` are the names that the nodes accept in the ``Host`` header; if there are none,
     they accept all.
     """
-    command = [*module_command("dkv_harness.cluster.supervisor"), "--dir", str(run_dir.path)]
+    command = [*module_command("dkv_harness.cluster.supervision.supervisor"), "--dir", str(run_dir.path)]
     if attached:
         command += ["--parent", str(os.getpid()), *(["--temporary"] if is_temporary else [])]
     if allowed_hosts:

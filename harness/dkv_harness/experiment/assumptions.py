@@ -133,7 +133,7 @@ def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
 
 
 def awake(lost_s: float) -> Assumption:
-    """Return the assumption that the testbed was never suspended. ``lost_s`` comes from ``cluster.awake_clock``."""
+    """Return the assumption that the testbed was never suspended. ``lost_s`` comes from ``runtime.awake_clock``."""
     sentence = (
         f"the testbed stood still for {lost_s:.1f} s, and its nodes with it"
         if lost_s

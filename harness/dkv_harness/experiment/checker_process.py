@@ -18,7 +18,7 @@ from dkv_harness.checker.models import MODELS
 from dkv_harness.checker.promises.assessment import PromiseVerdict, standing_of
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.checker.verdicts import Explanation, Judgement
-from dkv_harness.cluster.child_process import Parent
+from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.history.events import Event
 from dkv_harness.history.operations import HistoryError
 from dkv_harness.history.records import Check, Validity

@@ -12,12 +12,12 @@ import msgspec
 import uvloop
 
 from dkv.notation import counted
-from dkv_harness import signals
-from dkv_harness.cluster.view import WIDE
+from dkv_harness.cluster.views.view import WIDE
 from dkv_harness.exits import VERDICTS, Results
 from dkv_harness.history.records import Validity, Verdict
 from dkv_harness.report import files as reports
-from dkv_harness.terminal import clean
+from dkv_harness.runtime import signals
+from dkv_harness.runtime.terminal import clean
 
 STYLE = {Validity.VALID: "bold green", Validity.INVALID: "bold red", Validity.UNKNOWN: "bold yellow"}
 

@@ -13,10 +13,10 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 
-from dkv_harness.cluster import commands
 from dkv_harness.cluster.cluster import ELECTION_S, Cluster
-from dkv_harness.cluster.flood import Flood
+from dkv_harness.cluster.floods.flood import Flood
 from dkv_harness.cluster.operator import Command
+from dkv_harness.cluster.verbs import commands
 from dkv_harness.errors import HarnessError, NodeDied
 from dkv_harness.experiment.event_list import Event, left_out
 from dkv_harness.measures.event_costs import EventWindow

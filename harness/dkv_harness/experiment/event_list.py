@@ -9,8 +9,10 @@ from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 from dkv.runtime.user_files import expand_home
-from dkv_harness.cluster import flood, partitions, selectors
-from dkv_harness.cluster.commands import FAULT_NAMES, first_name
+from dkv_harness.cluster import selectors
+from dkv_harness.cluster.floods import flood
+from dkv_harness.cluster.verbs import partitions
+from dkv_harness.cluster.verbs.commands import FAULT_NAMES, first_name
 from dkv_harness.errors import UsageError
 from dkv_harness.history.text import NoText, decoded
 

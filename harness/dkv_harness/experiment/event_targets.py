@@ -10,13 +10,13 @@ from collections.abc import Sequence
 
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.operator import NETWORK_VERBS
-from dkv_harness.disk import mounts
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.target import Target
-from dkv_harness.injectors import network_kernel, relay
-from dkv_harness.supervised.adapted import AdaptedSystem
-from dkv_harness.supervised.adapted_cluster import AdaptedCluster
-from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.faults.disk import mounts
+from dkv_harness.faults.injectors import network_kernel, relay
+from dkv_harness.systems.supervised.adapted import AdaptedSystem
+from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
+from dkv_harness.systems.supervised.dkv import DkvSystem
 
 
 def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:

@@ -21,8 +21,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
-from dkv_harness.cluster.awake_clock import AwakeClock, steady_s
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import advice, assumptions, checks, figures, gossip_checks
 from dkv_harness.experiment.files import RunFiles
@@ -34,10 +33,11 @@ from dkv_harness.experiment.online_checker import OnlineChecker
 from dkv_harness.experiment.target import BY_TRANSACTIONS, Target
 from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.fault import Family
+from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Validity, Verdict
-from dkv_harness.plan.plan import Plan
-from dkv_harness.supervised.base import Supervised
+from dkv_harness.runtime.awake_clock import AwakeClock, steady_s
+from dkv_harness.systems.supervised.base import Supervised
 from dkv_harness.workloads.node_reads import NodeReads
 from dkv_harness.workloads.operations import Known, stored_keys
 from dkv_harness.workloads.recorder import Recorder

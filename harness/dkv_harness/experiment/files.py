@@ -14,16 +14,16 @@ from typing import Any, TypeVar
 import msgspec
 
 import dkv
-from dkv_harness.cluster.builds import part
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.processes.builds import part
 from dkv_harness.errors import UsageError
+from dkv_harness.faults.plan import plan as plans
+from dkv_harness.faults.plan.plan import Plan, PlannedOperation
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.files import Writer
 from dkv_harness.history.records import FaultRecord, LogSizes, NodeSample, Verdict
 from dkv_harness.history.text import NoText, clean
-from dkv_harness.masking import hide_arguments, masked
-from dkv_harness.plan import plan as plans
-from dkv_harness.plan.plan import Plan, PlannedOperation
+from dkv_harness.runtime.masking import hide_arguments, masked
 
 MANIFEST = "manifest.json"
 PLAN = "plan.json"

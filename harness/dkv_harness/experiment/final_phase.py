@@ -27,10 +27,10 @@ from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.fault import Family
-from dkv_harness.faults.membership import agreed_voters
+from dkv_harness.faults.kinds.membership import agreed_voters
+from dkv_harness.faults.plan.plan import Plan, PlannedOperation
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Check, NodeSample, Validity
-from dkv_harness.plan.plan import Plan, PlannedOperation
 from dkv_harness.survey.survey import Survey
 from dkv_harness.systems import registry
 from dkv_harness.workloads import list_append

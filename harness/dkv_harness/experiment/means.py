@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from dkv_harness.cluster.layout import Layout
+from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.catalog import EVERYTHING, KINDS, asked, possible
 from dkv_harness.faults.fault import Family
-from dkv_harness.faults.process import Kill, KillFollower, KillLeader
-from dkv_harness.faults.shaping import Duplicate
-from dkv_harness.injectors import faketime, relay
-from dkv_harness.supervised.adapted import CLOCKS, abilities_of, on_request_of
-from dkv_harness.system import Ability
+from dkv_harness.faults.injectors import faketime, relay
+from dkv_harness.faults.kinds.process import Kill, KillFollower, KillLeader
+from dkv_harness.faults.kinds.shaping import Duplicate
+from dkv_harness.interfaces import Ability
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.maelstrom import Maelstrom
+from dkv_harness.systems.supervised.adapted import CLOCKS, abilities_of, on_request_of
 
 RELAYED = (Ability.SHAPE, Ability.CLIENTS)
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from dkv_harness.checker.promises.ladder import Promise
-from dkv_harness.cluster.child_process import ChildProcess
+from dkv_harness.cluster.processes.child_process import ChildProcess
 from dkv_harness.experiment.checker_process import CheckerJob, CheckerReport, check_history
 from dkv_harness.history.events import Event, Header
 from dkv_harness.history.records import Check, Validity

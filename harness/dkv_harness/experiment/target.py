@@ -13,39 +13,39 @@ from typing import Any, cast
 
 from dkv_harness.checker.leases import Leases
 from dkv_harness.checker.promises.ladder import ISOLATIONS, Promise
-from dkv_harness.clients.adapted_lock import LockedRegisters
-from dkv_harness.clients.adapted_txn import TxnRegisters
-from dkv_harness.clients.adapted_watch import AdaptedWatches
-from dkv_harness.clients.dkv_client import MakeClient
-from dkv_harness.clients.dkv_default_clients import DefaultClients
-from dkv_harness.clients.dkv_incr import IncrClient
-from dkv_harness.clients.dkv_lock import FencedRegisters, LockClient
-from dkv_harness.clients.dkv_rough import RoughClient, RoughIncrClient, RoughLockClient, RoughTxnClient
-from dkv_harness.clients.dkv_txn import TxnClient
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import DKV, ClusterSpec
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
 from dkv_harness.cluster.startup import NODE_COMMAND, words_of
-from dkv_harness.disk import mounts
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.files import RunFiles, new_manifest
 from dkv_harness.experiment.means import clocks_of
 from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
+from dkv_harness.faults.disk import mounts
+from dkv_harness.faults.injectors.network_kernel import KernelNetwork
+from dkv_harness.faults.injectors.split_network import SplitNetwork
 from dkv_harness.faults.links import Links
+from dkv_harness.faults.plan.operations import WORKLOADS
+from dkv_harness.faults.plan.plan import Pair
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, Kernel, World
-from dkv_harness.injectors.network_kernel import KernelNetwork
-from dkv_harness.injectors.split_network import SplitNetwork
-from dkv_harness.plan.operations import WORKLOADS
-from dkv_harness.plan.plan import Pair
-from dkv_harness.supervised.adapted import AdaptedSystem
-from dkv_harness.supervised.base import OperatedNetwork
-from dkv_harness.supervised.dkv import DkvSystem
-from dkv_harness.supervised.dkv_backups import DkvBackups
-from dkv_harness.system import CLIENTS, Backups, Certificates, Client, Gossip, Link, Members, Network, System
+from dkv_harness.interfaces import CLIENTS, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
+from dkv_harness.systems.clients.adapted_lock import LockedRegisters
+from dkv_harness.systems.clients.adapted_txn import TxnRegisters
+from dkv_harness.systems.clients.adapted_watch import AdaptedWatches
+from dkv_harness.systems.clients.dkv_client import MakeClient
+from dkv_harness.systems.clients.dkv_default_clients import DefaultClients
+from dkv_harness.systems.clients.dkv_incr import IncrClient
+from dkv_harness.systems.clients.dkv_lock import FencedRegisters, LockClient
+from dkv_harness.systems.clients.dkv_rough import RoughClient, RoughIncrClient, RoughLockClient, RoughTxnClient
+from dkv_harness.systems.clients.dkv_txn import TxnClient
 from dkv_harness.systems.maelstrom import Maelstrom
 from dkv_harness.systems.maelstrom_links import CarriedLinks
+from dkv_harness.systems.supervised.adapted import AdaptedSystem
+from dkv_harness.systems.supervised.base import OperatedNetwork
+from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.systems.supervised.dkv_backups import DkvBackups
 from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 

@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from dkv_harness.cluster.layout import ONE_GROUP, REPLICAS, Layout
+from dkv_harness.cluster.configuration.layout import ONE_GROUP, REPLICAS, Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.faults import (
+from dkv_harness.faults.fault import Family, Kind
+from dkv_harness.faults.kinds import (
     clients,
     clocks,
     corruption,
@@ -24,7 +25,6 @@ from dkv_harness.faults import (
     shards,
     slow,
 )
-from dkv_harness.faults.fault import Family, Kind
 from dkv_harness.faults.schedules import (
     damaged_election,
     figure_eight,
@@ -37,7 +37,7 @@ from dkv_harness.faults.schedules import (
     split_vote,
     thin_majority,
 )
-from dkv_harness.system import Ability
+from dkv_harness.interfaces import Ability
 
 _KINDS: tuple[type[Kind], ...] = (
     process.Kill,

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
-from dkv_harness.system import Ability, Link
+from dkv_harness.interfaces import Ability, Link
 
 if TYPE_CHECKING:
     import random

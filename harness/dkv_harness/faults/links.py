@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import reduce
 from typing import TypeVar
 
-from dkv_harness.system import CLIENTS, Link, Network, Shape
+from dkv_harness.interfaces import CLIENTS, Link, Network, Shape
 
 K = TypeVar("K")
 

@@ -17,14 +17,14 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
 from dkv.slots import HOME
-from dkv_harness.cluster.damage import Aim
-from dkv_harness.disk.operations import Loss
+from dkv_harness.cluster.file_damage.damage import Aim
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.damaged import Damaged
+from dkv_harness.faults.disk.operations import Loss
 from dkv_harness.faults.links import Links
+from dkv_harness.interfaces import CLIENTS, Link, Members, System
 from dkv_harness.survey.shards import Table
 from dkv_harness.survey.survey import Survey
-from dkv_harness.system import CLIENTS, Link, Members, System
 
 if TYPE_CHECKING:
     import random

@@ -10,14 +10,14 @@ from enum import StrEnum
 
 import msgspec
 
-from dkv_harness.cluster.columns import NodeRow, node_row
-from dkv_harness.cluster.placement import Placement
+from dkv_harness.cluster.views.columns import NodeRow, node_row
+from dkv_harness.cluster.views.placement import Placement
 from dkv_harness.live.meters import Pace, Traffic
 from dkv_harness.live.polls import FeedEntry, Gap, Leadership, Poll
+from dkv_harness.runtime.terminal import duration
 from dkv_harness.survey.status import NO_LEADER, NO_VOTE, NodeStatus
 from dkv_harness.survey.survey import Member, State, Survey, health
 from dkv_harness.survey.wording import headline
-from dkv_harness.terminal import duration
 
 NOTHING = "NO CLUSTER · nothing runs here: `dkv-harness up` starts one"
 

@@ -15,11 +15,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol
 
-from dkv_harness.cluster import links, security
-from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.observe import process_of
-from dkv_harness.cluster.roster import NODES_MAX
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.access import links, security
+from dkv_harness.cluster.access.observe import process_of
+from dkv_harness.cluster.configuration.roster import NODES_MAX
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.poller import Poller

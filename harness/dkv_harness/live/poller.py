@@ -14,9 +14,17 @@ from typing import Any
 import msgspec
 import psutil
 
-from dkv_harness.cluster.exchange import ANONYMOUS, Credentials, KeptConnections, Reply, Unanswered, body_of, exchange
-from dkv_harness.cluster.node_process import watch
-from dkv_harness.cluster.observe import digest_of, status_of
+from dkv_harness.cluster.access.exchange import (
+    ANONYMOUS,
+    Credentials,
+    KeptConnections,
+    Reply,
+    Unanswered,
+    body_of,
+    exchange,
+)
+from dkv_harness.cluster.access.observe import digest_of, status_of
+from dkv_harness.cluster.processes.node_process import watch
 from dkv_harness.live import meters
 from dkv_harness.live.meters import Meters
 from dkv_harness.survey import shards

@@ -11,7 +11,7 @@ from itertools import pairwise
 
 import msgspec
 
-from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.access.links import Broken
 from dkv_harness.live.meters import Meters
 from dkv_harness.survey.survey import Member, Survey
 from dkv_harness.survey.wording import headline, leader_changes, member_changes, new_decisions, trouble_changes

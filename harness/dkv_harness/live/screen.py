@@ -21,17 +21,17 @@ from rich.live import Live
 from rich.text import Text
 
 from dkv.notation import counted
-from dkv_harness import signals
-from dkv_harness.cluster import placement
-from dkv_harness.cluster.columns import CELLS, NUMBERS
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.view import View
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.views import placement
+from dkv_harness.cluster.views.columns import CELLS, NUMBERS
+from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Card, Condition, Dashboard, rate
 from dkv_harness.live.meters import Route
 from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.live.polls import KEPT_S, Gap
-from dkv_harness.terminal import duration
+from dkv_harness.runtime import signals
+from dkv_harness.runtime.terminal import duration
 
 # ---- the table of nodes: a row for each, with its log and its leaderships drawn beside its figures
 

@@ -14,15 +14,15 @@ from importlib import resources
 import msgspec
 from aiohttp import web
 
-from dkv_harness import signals
-from dkv_harness.cluster.process import module_command
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.view import View
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.processes.process import module_command
+from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.monitor import Adapted, dashboards
 from dkv_harness.report import theme
 from dkv_harness.report.page import embedded
+from dkv_harness.runtime import signals
 
 # ---- which requests are accepted
 

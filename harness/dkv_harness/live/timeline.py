@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from dkv_harness.cluster.placement import placement
+from dkv_harness.cluster.views.placement import placement
 from dkv_harness.live.dashboard import Dashboard, answer, cards, state, wires
 from dkv_harness.live.meters import Meters, Traffic, traffic
 from dkv_harness.live.polls import KEPT_S, FeedEntry, Leadership, Poll, gaps, happenings, updated_leaderships

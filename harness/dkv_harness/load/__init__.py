@@ -7,7 +7,7 @@
 
 import sys
 
-from dkv_harness import signals
+from dkv_harness.runtime import signals
 
 if "locust.main" in sys.modules:  # The command `locust` handles Ctrl-C only once it has loaded and started everything.
     signals.hide_interrupts()

@@ -25,7 +25,7 @@ from dkv_harness.load.roles.coordinating import LocalRun, MasterRun
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun, SingleRun, WorkerRun
 from dkv_harness.load.roles.workers import end_forked_workers_at_exit, hear_briefings
-from dkv_harness.masking import masked
+from dkv_harness.runtime.masking import masked
 
 events: Any = locust.events
 """Locust's events, as ``Any`` because its hooks have no types."""

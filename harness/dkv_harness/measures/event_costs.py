@@ -19,13 +19,13 @@ from operator import attrgetter
 from typing import Any
 
 from dkv.notation import counted
-from dkv_harness import node_names
-from dkv_harness.cluster.flood import Tally
+from dkv_harness.cluster.floods.flood import Tally
 from dkv_harness.measures import recovery, stalls, wording
 from dkv_harness.measures.measurements import DEFINITIONS, EventList, EventRow
 from dkv_harness.measures.percentiles import percentile
 from dkv_harness.measures.request_log import UNNAMED, Request, Route, title_of
-from dkv_harness.terminal import clean, table
+from dkv_harness.runtime import node_names
+from dkv_harness.runtime.terminal import clean, table
 
 SLOW_S = 0.05
 """A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""

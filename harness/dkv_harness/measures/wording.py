@@ -136,7 +136,7 @@ BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
 
 
 def is_other_build(system: str) -> bool:
-    """Return whether ``system`` is the name that ``cluster.builds`` gives to another build of dkv."""
+    """Return whether ``system`` is the name that ``cluster.processes.builds`` gives to another build of dkv."""
     return system.startswith(f"{OURS}-")
 
 

@@ -18,8 +18,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from dkv_harness.history.records import LOG_NAMES, MESSAGES, LogSizes
-from dkv_harness.masking import masked
-from dkv_harness.terminal import shortened
+from dkv_harness.runtime.masking import masked
+from dkv_harness.runtime.terminal import shortened
 
 LOG_BYTES_MAX = 500_000
 MESSAGE_BYTES_MAX = 500_000

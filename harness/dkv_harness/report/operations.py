@@ -9,7 +9,7 @@ from typing import Any
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.operations import MISMATCH, HistoryError, Operation, Pairing
 from dkv_harness.history.requests import phrase
-from dkv_harness.terminal import bare
+from dkv_harness.runtime.terminal import bare
 
 READS = frozenset({"read", "get"})
 DESCRIPTION_CHARS_MAX = 60

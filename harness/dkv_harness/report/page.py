@@ -24,7 +24,7 @@ from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import client_rows, describe
 from dkv_harness.report.recording import Recording
 from dkv_harness.report.statistics import Band
-from dkv_harness.terminal import clean
+from dkv_harness.runtime.terminal import clean
 
 LIST_LENGTH_MIN = 8
 """The least length of a list that is stored as a splice. Shorter ones, such as a cas's pair, are stored whole."""

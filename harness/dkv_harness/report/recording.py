@@ -17,10 +17,10 @@ from dkv_harness.history.events import Header
 from dkv_harness.history.operations import HistoryError, Operation
 from dkv_harness.history.records import FaultRecord, LogSizes, NodeSample, Validity, Verdict
 from dkv_harness.history.text import NoText, clean
-from dkv_harness.node_names import by_number
 from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import paired
 from dkv_harness.report.statistics import Band, bands
+from dkv_harness.runtime.node_names import by_number
 
 HISTORY = "history.jsonl"
 FILES = ("manifest.json", HISTORY, "faults.jsonl", "nodes.jsonl", "logs.jsonl", "verdict.json")

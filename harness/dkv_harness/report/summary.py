@@ -8,7 +8,6 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from dkv_harness import node_names
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import DISK_MODEL, Assumption, Check, Validity
@@ -16,7 +15,8 @@ from dkv_harness.report import fields, statistics
 from dkv_harness.report.operations import answered, mismatched
 from dkv_harness.report.recording import Recording
 from dkv_harness.report.statistics import Band
-from dkv_harness.terminal import duration
+from dkv_harness.runtime import node_names
+from dkv_harness.runtime.terminal import duration
 
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
 TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults"})

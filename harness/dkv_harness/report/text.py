@@ -14,12 +14,12 @@ from collections.abc import Iterable, Sequence
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import LOG_POLL_S, Check, Validity
-from dkv_harness.node_names import by_number
 from dkv_harness.report import fields, statistics, summary
 from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
 from dkv_harness.report.recording import Recording
-from dkv_harness.terminal import clean, duration, shortened, table
+from dkv_harness.runtime.node_names import by_number
+from dkv_harness.runtime.terminal import clean, duration, shortened, table
 
 COLUMNS = 120
 FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "undecided"}

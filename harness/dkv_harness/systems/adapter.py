@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Any, ClassVar, Protocol, TypeVar, runtime_checkable
 
 from dkv_harness.errors import AdapterCode, Refused
-from dkv_harness.system import Ability, Change, NotApplied, Version
+from dkv_harness.interfaces import Ability, Change, NotApplied, Version
 
 T = TypeVar("T")
 

@@ -17,7 +17,7 @@ from contextlib import aclosing
 from typing import Any
 
 from dkv_harness.cluster import crashes
-from dkv_harness.system import Change, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Change, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Node, Role, Status, Transaction
 from dkv_harness.systems.connections import HttpConnection
 
@@ -171,9 +171,8 @@ class EtcdTransaction(Transaction):
     """Reads all keys at the revision of its first read, and commits its writes if none of those keys has changed."""
 
     def __init__(self, connection: EtcdConnection) -> None:
-        # Revision 0 asks etcd for the newest one.
         self._connection = connection
-        self._revision = 0
+        self._revision = 0  # Revision 0 asks etcd for the newest one.
         self._tokens: dict[str, int] = {}
         self._written: dict[str, str] = {}
 

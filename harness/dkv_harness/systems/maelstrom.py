@@ -15,9 +15,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
-from dkv_harness.cluster.process import module_command
+from dkv_harness.cluster.processes.process import module_command
 from dkv_harness.errors import UsageError
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version, acting_process
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version, acting_process
 from dkv_harness.systems.adapter import Adapter, Node, Unsupported
 from dkv_harness.systems.connections import TcpConnection
 from dkv_harness.systems.maelstrom_node import message_id

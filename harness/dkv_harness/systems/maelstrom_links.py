@@ -17,8 +17,8 @@ from pathlib import Path
 import msgspec
 
 from dkv_harness.errors import in_words
-from dkv_harness.injectors.relay import Line
-from dkv_harness.system import Link, Shape
+from dkv_harness.faults.injectors.relay import Line
+from dkv_harness.interfaces import Link, Shape
 from dkv_harness.systems.adapter import Node
 
 SHAPES = "links.json"

@@ -25,10 +25,10 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 from dkv.runtime import linux
-from dkv_harness.cluster.process import die_with_parent
+from dkv_harness.cluster.processes.process import die_with_parent
 from dkv_harness.history.records import MESSAGES
+from dkv_harness.runtime.terminal import clean, shortened
 from dkv_harness.systems.maelstrom_links import Carrier, home_of
-from dkv_harness.terminal import clean, shortened
 
 LINE_BYTES_MAX = BUFFER_BYTES_MAX = 16 << 20
 """The limits of one message and of a connection's send buffer. They suffice for a message that holds a whole log."""

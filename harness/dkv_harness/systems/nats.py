@@ -16,7 +16,7 @@ from functools import cached_property
 from typing import Any
 from urllib.parse import quote
 
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.connections import HttpConnection, TcpConnection
 

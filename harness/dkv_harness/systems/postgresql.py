@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 import asyncpg
 
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.system import Mismatch, Unknown, Version
+from dkv_harness.interfaces import Mismatch, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Conflict, Connection, Node, Transaction
 
 PROMISES = {"serializable": "serializable", "repeatable-read": "snapshot-isolation", "read-committed": "read-committed"}

@@ -12,8 +12,8 @@ from typing import Any
 from pysyncobj import SyncObjConf
 
 from dkv.runtime.linux import restore_inet_ntop
-from dkv_harness.cluster.process import module_command
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.cluster.processes.process import module_command
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.connections import HttpConnection
 

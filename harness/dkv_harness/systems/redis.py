@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar
 
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.connections import TcpConnection
 

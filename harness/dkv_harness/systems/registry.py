@@ -10,7 +10,7 @@ from importlib.metadata import entry_points
 
 from dkv.notation import counted
 from dkv_harness.errors import AdapterBug, Refused, UsageError, how_to_install
-from dkv_harness.system import Ability
+from dkv_harness.interfaces import Ability
 from dkv_harness.systems.adapter import Adapter
 
 DKV = "dkv"

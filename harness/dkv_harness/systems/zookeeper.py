@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import ClassVar
 
 from dkv_harness.errors import Refused
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems import zookeeper_wire as wire
 from dkv_harness.systems.adapter import Adapter, Node, Role, Status
 from dkv_harness.systems.connections import TcpConnection

@@ -10,10 +10,10 @@ import random
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from dkv_harness.clients.dkv_txn import TxnClient
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Client, NotApplied, Unknown, Version
+from dkv_harness.faults.plan.plan import PlannedOperation
+from dkv_harness.interfaces import Client, NotApplied, Unknown, Version
 from dkv_harness.systems.adapter import Transaction, Transactor
+from dkv_harness.systems.clients.dkv_txn import TxnClient
 
 ACCOUNTS = ("a", "b", "c", "d", "e")
 OPENING_BALANCE = 1000

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from dkv_harness.history.events import EventType
-from dkv_harness.system import Client, Mismatch, NotApplied, Unknown
+from dkv_harness.interfaces import Client, Mismatch, NotApplied, Unknown
 from dkv_harness.workloads.frozen_time import SteadyLoop, check_loop_clock
 from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION
 from dkv_harness.workloads.recorder import Actor, Recorder

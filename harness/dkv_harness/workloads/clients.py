@@ -11,9 +11,9 @@ import asyncio
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.events import EventType
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Client
+from dkv_harness.interfaces import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 

@@ -19,10 +19,10 @@ from urllib.parse import quote
 
 from dkv.client import AsyncClient, Delete, DkvError, Get, ReadLevel, Set
 from dkv_harness.checker.counts import Answers
-from dkv_harness.cluster.exchange import Unanswered, exchange
+from dkv_harness.cluster.access.exchange import Unanswered, exchange
 from dkv_harness.errors import Undecided
-from dkv_harness.plan.plan import Plan
-from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.faults.plan.plan import Plan
+from dkv_harness.systems.supervised.dkv import DkvSystem
 
 JOBS = "count/{jobs}/"
 DONE = "count/{done}/"

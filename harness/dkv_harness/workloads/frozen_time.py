@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable
 from types import FunctionType
 
-from dkv_harness.cluster.awake_clock import steady_s
 from dkv_harness.errors import UsageError
+from dkv_harness.runtime.awake_clock import steady_s
 
 TICK_S = 0.001
 CALLERS = 5

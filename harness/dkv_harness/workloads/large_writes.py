@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from dkv_harness.system import Client, NotApplied, Unknown
+from dkv_harness.interfaces import Client, NotApplied, Unknown
 
 KEY = "pressure"
 TIMEOUT_S = 0.3

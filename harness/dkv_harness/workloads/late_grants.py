@@ -13,11 +13,11 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import cast
 
-from dkv_harness.clients.dkv_rough import RoughLockClient
-from dkv_harness.faults.process import Pause
-from dkv_harness.plan.drawing import OUTLASTING_S
-from dkv_harness.plan.plan import Plan
-from dkv_harness.system import Client
+from dkv_harness.faults.kinds.process import Pause
+from dkv_harness.faults.plan.drawing import OUTLASTING_S
+from dkv_harness.faults.plan.plan import Plan
+from dkv_harness.interfaces import Client
+from dkv_harness.systems.clients.dkv_rough import RoughLockClient
 
 HOLDERS = 64
 """Enough holders, each with a lock of its own, to keep the leader busy with their answers."""

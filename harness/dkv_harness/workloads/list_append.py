@@ -13,9 +13,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Client
+from dkv_harness.interfaces import Client
 from dkv_harness.systems.adapter import Transaction, Transactor
 
 LISTS = ("a", "b", "c", "d")

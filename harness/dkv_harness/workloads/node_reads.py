@@ -8,9 +8,9 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Client
+from dkv_harness.interfaces import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Actor, Recorder
 

@@ -11,11 +11,11 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from dkv_harness.clients.dkv_incr import IncrClient
-from dkv_harness.clients.dkv_txn import PARTS, TxnClient
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.events import EventType
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Client, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Client, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.clients.dkv_incr import IncrClient
+from dkv_harness.systems.clients.dkv_txn import PARTS, TxnClient
 from dkv_harness.workloads import bank, list_append, transactions
 from dkv_harness.workloads.recorder import Actor
 from dkv_harness.workloads.revision_order import Order

@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Client
+from dkv_harness.faults.plan.plan import PlannedOperation
+from dkv_harness.interfaces import Client
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 

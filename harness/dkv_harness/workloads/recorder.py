@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.system import Record, acting_process
+from dkv_harness.interfaces import Record, acting_process
 
 
 @dataclass

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Final
 
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.system import Token
+from dkv_harness.interfaces import Token
 
 ORDER = "revision order"
 

@@ -11,8 +11,8 @@ import random
 from collections.abc import Mapping
 from typing import Any
 
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Version
+from dkv_harness.faults.plan.plan import PlannedOperation
+from dkv_harness.interfaces import Version
 
 NAMES = ("a/1", "a/2", "b/1", "b/2")
 PREFIXES = ("", "a/", "b/")

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from dkv_harness.checker.watches import NAME, Heard, Watcher, behind, judge, progress
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.system import Change, Client, NotApplied, Unknown
+from dkv_harness.interfaces import Change, Client, NotApplied, Unknown
 
 PREFIX = "k"
 """The prefix of all keys of the plan."""

@@ -8,8 +8,8 @@ from dataclasses import replace
 import click
 import pytest
 from click.testing import CliRunner
-from dkv_harness.cluster import ports, roster
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration import ports, roster
+from dkv_harness.cluster.configuration.rundir import RunDir
 
 from dkv.cli import cluster, commands
 from dkv.errors import Unreachable

@@ -6,7 +6,7 @@ import time
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
-from dkv_harness.cluster.exchange import Credentials
+from dkv_harness.cluster.access.exchange import Credentials
 
 from dkv.client.transport.trust import tls_for
 from dkv.errors import StartupError

@@ -14,7 +14,7 @@ from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.run import MatrixRun
 from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.traffic import Traffic, Values
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.generators.dialects import DkvDialect
 from dkv_harness.measures import recording
 from dkv_harness.measures.measurements import Cell, Figure, Sample

@@ -14,7 +14,7 @@ from dkv_harness.bench import contenders, costs
 from dkv_harness.bench.contenders import Contender, Leader
 from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import NodeDied, Undecided
 from dkv_harness.history.records import NodeSample
 from dkv_harness.survey.survey import Survey

@@ -11,7 +11,7 @@ import pytest
 from dkv_harness.bench import summary
 from dkv_harness.bench.sharding import percentile_ms
 from dkv_harness.bench.systems import sharded_nodes
-from dkv_harness.cluster.builds import part
+from dkv_harness.cluster.processes.builds import part
 from dkv_harness.generators.routed_load import RoutedLoad
 from dkv_harness.measures import recording
 from dkv_harness.measures.measurements import Figure

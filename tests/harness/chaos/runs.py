@@ -11,9 +11,9 @@ from dkv_harness.chaos.run import Progress, Run
 from dkv_harness.experiment.files import Manifest, RunFiles
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen, possible
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.plan import Pair
 from dkv_harness.history.records import Verdict
-from dkv_harness.plan.drawing import draw
-from dkv_harness.plan.plan import Pair
 
 from tests.harness.fake_system import FakeSystem
 from tests.harness.local_checker import LocalChecker

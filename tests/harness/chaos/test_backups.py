@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from dkv_harness.chaos.backups import backups_for, moments
 from dkv_harness.history.records import Validity, Verdict
-from dkv_harness.system import NotApplied, Unrestorable
+from dkv_harness.interfaces import NotApplied, Unrestorable
 
 from tests.harness.chaos.runs import executed, planned
 from tests.harness.fake_system import FakeSystem

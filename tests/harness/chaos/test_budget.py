@@ -20,16 +20,16 @@ from click.testing import CliRunner, Result
 from dkv_harness.chaos import commands, execution
 from dkv_harness.checker import pipelines
 from dkv_harness.cli.chaos import chaos
-from dkv_harness.cluster.roster import Node, Roster
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.roster import Node, Roster
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape
+from dkv_harness.faults.plan import operations
+from dkv_harness.faults.plan.drawing import fits
+from dkv_harness.faults.plan.plan import ROUGH_EVERY, Pair, Plan
 from dkv_harness.history.records import Assumption, Check, Validity, Verdict
-from dkv_harness.plan import operations
-from dkv_harness.plan.drawing import fits
-from dkv_harness.plan.plan import ROUGH_EVERY, Pair, Plan
 from dkv_harness.systems import Ability, Adapter
 
 from tests.harness.chaos.runs import MANIFEST

@@ -11,7 +11,7 @@ import pytest
 from dkv_harness.chaos import commands, execution, progress
 from dkv_harness.chaos.run import Progress
 from dkv_harness.cli.chaos import chaos
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.experiment import command
 from dkv_harness.experiment.files import load_manifest
 from dkv_harness.history.records import Validity

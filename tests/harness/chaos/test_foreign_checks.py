@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.experiment import exactly_once
+from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.drawing import draw
 
 from tests.harness.chaos.runs import executed, planned
 

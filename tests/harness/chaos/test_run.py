@@ -15,11 +15,11 @@ from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles, load_plan, load_verdict
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
+from dkv_harness.faults.plan.plan import BESIDE
 from dkv_harness.history import files as histories
 from dkv_harness.history.records import Validity, Verdict
-from dkv_harness.plan.plan import BESIDE
+from dkv_harness.interfaces import NotApplied
 from dkv_harness.report import recording, summary
-from dkv_harness.system import NotApplied
 
 from tests.harness.chaos.runs import MANIFEST, executed, planned
 from tests.harness.experiment.planned_faults import fault

@@ -10,8 +10,8 @@ import pytest
 from dkv_harness.chaos.run import Run
 from dkv_harness.chaos.shrink import CONFIRMATIONS, WHOLE, Outcome, Shrinker
 from dkv_harness.experiment.files import RunFiles
+from dkv_harness.faults.plan.plan import Pair
 from dkv_harness.history.records import Validity
-from dkv_harness.plan.plan import Pair
 
 from tests.harness.chaos.runs import MANIFEST, planned
 from tests.harness.fake_system import FakeSystem

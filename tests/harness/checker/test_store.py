@@ -6,10 +6,10 @@ from itertools import count
 
 import pytest
 from dkv_harness.checker.checker import Checker, check, explanations, fed
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.operations import HistoryError, pair
 from dkv_harness.history.records import Validity
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Version
+from dkv_harness.interfaces import Version
 from dkv_harness.workloads import transactions
 
 from tests.harness.checker.specifications import FAIL, INFO, has_order, in_turn, simulated

@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.cluster import membership, operator
+from dkv_harness.cluster import operator
+from dkv_harness.cluster.access.links import Broken, both_ways
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.links import Broken, both_ways
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.verbs import membership
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.survey.survey import State, Survey
 

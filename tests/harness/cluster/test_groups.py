@@ -6,10 +6,11 @@ import dataclasses
 import random
 
 import pytest
-from dkv_harness.cluster import layout, placement, roster
-from dkv_harness.cluster.layout import ONE_GROUP, UNSAID, Layout
-from dkv_harness.cluster.moves import is_settled
+from dkv_harness.cluster.configuration import layout, roster
+from dkv_harness.cluster.configuration.layout import ONE_GROUP, UNSAID, Layout
 from dkv_harness.cluster.selectors import select
+from dkv_harness.cluster.verbs.moves import is_settled
+from dkv_harness.cluster.views import placement
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.polls import Poll
 from dkv_harness.live.screen import frame

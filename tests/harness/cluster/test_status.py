@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 
 import pytest
-from dkv_harness.cluster.exchange import Reply
-from dkv_harness.cluster.observe import status_of
+from dkv_harness.cluster.access.exchange import Reply
+from dkv_harness.cluster.access.observe import status_of
 
 FIRST_RELEASE = {
     "pid": 7,

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.cluster.layout import ONE_GROUP
+from dkv_harness.cluster.configuration.layout import ONE_GROUP
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.means import clocks_of, means_of
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.injectors import faketime, relay
+from dkv_harness.faults.injectors import faketime, relay
 
 
 @pytest.fixture(autouse=True)

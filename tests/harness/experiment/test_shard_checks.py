@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 from dkv_harness.chaos.shard_audit import Marker
-from dkv_harness.cluster.layout import Layout
+from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.experiment.shard_checks import Epochs, at_rest
 from dkv_harness.faults.catalog import asked
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.system import Ability
+from dkv_harness.interfaces import Ability
 from dkv_harness.workloads.revision_order import Order
 from msgspec.structs import replace
 

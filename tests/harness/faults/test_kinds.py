@@ -7,13 +7,13 @@ import random
 import re
 
 import pytest
-from dkv_harness.cluster.layout import Layout
+from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.faults.catalog import KINDS, asked, chosen, possible
 from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.schedules import lone_witness, overtaken, thin_majority
 from dkv_harness.faults.schedules.figure_eight import WRITES
-from dkv_harness.system import Ability
+from dkv_harness.interfaces import Ability
 from hypothesis import given, settings
 from hypothesis import strategies as st
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from dkv_harness.faults.links import Links, combine
-from dkv_harness.system import Link, MessageKind, Shape
+from dkv_harness.interfaces import Link, MessageKind, Shape
 
 from tests.harness.virtual_time import run
 

@@ -6,7 +6,7 @@ import re
 
 import pytest
 from dkv_harness.faults.schedules import late_answers
-from dkv_harness.system import Link, MessageKind, Shape
+from dkv_harness.interfaces import Link, MessageKind, Shape
 
 from tests.harness.fake_system import FakeSystem
 from tests.harness.faults.life_cycle import life

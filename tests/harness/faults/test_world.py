@@ -6,7 +6,7 @@ import random
 from dataclasses import replace
 
 import pytest
-from dkv_harness.cluster.links import around
+from dkv_harness.cluster.access.links import around
 from dkv_harness.faults.world import resolve
 from dkv_harness.history.records import NodeSample
 from dkv_harness.survey.survey import Survey

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 import msgspec
-from dkv_harness.cluster.links import Broken
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.interfaces import Link
 from dkv_harness.live.polls import Poll
 from dkv_harness.survey.shards import Leader
 from dkv_harness.survey.status import Digest, NodeStatus, Peer
 from dkv_harness.survey.survey import Member, State, Survey
-from dkv_harness.system import Link
 
 NAMES = ("n1", "n2", "n3")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-from dkv_harness.cluster import links
+from dkv_harness.cluster.access import links
 from dkv_harness.live.screen import FOOT, frame
 from dkv_harness.live.timeline import Timeline
 from dkv_harness.survey.status import NodeStatus, Trouble

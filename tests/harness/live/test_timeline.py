@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from dkv_harness.cluster import links
+from dkv_harness.cluster.access import links
 from dkv_harness.live.dashboard import NOTHING, Dashboard
 from dkv_harness.live.polls import KEPT_S, Poll
 from dkv_harness.live.timeline import Timeline

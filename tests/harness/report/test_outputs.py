@@ -19,7 +19,7 @@ from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
 from dkv_harness.report import files, summary, text
 from dkv_harness.report.recording import parse
 from dkv_harness.report.statistics import bands
-from dkv_harness.terminal import duration
+from dkv_harness.runtime.terminal import duration
 
 from tests.harness.report import synthetic
 from tests.harness.report.recordings import HOSTILE, hostile, recording

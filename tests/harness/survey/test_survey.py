@@ -6,12 +6,12 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from dkv_harness.cluster import links
+from dkv_harness.cluster.access import links
+from dkv_harness.interfaces import Link
 from dkv_harness.survey.gossip import Stranger, described, sightings
 from dkv_harness.survey.status import NodeStatus, Trouble
 from dkv_harness.survey.survey import Health, Member, State, Survey, electing, health, quorum, serves
 from dkv_harness.survey.wording import changes, document, headline, versions
-from dkv_harness.system import Link
 from msgspec import structs
 
 from tests.harness.survey.members import ELECTING, WHOLE, member

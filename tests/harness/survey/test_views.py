@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from dkv_harness.cluster import links
+from dkv_harness.cluster.access import links
 from dkv_harness.fixtures.fault_blocks import has_recovered
 from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.survey.shards import Leader, Replica

@@ -10,15 +10,15 @@ from pathlib import Path
 
 from dkv_harness.chaos.run import Run
 from dkv_harness.checker.promises.ladder import Promise
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.target import adapted_target, lacking
+from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.history.records import NodeSample, Verdict
-from dkv_harness.plan.drawing import draw
-from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.survey.survey import Survey
 from dkv_harness.systems import Adapter, Change, Conflict, Connection, Mismatch, Node, Transaction, Version
+from dkv_harness.systems.supervised.adapted import AdaptedSystem
 
 from tests.harness.chaos.runs import MANIFEST
 from tests.harness.local_checker import LocalChecker

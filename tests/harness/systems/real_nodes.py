@@ -12,7 +12,7 @@ from typing import Any
 
 import psutil
 import pytest
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import Refused
 from dkv_harness.experiment.target import build
 

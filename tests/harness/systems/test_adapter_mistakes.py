@@ -15,14 +15,14 @@ import msgspec
 import pytest
 from dkv_harness import exits
 from dkv_harness.chaos import commands, execution
-from dkv_harness.clients.adapted_client import AdaptedClient, status_of, why_silent
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.target import Target, adapter_for
+from dkv_harness.faults.plan import plan as plans
+from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan import plan as plans
-from dkv_harness.plan.drawing import draw
 from dkv_harness.systems import Adapter, Connection, Node, NotApplied, Role, Status, Unknown, Version, registry
+from dkv_harness.systems.clients.adapted_client import AdaptedClient, status_of, why_silent
 
 from tests.harness.chaos.runs import executed, planned
 from tests.harness.fake_system import FakeSystem

@@ -11,13 +11,11 @@ from typing import Any
 
 import psutil
 import pytest
-from dkv_harness.cluster.awake_clock import AwakeDeadline
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import NodeDied, Refused, Undecided, UsageError
 from dkv_harness.experiment.target import adapter_for, build
-from dkv_harness.supervised import adapted
-from dkv_harness.supervised.adapted import AdaptedSystem
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.systems import (
     Ability,
     Adapter,
@@ -33,6 +31,8 @@ from dkv_harness.systems import (
 )
 from dkv_harness.systems.etcd import Etcd
 from dkv_harness.systems.nats import Nats
+from dkv_harness.systems.supervised import adapted
+from dkv_harness.systems.supervised.adapted import AdaptedSystem
 
 from tests.harness.command import PORT_OFFSET
 from tests.harness.systems.real_nodes import PATIENCE_S, is_gone, until

@@ -6,8 +6,8 @@ import asyncio
 from contextlib import closing
 
 import pytest
-from dkv_harness.clients.adapted_client import AdaptedClient
 from dkv_harness.systems import Node, Unknown
+from dkv_harness.systems.clients.adapted_client import AdaptedClient
 from dkv_harness.systems.etcd import Etcd, EtcdConnection
 
 OK = b"HTTP/1.1 200 OK\r\n"

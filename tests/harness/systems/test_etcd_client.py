@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from dkv_harness.clients.adapted_client import AdaptedClient
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems import Node
+from dkv_harness.systems.clients.adapted_client import AdaptedClient
 from dkv_harness.systems.etcd import Etcd
 
 TIMEOUT_S = 10.0

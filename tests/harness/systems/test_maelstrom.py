@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.cluster.layout import ONE_GROUP
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.layout import ONE_GROUP
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import NodeDied, UsageError
 from dkv_harness.experiment.means import means_of
 from dkv_harness.experiment.target import adapter_for, build

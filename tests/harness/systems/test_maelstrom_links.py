@@ -7,7 +7,7 @@ import random
 from pathlib import Path
 
 import pytest
-from dkv_harness.system import Shape
+from dkv_harness.interfaces import Shape
 from dkv_harness.systems import Node
 from dkv_harness.systems.maelstrom_links import CarriedLinks, Carrier
 

@@ -9,12 +9,12 @@ from typing import Any
 
 import psutil
 import pytest
-from dkv_harness.clients.adapted_client import AdaptedClient
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.target import adapter_for, promise_for
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.systems import Conflict, Mismatch, Node, NotApplied, Transaction, Unknown, Version, registry
+from dkv_harness.systems.clients.adapted_client import AdaptedClient
 
 from tests.harness.command import PORT_OFFSET, Harness
 from tests.harness.systems.memory_store import Memory, MemoryTransaction, judged

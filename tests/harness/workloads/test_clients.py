@@ -6,9 +6,9 @@ import asyncio
 
 import msgspec
 import pytest
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Client, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Client, NotApplied, Unknown, Version
 from dkv_harness.workloads.clients import SHORT_TIMEOUT_S, Clients
 from dkv_harness.workloads.large_writes import APART_S, KEY, TIMEOUT_S, press
 from dkv_harness.workloads.node_reads import LastWrite, NodeReads

@@ -6,9 +6,9 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history.events import Event, EventType
-from dkv_harness.plan.plan import PlannedOperation
-from dkv_harness.system import Mismatch, NotApplied, Unknown, Version
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 from dkv_harness.workloads.operations import ATTEMPTS_MAX, CONTENTION, Known, perform
 from dkv_harness.workloads.recorder import Recorder
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from dkv_harness.cluster import roster
-from dkv_harness.cluster.exchange import Unanswered
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.access.exchange import Unanswered
+from dkv_harness.cluster.configuration import roster
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.load.clients.targets import (
     Access,
     NoCluster,

@@ -3,9 +3,9 @@
 from types import SimpleNamespace
 
 import pytest
-from dkv_harness.cluster import observe
-from dkv_harness.cluster.exchange import ANONYMOUS, Reply
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.access import observe
+from dkv_harness.cluster.access.exchange import ANONYMOUS, Reply
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.survey.status import NodeStatus, Peer, Trouble
 from msgspec.structs import replace
 

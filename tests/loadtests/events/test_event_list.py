@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.cli.main import verbs
-from dkv_harness.cluster.commands import FAULT_NAMES, VERBS
+from dkv_harness.cluster.verbs.commands import FAULT_NAMES, VERBS
 from dkv_harness.experiment.event_driver import overtakes
 from dkv_harness.experiment.event_list import FORMS, Event, check_names, left_out, parse_events
 from dkv_harness.faults import catalog

@@ -5,10 +5,10 @@ import threading
 
 import pytest
 from dkv_harness.history.records import Validity
+from dkv_harness.interfaces import NotApplied, Version
 from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import Plan
-from dkv_harness.system import NotApplied, Version
 
 from tests.loadtests.ledgers import verdict_of
 

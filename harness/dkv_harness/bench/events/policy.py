@@ -11,10 +11,10 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
-from dkv_harness.clients.adapted_client import FAILURES
-from dkv_harness.supervised.adapted import PROBE_KEY
-from dkv_harness.system import NotApplied, Unknown
+from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.systems.adapter import Connection, Node
+from dkv_harness.systems.clients.adapted_client import FAILURES
+from dkv_harness.systems.supervised.adapted import PROBE_KEY
 
 TIMEOUT_S = 5.0
 """The timeout of a request with all its attempts. It is the default of dkv's client."""

@@ -23,24 +23,24 @@ from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.bench.systems.lineup import Programs
-from dkv_harness.cluster.builds import Build, this_build
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.processes.builds import Build, this_build
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.experiment import event_driver, event_list
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of, uses_fuse
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
-from dkv_harness.injectors.network_kernel import KernelNetwork
+from dkv_harness.faults.injectors.network_kernel import KernelNetwork
 from dkv_harness.measures import event_costs, wording
 from dkv_harness.measures.event_costs import Cost
 from dkv_harness.measures.measurements import EventList
 from dkv_harness.measures.wording import OURS
-from dkv_harness.supervised.adapted import AdaptedSystem
-from dkv_harness.supervised.dkv import DkvSystem
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
+from dkv_harness.systems.supervised.adapted import AdaptedSystem
+from dkv_harness.systems.supervised.dkv import DkvSystem
 
 QUESTION = "What does each event cost the programs that use dkv and its peers?"
 NODES = 3

@@ -25,10 +25,10 @@ from dkv_harness.bench.generator_process import NAME, SLACK_S
 from dkv_harness.bench.matrix import KEYS
 from dkv_harness.bench.openloop import PeriodicTimer
 from dkv_harness.bench.traffic import key
-from dkv_harness.cluster.child_process import ChildProcess, Parent
+from dkv_harness.cluster.processes.child_process import ChildProcess, Parent
 from dkv_harness.generators import dialects
+from dkv_harness.interfaces import NotApplied, Unknown, Version
 from dkv_harness.measures.request_log import Request, RequestLog
-from dkv_harness.system import NotApplied, Unknown, Version
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Connection, Node
 from dkv_harness.systems.connections import HttpConnection

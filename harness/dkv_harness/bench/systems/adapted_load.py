@@ -15,13 +15,13 @@ from dkv_harness.bench import generator_process
 from dkv_harness.bench.contenders import Unmeasurable
 from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
-from dkv_harness.clients.adapted_client import AdaptedClient, answer_of
-from dkv_harness.cluster.child_process import Parent
+from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.generators.dialects import Pairs, Request
-from dkv_harness.supervised.adapted import PROBE_KEY
-from dkv_harness.system import NotApplied, Unknown
+from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
+from dkv_harness.systems.clients.adapted_client import AdaptedClient, answer_of
+from dkv_harness.systems.supervised.adapted import PROBE_KEY
 
 NAME = "its adapter's connections, in Python"
 TIMEOUT_S = 10.0

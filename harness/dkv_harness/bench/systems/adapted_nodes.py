@@ -19,14 +19,14 @@ from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.systems import adapted_load
 from dkv_harness.bench.traffic import Traffic, Values, key
 from dkv_harness.bench.wires.wire import Wire
-from dkv_harness.clients.adapted_client import answer_of
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.dialects import LINEARIZABLE, NONE, Dialect, Pairs, Request
 from dkv_harness.measures.measurements import Cell, Loop
-from dkv_harness.supervised.adapted import PROBE_KEY, AdaptedSystem
 from dkv_harness.systems.adapter import Adapter, Connection, Node
+from dkv_harness.systems.clients.adapted_client import answer_of
+from dkv_harness.systems.supervised.adapted import PROBE_KEY, AdaptedSystem
 
 T = TypeVar("T")
 

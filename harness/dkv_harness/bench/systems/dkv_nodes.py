@@ -7,12 +7,12 @@ from pathlib import Path
 
 from dkv_harness.bench.contenders import ONE_EACH, counted_at
 from dkv_harness.bench.http_contender import HttpContender
-from dkv_harness.cluster.builds import Build
-from dkv_harness.cluster.layout import ONE_GROUP, Layout
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.layout import ONE_GROUP, Layout
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.processes.builds import Build
 from dkv_harness.generators.dialects import DkvDialect
-from dkv_harness.supervised.dkv import DkvSystem
+from dkv_harness.systems.supervised.dkv import DkvSystem
 
 OBSERVED = ('route="/metrics"', 'route="/status"', 'route="/v1/shards"')
 """The routes that the benchmark itself polls. Their requests are not counted as load."""

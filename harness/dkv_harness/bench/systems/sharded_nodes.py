@@ -18,7 +18,7 @@ from dkv.client import Client, DkvError
 from dkv.slots import HOME, SLOTS
 from dkv_harness.bench import machine
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
-from dkv_harness.cluster.layout import ONE_GROUP
+from dkv_harness.cluster.configuration.layout import ONE_GROUP
 from dkv_harness.errors import HarnessError, Undecided
 from dkv_harness.generators.routed_load import Counts, RoutedLoad, Work
 

@@ -9,7 +9,7 @@ from textwrap import wrap
 from dkv_harness.checker.promises.anomalies import ASSUMED, RW, WR, WW, Anomaly, Dependency, clauses
 from dkv_harness.checker.words import described
 from dkv_harness.history.operations import Operation
-from dkv_harness.terminal import clean
+from dkv_harness.runtime.terminal import clean
 
 WIDTH = 760
 LEFT = 64

@@ -12,11 +12,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dkv_harness.cluster.damage import Aim
+from dkv_harness.cluster.file_damage.damage import Aim
 from dkv_harness.errors import Refused
-from dkv_harness.faults.corruption import Corruption, damage, victims
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
-from dkv_harness.faults.process import poll_for, poll_until
+from dkv_harness.faults.kinds.corruption import Corruption, damage, victims
+from dkv_harness.faults.kinds.process import poll_for, poll_until
 from dkv_harness.faults.world import World
 
 if TYPE_CHECKING:

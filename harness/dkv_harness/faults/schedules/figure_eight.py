@@ -18,12 +18,12 @@ from collections.abc import Collection, Sequence
 from itertools import permutations
 from typing import TYPE_CHECKING
 
-from dkv_harness.cluster.links import both_ways
+from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import leader_among, poll_for, poll_until
+from dkv_harness.faults.kinds.process import leader_among, poll_for, poll_until
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Shape
+from dkv_harness.interfaces import Ability, Shape
 
 if TYPE_CHECKING:
     import random

@@ -13,12 +13,12 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from dkv_harness.cluster.links import both_ways
+from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import leader_among, poll_for
+from dkv_harness.faults.kinds.process import leader_among, poll_for
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, MessageKind, Shape
+from dkv_harness.interfaces import Ability, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random

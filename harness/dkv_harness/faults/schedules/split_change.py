@@ -12,13 +12,13 @@ import asyncio
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from dkv_harness.cluster.links import both_ways
+from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
-from dkv_harness.faults.membership import MembersKind, replace_removed
-from dkv_harness.faults.process import leader_among, poll_for
+from dkv_harness.faults.kinds.membership import MembersKind, replace_removed
+from dkv_harness.faults.kinds.process import leader_among, poll_for
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Link, Shape
+from dkv_harness.interfaces import Ability, Link, Shape
 
 if TYPE_CHECKING:
     import random

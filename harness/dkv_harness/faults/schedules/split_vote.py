@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
-from dkv_harness.faults.process import poll_for
+from dkv_harness.faults.kinds.process import poll_for
 from dkv_harness.faults.world import World
-from dkv_harness.system import Ability, Link, MessageKind, Shape
+from dkv_harness.interfaces import Ability, Link, MessageKind, Shape
 
 if TYPE_CHECKING:
     import random

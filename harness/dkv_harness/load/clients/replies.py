@@ -15,7 +15,7 @@ from dkv import slots
 from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
 from dkv.protocol import invitations
-from dkv_harness.masking import masked
+from dkv_harness.runtime.masking import masked
 
 UNREACHABLE = "UNREACHABLE"
 TIMEOUT = "TIMEOUT"

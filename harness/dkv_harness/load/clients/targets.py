@@ -16,11 +16,11 @@ from dkv.client.kernel.nodes import parse_address, parse_addresses
 from dkv.client.requests.arguments import credentials
 from dkv.client.transport.trust import tls_for
 from dkv.protocol.auth import first_token_in
-from dkv_harness.cluster.exchange import Unanswered, exchange
-from dkv_harness.cluster.rundir import RunDir, find
+from dkv_harness.cluster.access.exchange import Unanswered, exchange
+from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.replies import document
-from dkv_harness.masking import hide
+from dkv_harness.runtime.masking import hide
 
 ASK_S = 3.0
 VARIABLE = "DKV_NODES"

@@ -15,11 +15,12 @@ from dataclasses import replace
 
 import psutil
 
-from dkv_harness.cluster import observe, partitions, security
-from dkv_harness.cluster.control import ask
-from dkv_harness.cluster.exchange import KeptConnections, Unanswered, exchange
-from dkv_harness.cluster.links import Broken
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.access import observe, security
+from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exchange
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
 from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage

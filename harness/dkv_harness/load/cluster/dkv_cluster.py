@@ -17,9 +17,9 @@ import gevent
 from dkv.client import Client, DkvError
 from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests import routes
+from dkv_harness.cluster.access.exchange import Unanswered
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.crashes import Exits
-from dkv_harness.cluster.exchange import Unanswered
-from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
 from dkv_harness.load.clients.health import Health

@@ -18,20 +18,20 @@ from typing import Literal
 
 import msgspec
 
-from dkv_harness.cluster.child_process import ChildLost, ChildProcess, Parent
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.processes.child_process import ChildLost, ChildProcess, Parent
 from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of
 from dkv_harness.experiment.target import adapted_target
-from dkv_harness.injectors.network_kernel import KernelNetwork
+from dkv_harness.faults.injectors.network_kernel import KernelNetwork
 from dkv_harness.measures.event_costs import EventWindow
-from dkv_harness.supervised.adapted import AdaptedSystem
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
+from dkv_harness.systems.supervised.adapted import AdaptedSystem
 
 START_S = 180.0
 """The timeout for the process to get ready. Another system may take 90 s to serve, after its disks were mounted."""

@@ -17,12 +17,12 @@ from weakref import WeakKeyDictionary
 import gevent
 from locust.runners import LocalRunner, WorkerRunner
 
-from dkv_harness.clients.adapted_client import AdaptedClient, survey_adapted
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.crashes import Exits
-from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import prepare_network, uses_fuse
+from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.load.clients.asyncio_loop import wait
 from dkv_harness.load.clients.health import CHECK_S
 from dkv_harness.load.clients.targets import NoCluster
@@ -31,11 +31,11 @@ from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
 from dkv_harness.load.measurements.timeline import LEADS, SILENT, Condition, Poll
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
-from dkv_harness.supervised.adapted import exits_of
 from dkv_harness.survey.survey import Member, State, Survey
-from dkv_harness.system import NotApplied, Unknown
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role
+from dkv_harness.systems.clients.adapted_client import AdaptedClient, survey_adapted
+from dkv_harness.systems.supervised.adapted import exits_of
 
 WRITERS = 16
 """The clients that preload the records together, since an adapter has no batches."""

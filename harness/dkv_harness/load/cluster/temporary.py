@@ -11,9 +11,9 @@ from pathlib import Path
 
 from dkv_harness.cluster import startup
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.cluster.operator import GRACE_S
-from dkv_harness.cluster.rundir import RunDir
-from dkv_harness.cluster.spec import ClusterSpec
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import OPEN, NoCluster, Target
 from dkv_harness.survey.status import NO_VOTE

@@ -9,8 +9,8 @@ from typing import Any
 
 from dkv.notation import counted
 from dkv_harness.cluster import crashes
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.crashes import Exits
-from dkv_harness.cluster.rundir import RunDir
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import records

@@ -18,23 +18,23 @@ from pathlib import Path
 import msgspec
 
 from dkv_harness.checker import checker
-from dkv_harness.clients.adapted_client import AdaptedClient
-from dkv_harness.clients.dkv_client import DkvClient
-from dkv_harness.cluster import security
+from dkv_harness.cluster.access import security
 from dkv_harness.cluster.acts import Act
-from dkv_harness.cluster.child_process import ChildProcess, Parent
-from dkv_harness.cluster.rundir import RunDir
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.processes.child_process import ChildProcess, Parent
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks, files
+from dkv_harness.faults.plan.plan import PlannedOperation
 from dkv_harness.history import files as history_files
 from dkv_harness.history.events import Event, EventType, Header
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
+from dkv_harness.interfaces import Client
 from dkv_harness.load.events.by_hand import ended_s
-from dkv_harness.plan.plan import PlannedOperation
 from dkv_harness.report import files as reports
-from dkv_harness.system import Client
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
+from dkv_harness.systems.clients.adapted_client import AdaptedClient
+from dkv_harness.systems.clients.dkv_client import DkvClient
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.random_clients import CLIENTS, WORKLOAD, RandomClients
 from dkv_harness.workloads.recorder import Recorder

@@ -14,7 +14,7 @@ from typing import Any
 from dkv.notation import counted
 from dkv_harness.measures import percentiles, statistics, wording
 from dkv_harness.measures.request_log import Route, title_of
-from dkv_harness.terminal import table
+from dkv_harness.runtime.terminal import table
 
 LATENCY_MICROS_MAX = statistics.HIGHEST_US
 """The largest latency in ``Latencies.histogram``. The figures have no such bound."""

@@ -15,8 +15,8 @@ from dkv_harness.load.measurements.latency import Part, spellings
 from dkv_harness.load.measurements.requirement import Term, counts_failures
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.measurements.window import BY_PROCESS, PAUSE_S_MIN, Window
-from dkv_harness.masking import masked
 from dkv_harness.measures.request_log import RequestLog
+from dkv_harness.runtime.masking import masked
 
 NAMES_MAX = 100
 OTHERS = "(other names)"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 
-from dkv_harness import linux
 from dkv_harness.load.measurements.window import Window
+from dkv_harness.runtime import linux
 
 
 class Processors:

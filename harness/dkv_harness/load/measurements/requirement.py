@@ -14,10 +14,10 @@ from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
 from dkv_harness.load.measurements.latency import Latencies, spellings
-from dkv_harness.masking import masked
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import REST, Cost
 from dkv_harness.measures.request_log import Route
+from dkv_harness.runtime.masking import masked
 
 EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
 REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")

@@ -7,8 +7,8 @@ from typing import Any
 
 from locust.argument_parser import get_parser
 
-from dkv_harness import masking
 from dkv_harness.load.patches import parts
+from dkv_harness.runtime import masking
 
 
 def hide(options: Any) -> None:

@@ -22,13 +22,13 @@ from gevent.pool import Group
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
-from dkv_harness import linux
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.choices import is_addable
 from dkv_harness.load.pacing.growth import Growth
 from dkv_harness.load.pacing.mix import Mix
 from dkv_harness.load.pacing.schedule import Schedule
 from dkv_harness.load.patches.raised import RAISED, USER
+from dkv_harness.runtime import linux
 
 USERS_MAX = 1_000
 """The most users in one process. Each may need a connection to every node, and Locust allows for 10,000 open files."""

@@ -14,7 +14,7 @@ from dkv.notation import counted
 from dkv_harness.load.measurements.timeline import Condition, Span, Timeline
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import Cost
-from dkv_harness.node_names import by_number, listed
+from dkv_harness.runtime.node_names import by_number, listed
 
 WIDTH = 1150
 LEFT = 56

@@ -15,10 +15,10 @@ from dkv.protocol.addresses import is_loopback
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.pages import chart
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
-from dkv_harness.masking import masked
 from dkv_harness.measures import event_costs
 from dkv_harness.measures.event_costs import Cost
 from dkv_harness.report import theme
+from dkv_harness.runtime.masking import masked
 
 MARK = 'id="dkv-timeline"'
 ROOT = '<div id="root">'

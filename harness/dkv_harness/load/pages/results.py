@@ -29,13 +29,13 @@ from dkv_harness.load.pacing import limit
 from dkv_harness.load.pages import chart
 from dkv_harness.load.pages.page import section, style, verdict_banner
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
-from dkv_harness.masking import masked
 from dkv_harness.measures import plots, statistics, wording
 from dkv_harness.measures.event_costs import kept_rows
 from dkv_harness.measures.measurements import DEFINITIONS, HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.report import fields, theme
+from dkv_harness.runtime.masking import masked
 from dkv_harness.workloads import ycsb
 
 PAGE = "report.html"

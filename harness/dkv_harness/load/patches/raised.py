@@ -16,7 +16,7 @@ from gevent import GreenletExit
 from gevent.pool import Group
 from locust import exception as control
 
-from dkv_harness.masking import masked
+from dkv_harness.runtime.masking import masked
 
 USER = "user"
 LISTENER = "listener"

@@ -18,7 +18,7 @@ from gevent import GreenletExit, sleep, spawn
 from gevent.lock import RLock
 
 from dkv.notation import counted
-from dkv_harness.cluster import builds
+from dkv_harness.cluster.processes import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
 from dkv_harness.load.clients import records
@@ -45,8 +45,8 @@ from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
-from dkv_harness.masking import masked
-from dkv_harness.terminal import clean
+from dkv_harness.runtime.masking import masked
+from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
 
 EARLY_S = 1.0

@@ -13,7 +13,6 @@ from contextlib import suppress
 from typing import Any
 
 from dkv.client.kernel.nodes import Nodes
-from dkv_harness import masking
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients import replies
 from dkv_harness.load.clients.targets import Access, NoCluster
@@ -30,6 +29,7 @@ from dkv_harness.load.measurements.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, secret_values
 from dkv_harness.load.patches import listeners, runners
 from dkv_harness.load.patches.raised import DEFECT, RAISED, OwnGreenlets
+from dkv_harness.runtime import masking
 from dkv_harness.systems import registry
 from dkv_harness.workloads.zipf import Zipf
 

@@ -1,0 +1,180 @@
+"""A ``Scenario`` is the experiment of ``dkv-harness scenario``: it runs an operator's procedure under load.
+
+The procedure is a *script*, an async function to which the scenario offers steps, waits and clients. A script waits for
+conditions and never for fixed times, so it proves the same on a slow machine.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, contextmanager
+from typing import Any
+
+from dkv_harness.errors import HarnessError
+from dkv_harness.experiment.checks import SHOWN_MAX
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.experiment.invariants import Invariants
+from dkv_harness.history.events import EventType
+from dkv_harness.history.records import Check, FaultRecord, Phase, Validity, Verdict
+from dkv_harness.interfaces import Unrestorable
+from dkv_harness.survey.shards import Table
+from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.random_clients import RandomClients
+
+SHARES = {"write": 0.5, "read": 0.3, "cas": 0.15, "delete": 0.05}
+PAUSE_S = 0.02
+"""The share of each kind of operation (SHARES), and each client's pause between operations (PAUSE_S).
+
+The clients make about 200 operations per second, which leaves a core for starting nodes.
+"""
+KEYS = 4
+KEY_OPERATIONS = 25
+"""KEYS keys are in use at a time, and after every KEY_OPERATIONS operations one of them is retired for a new one.
+
+A retired key is not written again, so a lost write stays visible.
+"""
+SERVED = 100
+"""How many operations must succeed between two steps."""
+WAIT_S = 60.0
+POLL_S = 0.1
+STEPS = "every step worked"
+
+Script = Callable[["Scenario"], Awaitable[None]]
+
+
+class Scenario:
+    """The context of a script, which acts on ``system`` and adds to ``checks``. ``say`` tells the user of each step."""
+
+    def __init__(self, experiment: Experiment, system: DkvSystem, say: Callable[[str], None]) -> None:
+        self._experiment = experiment
+        self.system = system
+        self._say = say
+        self.path = experiment.files.path
+        self.clock = experiment.clock
+        self.reads = experiment.reads
+        self.checks = experiment.checks
+        self.events = experiment.events
+        self._clients = RandomClients(experiment.recorder, experiment.known, system.client, self._key, SHARES, PAUSE_S)
+        self._steps: list[str] = []
+        self._prefix = "k"
+
+    async def run(self, script: Script) -> Verdict:
+        """Start the cluster, run the script and return the verdict. Raises HarnessError if the start fails."""
+        experiment = self._experiment
+        async with experiment.running():
+            async with experiment.observing():
+                await experiment.run_workload(self._follow(script), keep_going=True)
+                if not experiment.is_stopped:
+                    self._say(f"{self.clock():5.1f} s  read every key at every node")
+                await experiment.finish()
+            return experiment.verdict()
+
+    @contextmanager
+    def step(self, kind: str, nodes: Sequence[str], sentence: str) -> Iterator[None]:
+        """Announce the block as a step, and record it so that the report draws it like a fault.
+
+        A HarnessError inside the block counts as a failure of dkv.
+        """
+        self._steps.append(sentence)
+        self._say(f"{self.clock():5.1f} s  {sentence}")
+        self._record(kind, nodes, Phase.INJECT)
+        try:
+            yield
+        except (HarnessError, Unrestorable) as error:
+            raise StepFailed(f"{sentence}: {error}") from error
+        self._record(kind, nodes, Phase.PROBE)
+        self._record(kind, nodes, Phase.HEAL)
+
+    def expect(self, name: str, wrong: Sequence[str], **detail: Any) -> None:
+        """Add a check called ``name``, which is valid unless ``wrong`` has any sentences that describe problems."""
+        validity = Validity.INVALID if wrong else Validity.VALID
+        self.checks.append(Check(name=name, validity=validity, sentence="; ".join(wrong[:SHOWN_MAX]), detail=detail))
+
+    @asynccontextmanager
+    async def load(self, timeout_s: float) -> AsyncIterator[None]:
+        """Run clients against all nodes within the block. At its end, each finishes its last operation."""
+        async with self._clients.running([timeout_s]):
+            await self.served()
+            yield
+
+    async def served(self) -> None:
+        """Wait until ``SERVED`` more operations have succeeded."""
+        counts = self._experiment.recorder.counts
+        enough = counts[EventType.OK] + SERVED
+        async for _ in self.polls():
+            if counts[EventType.OK] >= enough:
+                return
+        when = f"after the step '{self._steps[-1]}'" if self._steps else "at the start"
+        raise StepFailed(f"fewer than {SERVED} operations succeeded within {WAIT_S:g} s {when}")
+
+    async def polls(self, within_s: float = WAIT_S) -> AsyncIterator[None]:
+        """Yield every POLL_S, to drive a polling loop, until ``within_s`` have passed."""
+        give_up = self.clock() + within_s
+        while self.clock() < give_up:
+            yield
+            await asyncio.sleep(POLL_S)
+
+    async def leader(self) -> str:
+        """Return the leader's name, after waiting for an election if necessary."""
+        async for _ in self.polls():
+            if leader := (await self.system.survey()).leader:
+                return leader.name
+        raise StepFailed(f"there was no leader for {WAIT_S:g} s")
+
+    async def settled(self) -> Table:
+        """Wait until no slot or replica is left to move in a sharded cluster, and return its shard table."""
+        async for _ in self.polls():
+            if (table := await self.system.table(await self.leader())) and table.version and table.settled:
+                return table
+        raise StepFailed(f"the groups did not settle within {WAIT_S:g} s")
+
+    async def start(self, name: str) -> None:
+        """Start a node from its data, and wait for its ``/readyz``."""
+        await self.system.launch([name])
+        await asyncio.to_thread(self.system.cluster.wait_ready, [name])
+
+    async def new_cluster(self) -> None:
+        """Begin to judge a new cluster, whose logs need not match the old ones. The clients switch to new keys.
+
+        Revisions are still checked across both clusters: they must not fall, or an old ``cas`` could match a new value.
+        """
+        observer = self._experiment.observer
+        order = self._experiment.order
+        await observer.poll(digests=False)  # A poll that is under way still belongs to the old cluster.
+        self.checks += observer.invariants.violations.values()
+        observer.invariants = Invariants()
+        order.floor = order.newest
+        self._prefix = "new-k"
+        self._experiment.keys.clear()
+
+    async def _follow(self, script: Script) -> None:
+        failures = []
+        try:
+            await script(self)
+        except* StepFailed as group:
+            failures = [str(error) for error in group.exceptions]
+        self.expect(STEPS, failures, steps=self._steps)
+        self._experiment.is_stopped = bool(failures)
+
+    def _key(self, number: int, rng: random.Random) -> str:
+        return f"{self._prefix}{number // KEY_OPERATIONS + rng.randrange(KEYS)}"
+
+    def _record(self, kind: str, nodes: Sequence[str], phase: Phase) -> None:
+        now_s = self.clock()
+        fired = True if phase is Phase.PROBE else None
+        record = FaultRecord(
+            fault=len(self._steps),
+            kind=kind,
+            phase=phase,
+            began_s=now_s,
+            ended_s=now_s,
+            nodes=tuple(nodes),
+            fired=fired,
+        )
+        self._experiment.record_fault(record)
+
+
+class StepFailed(Exception):
+    """The procedure cannot go on, because dkv did not behave as its manual says."""

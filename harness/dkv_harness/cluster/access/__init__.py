@@ -1,0 +1,1 @@
+"""How the testbed talks to running nodes: requests, credentials, their status and their fault ports."""

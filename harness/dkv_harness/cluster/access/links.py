@@ -1,0 +1,117 @@
+"""Works out which directed links a partition cuts, and what to send to each node's fault port for that.
+
+The fault port is the HTTP port through which faults are injected into a node. This module does no I/O.
+
+A cut is sent to both ends of a link, so that it holds when one of them restarts and forgets it. A *shape*, such as a
+delay or a loss rate, is sent only to the sender, because at both ends it would apply twice.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import msgspec
+
+from dkv_harness.interfaces import Link, Shape
+from dkv_harness.runtime.node_names import sides
+
+SPELLED_LINKS_MAX = 20
+"""The most directed links that are named one by one: all those of five nodes."""
+Document = dict[str, dict[str, dict[str, Any]]]
+"""The body of one node's ``PUT /faults/links``: ``{peer: {"send" or "receive": {"cut" or a Shape field: value}}}``."""
+
+
+@dataclass(frozen=True, slots=True)
+class Broken:
+    """The active faults of a cluster: cut and shaped links, slow disks, and throttled nodes."""
+
+    cuts: frozenset[Link] = frozenset()
+    shapes: Mapping[Link, Shape] = field(default_factory=dict)
+    flush_delays_s: Mapping[str, float] = field(default_factory=dict)
+    cpu_shares: Mapping[str, float] = field(default_factory=dict)
+
+    def sentences(self) -> list[str]:
+        """Describe the faults for the user. The list is empty if there are none."""
+        lines = [f"cut: {', '.join(_drawn(self.cuts, '↮', '↛'))}"] if self.cuts else []
+        for delay_s in sorted({shape.delay_s for shape in self.shapes.values()}):
+            slow = {link for link, shape in self.shapes.items() if shape.delay_s == delay_s}
+            how = f"slower by {delay_s * 1000:g} ms" if delay_s else "shaped"
+            lines.append(f"{how}: {', '.join(_drawn(slow, '↔', '→'))}")
+        lines += [f"{name}'s disk is slower by {s * 1000:g} ms" for name, s in self.flush_delays_s.items()]
+        return lines + [f"{name} runs {share * 100:g}% of the time" for name, share in self.cpu_shares.items()]
+
+    def document(self) -> dict[str, Any]:
+        """Return the faults as JSON, with only those fields of a shape that differ from the default."""
+        shaped = [{"from": a, "to": b, **_fields(shape)} for (a, b), shape in sorted(self.shapes.items())]
+        slowed = {"flush_delays_s": dict(self.flush_delays_s), "cpu_shares": dict(self.cpu_shares)}
+        document = {"cut": [list(link) for link in sorted(self.cuts)], "shaped": shaped}
+        return document | {name: nodes for name, nodes in slowed.items() if nodes}
+
+
+def both_ways(one: Iterable[str], other: Iterable[str]) -> frozenset[Link]:
+    """Return the links between the two sides, in both directions."""
+    others = tuple(other)
+    return frozenset(link for a in one for b in others if a != b for link in ((a, b), (b, a)))
+
+
+def between(groups: Sequence[Collection[str]]) -> frozenset[Link]:
+    """Return all links between nodes of different groups."""
+    return frozenset(
+        link for i, group in enumerate(groups) for later in groups[i + 1 :] for link in both_ways(group, later)
+    )
+
+
+def around(names: Collection[str], nodes: Collection[str]) -> frozenset[Link]:
+    """Return all links that begin or end at one of ``names``. Cutting them isolates each of these nodes."""
+    return both_ways(names, nodes)
+
+
+def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, Shape]) -> dict[str, Document]:
+    """Return the ``Document`` to send to each node. It is ``{}`` for a node whose links have no faults."""
+    by_node: dict[str, Document] = {node: {} for node in nodes}
+
+    def tell(node: str, peer: str, direction: str, fields: Mapping[str, Any]) -> None:
+        if node in by_node:
+            by_node[node].setdefault(peer, {}).setdefault(direction, {}).update(fields)
+
+    for source, target in cuts:
+        tell(source, target, "send", {"cut": True})
+        tell(target, source, "receive", {"cut": True})
+    for (source, target), shape in shapes.items():
+        if fields := _fields(shape):
+            tell(source, target, "send", fields)
+    return by_node
+
+
+def understood(by_node: Mapping[str, Document]) -> Broken:
+    """Convert nodes' documents back into faults. A link is cut if either of its ends says so."""
+    cuts: set[Link] = set()
+    shapes: dict[Link, Shape] = {}
+    for node, document in by_node.items():
+        for peer, directions in document.items():
+            for direction, fields in directions.items():
+                link = (node, peer) if direction == "send" else (peer, node)
+                if fields.get("cut"):
+                    cuts.add(link)
+                shape = msgspec.convert({key: value for key, value in fields.items() if key != "cut"}, Shape)
+                if shape != Shape():
+                    shapes[link] = shape
+    return Broken(frozenset(cuts), shapes)
+
+
+def _fields(shape: Shape) -> dict[str, Any]:
+    whole = msgspec.to_builtins(Shape())
+    changed = {name: value for name, value in msgspec.to_builtins(shape).items() if value != whole[name]}
+    if shape.messages:
+        changed["messages"] = {str(say): _fields(own) for say, own in shape.messages.items()}
+    return changed
+
+
+def _drawn(of: Collection[Link], both: str, one: str) -> list[str]:
+    """Format links with the symbol ``both`` where both directions are given (``n1 ↮ n2``), and else with ``one``."""
+    if len(of) > SPELLED_LINKS_MAX:
+        return sides(of, both, one)
+    pairs = [f"{a} {both} {b}" for a, b in sorted(of) if a < b and (b, a) in of]
+    return pairs + [f"{a} {one} {b}" for a, b in sorted(of) if (b, a) not in of]

@@ -1,0 +1,182 @@
+"""Collects what a survey is made of: the supervisor's record of each process, and the answers of dkv's nodes.
+
+The supervisor is the nodes' parent process. ``survey_nodes`` asks dkv's nodes, for commands, experiments and load tests
+alike. Its counterpart for other systems is ``systems.clients.adapted_client.survey_adapted``.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import lru_cache
+from typing import Any
+
+import msgspec
+
+from dkv_harness.cluster.access import security
+from dkv_harness.cluster.access.exchange import Caller, Credentials, KeptConnections, Reply, body_of, get_all
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.survey import shards
+from dkv_harness.survey.status import Digest, NodeStatus
+from dkv_harness.survey.survey import Answers, Member, State, Survey, survey_of
+
+DIGESTS = "/hashkv"
+GOSSIP = "/nodes"
+"""The routes that a poll may ask for besides the status."""
+STATUS_S = 1.0
+"""The timeout for ``/status``. A running node answers within milliseconds, and a paused one is not asked."""
+TABLE_S = 5.0
+"""The timeout for the shard table. It is long, because without the table the cluster would seem to have one group."""
+CPU_SAMPLE_S = 0.1
+"""The time over which a node's processor use is measured."""
+
+
+def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | None = None) -> Survey:
+    """Query the supervisor and every node once, and return the result.
+
+    ``detailed`` adds gossip states, memory and CPU use, which takes CPU_SAMPLE_S longer. A caller that polls passes
+    ``kept``, which is used with TLS: a handshake with each node for each poll would take most of a core.
+    """
+    credentials = security.credentials(run_dir)
+    kept = kept if credentials.ca else None
+    members = processes(run_dir, credentials.scheme).members
+    found = survey_nodes(members, credentials, [GOSSIP] if detailed else [], kept)
+    if detailed:
+        found = with_usage(found)
+    return replace(found, table=_table(found, credentials, kept))
+
+
+def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
+    """Return a survey of the processes alone. No node is asked, so none can delay it."""
+    return Survey(tuple(process_of(node, scheme) for node in ask(run_dir, "state")["nodes"]))
+
+
+def survey_nodes(
+    members: Sequence[Member], credentials: Caller, also: Collection[str] = (), kept: KeptConnections | None = None
+) -> Survey:
+    """Ask the running nodes, all at once, for their status and for the routes in ``also``: DIGESTS, GOSSIP.
+
+    If a member's pid is known, only a status with that pid counts.
+    """
+    running = [member for member in members if member.state is State.RUNNING]
+    requests = [(member.rest, path) for path in ("/status", *also) for member in running]
+    replies = dict(zip(requests, get_all(requests, STATUS_S, credentials, kept), strict=True))
+    return survey_of(members, {member.name: _answers_of(member, replies) for member in running})
+
+
+def _answers_of(member: Member, replies: Mapping[tuple[str, str], Reply | None]) -> Answers:
+    reply = replies[member.rest, "/status"]
+    status = status_of(reply) if member.pid is None else status_of(reply, pid=member.pid)
+    body = reply.body if reply and isinstance(reply.body, dict) else {}
+    return Answers(
+        status=status,
+        digest=digest_of(replies.get((member.rest, DIGESTS))),
+        gossip=body_of(replies.get((member.rest, GOSSIP))),
+        error_code=str(body.get("code", "")) if body and status is None else None,
+    )
+
+
+def status_of(reply: Reply | None, **expected: Any) -> NodeStatus | None:
+    """Decode a reply of ``/status``. Return None if it is not a status, or if a field differs from ``expected``.
+
+    Call it as soon as the reply arrives, because the node's clock is compared with the present time.
+    """
+    body = body_of(reply, **expected)
+    if not body:
+        return None
+    try:
+        status = msgspec.convert(body, NodeStatus)
+    except msgspec.ValidationError:
+        return None
+    clock_s = None if status.wall_ms is None else status.wall_ms / 1000 - time.time()
+    return msgspec.structs.replace(status, voters=tuple(sorted(status.voters)), clock_s=clock_s)
+
+
+def digest_of(reply: Reply | None) -> Digest | None:
+    """Decode a reply of ``/hashkv``, or return None if it is not a digest."""
+    try:
+        return msgspec.convert(body_of(reply), Digest)
+    except msgspec.ValidationError:
+        return None
+
+
+def _table(found: Survey, credentials: Credentials, kept: KeptConnections | None) -> shards.Table | None:
+    """Return the leader's shard table or, without a leader, the newest one of any node."""
+    asked = [found.leader] if found.leader else [member for member in found.members if member.status]
+    replies = get_all([(member.rest, shards.PATH) for member in asked], TABLE_S, credentials, kept)
+    return shards.newest((shards.table_of(reply.body) for reply in replies if reply), None)
+
+
+def is_ours(node: dict[str, Any], credentials: Credentials) -> bool:
+    """Whether the process that answers at the node's address is the supervisor's child, and not some other process."""
+    (reply,) = get_all([(node["rest"], "/status")], STATUS_S, credentials)
+    return status_of(reply, pid=node["pid"]) is not None
+
+
+def process_of(node: dict[str, Any], scheme: str = "http") -> Member:
+    """Return what is known of a node without asking it. ``node`` is the supervisor's record of it."""
+    return Member(
+        name=node["name"],
+        rest=node["rest"],
+        state=state_of(node),
+        pid=node["pid"],
+        exit_code=node["exit_code"],
+        log_start=node["log_start"],
+        gossip_rpc=node["gossip_rpc"],
+        scheme=scheme,
+        zone=node.get("zone", ""),
+    )
+
+
+def state_of(node: dict[str, Any]) -> State:
+    """Return the state of a node's process, from the supervisor's record ``node`` and from the kernel."""
+    if node["running"]:
+        return State.PAUSED if cpu_share(node) == 1 and is_paused(node["pid"]) else State.RUNNING
+    if node["asked"] == "kill":
+        return State.KILLED
+    return State.STOPPED if node["asked"] in ("stop", "nothing") or node["exit_code"] == 0 else State.DEAD
+
+
+def cpu_share(node: dict[str, Any]) -> float:
+    """Return the fraction of the time for which the node may run. It is 1 if an older supervisor does not report it."""
+    return float(node.get("cpu_share", 1))
+
+
+def is_paused(pid: int) -> bool:
+    """Whether the process is stopped by SIGSTOP."""
+    import psutil  # Imported late: it takes 60 ms of CPU time, which starting nodes need more.
+
+    try:
+        return bool(_process(pid).status() == psutil.STATUS_STOPPED)
+    except psutil.Error:
+        return False
+
+
+@lru_cache(maxsize=256)
+def _process(pid: int) -> Any:
+    """Return psutil's handle of a process. Making one costs more than asking it, and polls ask many times a second."""
+    import psutil
+
+    return psutil.Process(pid)
+
+
+def with_usage(found: Survey) -> Survey:
+    """Return the survey with the memory and processor use of each process, which takes CPU_SAMPLE_S to measure."""
+    import psutil
+
+    members = {member.name: member for member in found.members}
+    watched = {}
+    for member in found.members:
+        if member.pid is not None:
+            with suppress(psutil.Error):
+                watched[member.name] = psutil.Process(member.pid)
+                watched[member.name].cpu_percent()
+    time.sleep(CPU_SAMPLE_S)
+    for name, process in watched.items():
+        with suppress(psutil.Error):
+            memory_bytes = process.memory_info().rss
+            members[name] = replace(members[name], memory_bytes=memory_bytes, cpu_percent=process.cpu_percent())
+    return replace(found, members=tuple(members.values()))

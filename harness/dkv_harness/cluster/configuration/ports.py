@@ -1,0 +1,239 @@
+"""Chooses the ports of a local cluster's nodes, and keeps other clusters and connections from taking them.
+
+A node's port is a base for its purpose, plus the cluster's offset, plus the node's number. The ports of one offset are
+a *block*. All bases in ``LOW`` lie below the range from which the kernel takes the source ports of outgoing connections
+(32768-60999 on Linux). Otherwise any connection could get the port of a node that is down at the moment. From offset
+2,700 on, the REST port lies in that range anyway, and these blocks use the bases in ``HIGH``.
+
+The process that chooses a block holds it from then on, and hands the holding sockets over to the supervisor:
+
+- Each port is held by a bound socket that never listens, so that no connection gets it. On Linux the node can still
+  listen there, because both sockets set SO_REUSEADDR and only one of them listens.
+- Such a port looks free to another cluster. So each node is also *claimed* by an abstract unix socket (unix(7)), which
+  disappears with the last process that has it.
+
+On other systems no TCP port is held, and the claim is a locked file.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import os
+import socket
+import tempfile
+from collections.abc import Callable, Collection, Iterable, Sequence
+from contextlib import ExitStack, closing
+from io import FileIO
+from pathlib import Path
+from typing import NamedTuple
+
+from dkv_harness.errors import Refused, UsageError
+from dkv_harness.runtime import linux
+
+HOST = "127.0.0.1"
+OFFSET_STEP = 100
+"""The distance between the offsets of two blocks, which leaves room for the nodes n1 to n99."""
+OFFSET_MAX = 4_800
+"""The offset of the last block. Its ports end at 24,899, 34,899, 44,899 and 49,899, each below the next base."""
+LOW_OFFSET_MAX = 2_600
+"""The offset of the last block whose REST ports lie below 32768."""
+
+
+class Ports(NamedTuple):
+    """A node's ports, or the bases that they are counted from."""
+
+    rest: int
+    raft: int
+    gossip: int
+    """The gossip port, for both UDP and TCP."""
+    gossip_rpc: int
+    """The port of Serf's RPC, as in ``serf members -rpc-addr=…``."""
+    fault: int
+
+
+LOW = Ports(rest=30_000, raft=17_000, gossip=11_000, gossip_rpc=14_000, fault=20_000)
+HIGH = Ports(rest=30_000, raft=50_000, gossip=40_000, gossip_rpc=45_000, fault=20_000)
+DEFAULT_ADDRESS = f"{HOST}:{LOW.rest + 1}"
+"""The address that ``dkv`` tries if it is given none: that of n1 in the first block."""
+USUAL_EPHEMERAL = range(32_768, 65_536)
+"""The range of source ports if the kernel does not report its own. It covers the defaults of Linux and of macOS."""
+
+Holder = socket.socket | FileIO
+
+
+class Taken(Exception):
+    """Raised if another process has the port."""
+
+    def __init__(self, port: int) -> None:
+        super().__init__(port)
+        self.port = port
+
+
+class Held:
+    """Ports of the block at ``offset`` that no other cluster or connection can get.
+
+    They are held until ``close``, and after that by any process that has inherited ``descriptors``.
+    """
+
+    def __init__(self, offset: int, holders: Collection[Holder]) -> None:
+        self.offset = offset
+        self._holders = tuple(holders)
+
+    @property
+    def descriptors(self) -> tuple[int, ...]:
+        """The file descriptors that a child has to inherit to hold the ports too."""
+        return tuple(held.fileno() for held in self._holders)
+
+    def close(self) -> None:
+        """Release the ports in this process."""
+        for held in self._holders:
+            held.close()
+
+
+def ports_of(number: int, offset: int) -> Ports:
+    """Return the ports of node ``number`` (counted from 1) in the block at ``offset``."""
+    bases = LOW if offset <= LOW_OFFSET_MAX else HIGH
+    return Ports(*(base + offset + number for base in bases))
+
+
+def offsets(first: int, is_safe: Callable[[int], bool] = lambda _: True) -> list[int]:
+    """Return the offsets of all blocks in the order in which they are tried. Raises UsageError for a bad ``first``.
+
+    A requested block (``first`` above 0) comes first, then those after it, then those before it. Within each of these
+    parts, the blocks for which ``is_safe`` returns True come first.
+    """
+    if not 0 <= first <= OFFSET_MAX:
+        raise UsageError(f"a port offset is a number from 0 to {OFFSET_MAX}, not {first}")
+    blocks = range(first % OFFSET_STEP, OFFSET_MAX + 1, OFFSET_STEP)
+    return sorted(blocks, key=lambda block: (0 < first != block, block < first, not is_safe(block), block))
+
+
+def ephemeral(port_range: str, reserved: str) -> frozenset[int]:
+    """Return the ports that the kernel uses as source ports.
+
+    The arguments are Linux's ``ip_local_port_range`` and ``ip_local_reserved_ports``, such as "32768 60999" and
+    "8080,9000-9100".
+    """
+    first, last = map(int, port_range.split())
+    kept: set[int] = set()
+    for part in filter(None, reserved.strip().split(",")):
+        begin, _, end = part.partition("-")
+        kept.update(range(int(begin), int(end or begin) + 1))
+    return frozenset(range(first, last + 1)) - kept
+
+
+def ephemeral_here() -> frozenset[int]:
+    """Return the ports that this machine's kernel uses as source ports of outgoing connections."""
+    try:
+        return ephemeral(*linux.source_port_settings())
+    except ValueError:  # Not Linux, or a sandbox that hides these settings.
+        return frozenset(USUAL_EPHEMERAL)
+
+
+def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -> Held:
+    """Hold the ports of the nodes with these numbers, in the first block in which they are free.
+
+    ``ours`` means that the cluster has claimed its block already, so only the nodes are claimed. Raises Refused if no
+    block is free, and UsageError for a bad offset.
+    """
+    wanted = tuple(numbers)
+    given_away = ephemeral_here()
+
+    def is_safe(offset: int) -> bool:
+        return all(given_away.isdisjoint(ports_of(number, offset)) for number in wanted)
+
+    for offset in offsets(first_offset, is_safe):
+        block = None if ours else claim(offset)
+        if block is None and not ours:
+            continue
+        with ExitStack() as stack:
+            held = [] if block is None else [stack.enter_context(closing(block))]
+            try:
+                held += [kept for number in wanted for kept in _hold_node(stack, ports_of(number, offset))]
+            except Taken:
+                continue
+            stack.pop_all()
+            return Held(offset, held)
+    raise Refused(
+        f"no block of free ports is left: {OFFSET_MAX // OFFSET_STEP + 1} of them, from {', '.join(map(str, LOW))} on, "
+        "were tried"
+    )
+
+
+def keep(nodes: Iterable[Sequence[int]], offset: int) -> Held:
+    """Hold exactly these ports. ``nodes`` has the ports of each node, with its REST port first. Raises Taken."""
+    with ExitStack() as stack:
+        held = [kept for ports in nodes for kept in _hold_node(stack, ports)]
+        if (block := claim(offset)) is not None:  # Another cluster may have claimed the block meanwhile.
+            held.append(block)
+        stack.pop_all()
+        return Held(offset, held)
+
+
+def _hold_node(stack: ExitStack, ports: Sequence[int]) -> list[Holder]:
+    """Claim one node and hold its ports. The holders are added to ``stack``. Raises Taken."""
+    if (node := claim(f"node/{ports[0]}")) is None:
+        raise Taken(ports[0])
+    stack.callback(node.close)
+    kept = [node]
+    for port in ports:
+        if linux.shares_bound_ports():
+            if (holder := reserve(port)) is None:
+                raise Taken(port)
+            kept.append(stack.enter_context(holder))
+        if not is_free(port):
+            raise Taken(port)
+    return kept
+
+
+def is_free(port: int) -> bool:
+    """Whether both TCP and UDP (gossip needs both) can listen on this port of the loopback address now."""
+    with socket.socket() as probe, socket.socket(type=socket.SOCK_DGRAM) as datagrams:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind((HOST, port))
+            probe.listen(1)
+            datagrams.bind((HOST, port))
+        except OSError:
+            return False
+    return True
+
+
+def claim(name: int | str) -> Holder | None:
+    """Claim a block (by its offset) or a node, for as long as the returned object is open.
+
+    Return None if it is claimed already.
+    """
+    try:
+        return linux.bind_abstract(f"dkv-harness/ports/{name}")
+    except OSError as error:
+        return None if error.errno == errno.EADDRINUSE else _lock(str(name).replace("/", "-"))
+
+
+def _lock(name: str) -> FileIO | None:
+    """Claim ``name`` by locking a file, which excludes only this user's other clusters. Return None if it is locked.
+
+    The file is never deleted, because two processes could then each lock a different file of that name.
+    """
+    directory = Path(tempfile.gettempdir(), f"dkv-harness-ports-{os.getuid()}")
+    directory.mkdir(mode=0o700, exist_ok=True)
+    holder = FileIO(os.open(directory / name, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600))
+    try:
+        fcntl.flock(holder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        holder.close()
+        return None
+    return holder
+
+
+def reserve(port: int) -> socket.socket | None:
+    """Bind a socket to the port, so that it cannot become a source port. Return None if the port is in use."""
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    try:
+        holder.bind((HOST, port))
+    except OSError:
+        holder.close()
+        return None
+    return holder

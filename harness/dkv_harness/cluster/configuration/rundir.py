@@ -1,0 +1,250 @@
+"""The run directory, which holds a cluster's data, logs and bookkeeping, and by which later commands find it.
+
+    cluster.json        the roster (written atomically)
+    lock                held by the supervisor for as long as it lives; has its process id
+    control.sock        the supervisor's socket
+    supervisor.log
+    acts.jsonl          what was done to the nodes, and when
+    flood-ID.jsonl      what a running flood has got done
+    gossip.key          made by `up --gossip-key`
+    cluster.secrets/    made by `up --tls` and `up --tokens`
+    nodes/n1/           data/, stderr.log and stdout.log
+
+The lock tells whether the cluster is running. The kernel releases it when its holder ends, in whatever way. So a
+process id that is read from it while it is held can never be a recycled one.
+"""
+
+from __future__ import annotations
+
+import base64
+import fcntl
+import os
+import re
+import secrets
+import shutil
+import time
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+
+from dkv_harness.cluster.configuration import roster as rosters
+from dkv_harness.cluster.configuration.roster import Roster
+from dkv_harness.errors import HarnessError, Refused, UsageError
+from dkv_harness.runtime.masking import hide_arguments, masked
+
+ENVIRONMENT = "DKV_RUN_DIR"
+DEFAULT = ".dkv"
+LOCK_ATTEMPTS = 10
+LOCK_PAUSE_S = 0.01
+"""How many times the lock is tried (LOCK_ATTEMPTS), and the pause between tries (LOCK_PAUSE_S).
+
+A first failure need not mean that a supervisor runs: a command that only checks the lock holds it for microseconds.
+"""
+READY = re.compile(r'"event": ?"ready"')
+"""Matches the ``ready`` event in a node's standard output, to which each start adds only a few lines."""
+GOSSIP_KEY_BYTES = 32
+"""The size of an AES-256 key, as `serf keygen` makes them."""
+LOG_LINE_BYTES_MAX = 4096
+"""The assumed limit of a log line's mean length. It bounds how much is read for the last lines of a log."""
+
+
+class RunDir:
+    """The paths of a run directory, and access to the few files that the harness itself writes."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path.resolve()
+
+    @property
+    def control(self) -> Path:
+        """The supervisor's unix socket."""
+        return self.path / "control.sock"
+
+    @property
+    def supervisor_log(self) -> Path:
+        """The supervisor's log."""
+        return self.path / "supervisor.log"
+
+    @property
+    def acts(self) -> Path:
+        """The record of what was done to the nodes."""
+        return self.path / "acts.jsonl"
+
+    @property
+    def gossip_key(self) -> Path:
+        """The file of the key with which the nodes encrypt their gossip, in base64. It exists only if they do."""
+        return self.path / "gossip.key"
+
+    @property
+    def secrets(self) -> Path:
+        """The folder of certificates, their keys and the root token."""
+        return self.path / "cluster.secrets"
+
+    @property
+    def authority(self) -> Path:
+        """The CA certificate that signed the nodes' certificates. A cluster without TLS has no such file."""
+        return self.secrets / "ca.pem"
+
+    @property
+    def root_token(self) -> Path:
+        """The token that may do everything. A cluster without tokens has no such file."""
+        return self.secrets / "root.token"
+
+    def flood(self, name: str) -> Path:
+        """The file to which a running flood appends."""
+        return self.path / f"flood-{name}.jsonl"
+
+    def remove_floods(self) -> None:
+        """Delete the files of all floods, which makes their processes end."""
+        for path in self.path.glob(self.flood("*").name):
+            path.unlink(missing_ok=True)
+
+    def certificate(self, name: str) -> Path:
+        """The node's certificate, where ``dkv certs`` puts it."""
+        return self.secrets / f"{name}.pem"
+
+    def key(self, name: str) -> Path:
+        """The private key of the node's certificate."""
+        return self.secrets / f"{name}-key.pem"
+
+    def data(self, name: str) -> Path:
+        """The node's ``--data-dir``."""
+        return self.path / "nodes" / name / "data"
+
+    def is_empty(self, name: str) -> bool:
+        """Whether the node has no data: it never ran, or its disk was wiped."""
+        return not (self.data(name).is_dir() and any(self.data(name).iterdir()))
+
+    def log(self, name: str) -> Path:
+        """The node's standard error: its log."""
+        return self.path / "nodes" / name / "stderr.log"
+
+    def out(self, name: str) -> Path:
+        """The node's standard output, which has its events such as ``ready``."""
+        return self.path / "nodes" / name / "stdout.log"
+
+    def was_ready(self, name: str) -> bool:
+        """Whether the node has ever reported that it is ready, which it does once it has joined the cluster."""
+        try:
+            return any(READY.search(line) for line in self.out(name).read_text(errors="replace").splitlines())
+        except FileNotFoundError:
+            return False
+
+    @property
+    def is_used(self) -> bool:
+        """Whether the directory holds a cluster, made by any version of the testbed."""
+        return any((self.path / name).exists() for name in ("cluster.json", "nodes"))
+
+    def load(self) -> Roster | None:
+        """Return the roster (the list of nodes and their options), or None if the directory has no cluster."""
+        try:
+            return rosters.decode((self.path / "cluster.json").read_bytes())
+        except FileNotFoundError:
+            return None
+
+    def save(self, roster: Roster) -> None:
+        """Write the roster atomically, so that a reader sees either the old one or the new one."""
+        self.path.mkdir(parents=True, exist_ok=True)
+        draft = self.path / "cluster.json.new"
+        draft.write_text(rosters.encode(roster))
+        os.replace(draft, self.path / "cluster.json")
+
+    def mask_commands(self) -> None:
+        """Take the secrets out of the nodes' commands, once the cluster is only kept as the record of a run."""
+        with suppress(OSError, HarnessError):
+            if roster := self.load():
+                nodes = [replace(node, commands=tuple(map(_masked, node.commands))) for node in roster.nodes]
+                if (public := replace(roster, command=_masked(roster.command), nodes=tuple(nodes))) != roster:
+                    self.save(public)
+
+    def make_gossip_key(self) -> None:
+        """Write a new gossip key that only the file's owner can read."""
+        self.path.mkdir(parents=True, exist_ok=True)
+        descriptor = os.open(self.gossip_key, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        with os.fdopen(descriptor, "wb") as file:
+            file.write(base64.b64encode(secrets.token_bytes(GOSSIP_KEY_BYTES)) + b"\n")
+
+    def take_lock(self) -> int | None:
+        """Take the supervisor's lock. Return a descriptor to keep open, or None if another supervisor has it."""
+        descriptor = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        for _ in range(LOCK_ATTEMPTS):
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                time.sleep(LOCK_PAUSE_S)
+                continue
+            os.ftruncate(descriptor, 0)
+            os.write(descriptor, str(os.getpid()).encode())
+            return descriptor
+        os.close(descriptor)
+        return None
+
+    def has_lock(self, descriptor: int) -> bool:
+        """Whether the file that ``take_lock`` opened is still this directory's: not deleted, moved or replaced."""
+        try:
+            return os.path.samestat(os.fstat(descriptor), os.stat(self.path / "lock"))
+        except OSError as error:  # A transient disk error does not mean that the file is gone.
+            return not isinstance(error, FileNotFoundError | NotADirectoryError)
+
+    def supervisor_pid(self) -> int | None:
+        """Return the process id of the running supervisor, or None if there is none."""
+        try:
+            descriptor = os.open(self.path / "lock", os.O_RDONLY | os.O_CLOEXEC)
+        except FileNotFoundError:
+            return None
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return int(os.read(descriptor, 20) or b"0")
+        finally:
+            os.close(descriptor)
+        return None
+
+    def log_tail(self, name: str, count: int, start: int = 0, end: int | None = None) -> list[str]:
+        """Return the last ``count`` lines of the node's log between the bytes ``start`` and ``end``."""
+        try:
+            with self.log(name).open("rb") as file:
+                end = file.seek(0, os.SEEK_END) if end is None else end
+                start = file.seek(max(start, end - count * LOG_LINE_BYTES_MAX))
+                return file.read(max(0, end - start)).decode(errors="replace").splitlines()[-count:]
+        except FileNotFoundError:
+            return []
+
+    def why_silent(self, name: str) -> list[str]:
+        """Return a line that blames a full disk for the node's empty log, or an empty list if the disk has room."""
+        place = self.log(name).parent
+        if not place.is_dir() or shutil.disk_usage(place).free >= LOG_LINE_BYTES_MAX:
+            return []
+        return [f"(it could not log why: no space is left on the disk of {place})"]
+
+    def remove(self) -> None:
+        """Delete the files that the harness made, and no others. Then delete the directory if it is empty."""
+        if self.supervisor_pid() is not None:
+            raise Refused(f"a cluster is running in {self.path}: `dkv-harness down` stops it")
+        for folder in (self.path / "nodes", self.secrets):
+            if folder.exists():
+                shutil.rmtree(folder)
+        self.remove_floods()
+        self.acts.unlink(missing_ok=True)
+        for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
+            (self.path / name).unlink(missing_ok=True)
+        if self.path.is_dir() and not any(self.path.iterdir()):
+            self.path.rmdir()
+
+
+def find(given: str | None) -> RunDir:
+    """Return the run directory: ``--dir``, else ``DKV_RUN_DIR``, else ``.dkv`` in the current directory.
+
+    An empty ``--dir`` raises UsageError. It usually comes from an unset shell variable, and falling back to the default
+    could hit another cluster.
+    """
+    if given == "":
+        raise UsageError("--dir is empty: it wants a folder")
+    found = RunDir(Path(given or os.environ.get(ENVIRONMENT) or DEFAULT))
+    if not (there := next(place for place in (found.path, *found.path.parents) if place.exists())).is_dir():
+        raise Refused(f"{there} is not a folder, so no cluster can lie in it: --dir names another place")
+    return found
+
+
+def _masked(command: tuple[str, ...]) -> tuple[str, ...]:
+    hide_arguments(command)
+    return tuple(map(masked, command))

@@ -1,0 +1,79 @@
+"""The subcommand ``corrupt``: damages a stopped node's file, unless a Raft group would lose its healthy majority."""
+
+from __future__ import annotations
+
+import random
+
+from dkv.notation import counted
+from dkv_harness.cluster.access import observe
+from dkv_harness.cluster.configuration.layout import REPLICAS
+from dkv_harness.cluster.configuration.roster import Roster
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.file_damage import damage_log, data_files
+from dkv_harness.cluster.file_damage.damage import Aim, Damage
+from dkv_harness.errors import Refused
+from dkv_harness.survey.survey import Survey, quorum
+
+
+def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> tuple[Damage, list[str]]:
+    """Damage a file of the stopped node ``name``. Return the damage, and sentences that describe it to the user.
+
+    The rest of the cluster may be running or stopped. Raises Refused or UsageError.
+    """
+    roster = run_dir.load()
+    if roster is None:
+        raise Refused(f"there is no cluster in {run_dir.path}: `dkv-harness up` makes one")
+    roster.node(name)
+    survey = None if run_dir.supervisor_pid() is None else observe.survey(run_dir)
+    if survey is not None and survey.member(name).pid is not None:
+        raise Refused(
+            f"{name} runs, and only the files of a stopped node are damaged; nothing was changed. "
+            f"`dkv-harness kill {name}` or `dkv-harness stop {name}` ends it"
+        )
+    unmended = {other for other in roster.names if damage_log.read(run_dir.out(other)).is_pending}
+    danger = _danger(roster, survey, name, unmended)
+    if danger and not force:
+        raise Refused(f"{danger}, so acknowledged writes may be lost; nothing was changed. --force does it anyway")
+    try:
+        damage = damage_node(run_dir, name, aim, random.Random(seed))
+    except Refused as refusal:
+        raise Refused(f"{name} cannot be damaged in this way: {refusal}") from refusal
+    sentences = [f"{name}: {damage.sentence}, by seed {seed}"]
+    if danger:
+        sentences.append(f"WARNING: {danger}, so acknowledged writes may be lost")
+    return damage, [
+        *sentences,
+        f"`dkv-harness {'up' if survey is None else f'start {name}'}` shows what {name} makes of it",
+    ]
+
+
+def damage_node(run_dir: RunDir, name: str, aim: Aim, rng: random.Random) -> Damage:
+    """Damage a file of a stopped dkv node, and record that in its ``stdout.log`` for later commands. Raises Refused."""
+    damage = data_files.corrupt(run_dir.data(name), aim, rng, data_files.SET_ASIDE)
+    damage_log.note_corrupted(run_dir.out(name), damage.sentence)
+    return damage
+
+
+def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]) -> str:
+    """Say which group would have no healthy majority if ``name`` were damaged, or return "" if each would have one."""
+    damaged = unmended | {name}
+    for title, voters in _groups(roster, survey, sorted(damaged)).items():
+        if name in voters and len(set(voters) - damaged) < quorum(len(voters)):
+            others = ", ".join(sorted(damaged.intersection(voters) - {name}))
+            beside = f", and {others} not mended yet" if others else ""
+            return f"with {name} damaged{beside}, {title} of {counted(len(voters), 'voter')} has no healthy majority"
+    return ""
+
+
+def _groups(roster: Roster, survey: Survey | None, damaged: list[str]) -> dict[str, tuple[str, ...]]:
+    """Return the voters of each Raft group, by the group's name in messages.
+
+    If a sharded cluster's table is unavailable, assume the worst case: one group that contains all ``damaged`` nodes.
+    """
+    groups = {"the cluster": survey.voters if survey else roster.names}
+    if survey is not None and survey.table is not None:
+        return groups | {f"group {number}": its.voters for number, its in survey.groups.items()}
+    if roster.layout.groups_min > 1:
+        damaged_first = (*damaged, *(name for name in roster.names if name not in damaged))
+        groups["a group"] = damaged_first[: max(len(damaged), roster.layout.replicas or REPLICAS)]
+    return groups

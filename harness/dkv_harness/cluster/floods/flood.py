@@ -1,0 +1,127 @@
+"""A *flood* is a busy program beside the measured load: it keeps a number of costly requests in flight.
+
+``Flood`` controls its process, ``flood_load``, which appends what it gets done to a file in the run directory. The
+process ends when that file is deleted, so that anyone's ``heal`` ends it.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import time
+import uuid
+from collections import Counter
+from dataclasses import dataclass
+
+import msgspec
+
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.processes.child_process import ChildProcess, death
+from dkv_harness.errors import HarnessError, Refused, UsageError
+
+STEADY_KINDS = ("batches", "values", "scans", "gets")
+KINDS = (*STEADY_KINDS, "bursts")
+SYSTEMS = ("dkv", "etcd")
+IN_FLIGHT = 64
+IN_FLIGHT_MAX = 4_096
+"""The default and the greatest number of requests in flight. Each has a connection of its own."""
+START_S = 40.0
+"""The timeout for the process to start, and to write the keys that it will read."""
+GRACE_S = 5.0
+"""How long the process may outlive its starter, to delete its file."""
+
+
+@dataclass(frozen=True, slots=True)
+class Tally:
+    """What a flood got done in ``seconds``. ``unknown`` counts the failed writes that may have taken effect."""
+
+    kind: str
+    in_flight: int
+    seconds: float
+    succeeded: int
+    per_s: float
+    failures: dict[str, int]
+    unknown: int
+
+    def __str__(self) -> str:
+        failures = ", ".join(f"{count:,} {code}" for code, count in Counter(self.failures).most_common())
+        return (
+            f"the flood of {self.in_flight} {self.kind} got {self.succeeded:,} done in {self.seconds:.1f} s, "
+            f"{self.per_s:,.1f} a second; {f'failed: {failures}' if failures else 'none failed'}"
+            + (f"; {self.unknown:,} of unknown outcome" if self.unknown else "")
+        )
+
+
+def parse(text: str) -> tuple[str, int]:
+    """Parse ``batches`` or ``batches 256`` into the kind and the number in flight. Raises UsageError."""
+    found = re.fullmatch(rf"({'|'.join(KINDS)})(?: +([1-9][0-9]{{0,3}}))?", text.strip())
+    if found is None or int(found[2] or 0) > IN_FLIGHT_MAX:
+        raise UsageError(
+            f"{text!r} is not a flood: write one of {', '.join(KINDS)}, then perhaps 1 to {IN_FLIGHT_MAX} in flight"
+        )
+    return found[1], int(found[2] or IN_FLIGHT)
+
+
+class Flood:
+    """Starts the process, and waits until it is ready to ``begin`` at the address ``first``. Raises Refused."""
+
+    def __init__(self, run_dir: RunDir, kind: str, in_flight: int, first: str) -> None:
+        from dkv_harness.cluster.floods import (
+            flood_load,  # Imported late: no other command needs uvloop and the client.
+        )
+
+        self._path = run_dir.flood(uuid.uuid4().hex[:8])
+        self._job = flood_load.Job(kind, in_flight, str(run_dir.path), first, str(self._path))
+        self._ticks: list[flood_load.Tick] = []
+        self._decoder = msgspec.json.Decoder(flood_load.Tick)
+        self._unread = b""
+        self._death = ""
+        self.began_s = self.ended_s = math.inf
+        self._file = self._path.open("x+b", buffering=0)
+        self._child = ChildProcess("the flood's process", flood_load.flood, self._job, start_s=START_S, grace_s=GRACE_S)
+        try:
+            self._child.receive(str)
+        except HarnessError as error:
+            self.end()
+            raise Refused(f"the flood did not start: {error}") from error
+
+    def begin(self) -> None:
+        """Let the process send."""
+        self.began_s = time.time()
+        self._child.send("begin")
+
+    def end(self) -> None:
+        """Kill the process, which hangs up on the requests in flight; they count nowhere. Idempotent."""
+        if self._file.closed:
+            return
+        self._read()
+        self.ended_s = min(self.ended_s, time.time())
+        self._child.end()
+        self._file.close()
+        self._path.unlink(missing_ok=True)
+
+    def tally(self, from_s: float = 0, to_s: float = math.inf) -> Tally:
+        """Return what the flood has got done between these times."""
+        self._read()
+        ticks = [tick for tick in self._ticks if from_s < tick.at_s <= to_s]
+        seconds = max(0.0, min(to_s, self.ended_s, time.time()) - max(from_s, self.began_s))
+        succeeded = sum(tick.succeeded for tick in ticks)
+        unknown = sum(tick.unknown for tick in ticks)
+        failures = dict(sum((Counter(tick.failures) for tick in ticks), Counter[str]()))
+        per_s = round(succeeded / seconds, 3) if seconds else 0.0
+        return Tally(self._job.kind, self._job.in_flight, round(seconds, 3), succeeded, per_s, failures, unknown)
+
+    def trouble(self) -> str:
+        """Return why a test beside this flood has shown nothing: it died, or no request succeeded. Otherwise ""."""
+        whole = self.tally()
+        return self._death or ("" if whole.succeeded else str(whole))
+
+    def _read(self) -> None:
+        if self._file.closed:
+            return
+        code = self._child.exit_code
+        *lines, self._unread = (self._unread + self._file.read()).split(b"\n")
+        self._ticks += map(self._decoder.decode, lines)
+        if code is not None:
+            self.ended_s = self._ticks[-1].at_s if self._ticks else self.began_s
+            self._death = death(self._child.name, code) if code else ""

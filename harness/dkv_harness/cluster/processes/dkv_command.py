@@ -1,0 +1,33 @@
+"""Runs the ``dkv`` command, so that the testbed does an operator's work with an operator's tools."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from pathlib import Path
+
+from dkv_harness.cluster.processes.process import module_command, without_settings
+from dkv_harness.errors import Refused, Undecided, describe_exit
+
+COMMAND_S = 120.0
+"""The timeout of a command. The slowest is ``recover``, which takes seconds for a million keys."""
+
+
+def run_dkv(*words: str | Path) -> str:
+    """Return what the command prints. Raises Refused if it fails, and Undecided if it does not end."""
+    try:
+        done = subprocess.run(
+            [*module_command("dkv"), *words],
+            stdin=subprocess.DEVNULL,
+            capture_output=True,
+            text=True,
+            timeout=COMMAND_S,
+            env=without_settings(os.environ),
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        raise Undecided(f"`dkv {words[0]}` did not end within {COMMAND_S:g} s and was killed") from None
+    if done.returncode:
+        said = " ".join((done.stderr or done.stdout).strip().splitlines()[-3:])
+        raise Refused(f"`dkv {words[0]}` ended {describe_exit(done.returncode)}: {said}")
+    return done.stdout

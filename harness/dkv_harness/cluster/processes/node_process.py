@@ -1,0 +1,222 @@
+"""Runs a node as a child process that cannot outlive its parent, with its output going to files.
+
+Signals go only to a child that was not yet reaped, so its process id cannot have been given to another process.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from dkv_harness.cluster.processes.process import die_with_parent, without_settings
+from dkv_harness.runtime import linux
+
+POLL_S = 0.05
+"""The interval at which a watched process is polled, where the kernel cannot notify us of its end."""
+THROTTLE_PERIOD_S = 0.1
+"""The length of one stop-and-run cycle of a throttled process. It equals the default period of a Linux cgroup."""
+
+
+def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
+    """Call ``on_end`` in the running loop when the process ends. The process need not be our child.
+
+    Return a function that stops the watching and must be called once, or None if the process has ended already.
+    """
+    loop = asyncio.get_running_loop()
+    try:
+        descriptor = linux.open_process(pid)
+    except ProcessLookupError:
+        return None
+    if descriptor is None:
+        polling = loop.create_task(_until_gone(pid, on_end))
+        return polling.cancel
+    loop.add_reader(descriptor, on_end)
+
+    def stop() -> None:
+        loop.remove_reader(descriptor)
+        os.close(descriptor)
+
+    return stop
+
+
+async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
+    with suppress(ProcessLookupError, PermissionError):  # PermissionError: another user's process has got the id.
+        while True:
+            os.kill(pid, 0)
+            await asyncio.sleep(POLL_S)
+    on_end()
+
+
+def _signal_trees(leaders: Sequence[int], number: int) -> None:
+    """Signal the process groups of ``leaders``, and also any descendants that have left those groups.
+
+    PostgreSQL's child processes leave theirs, for example.
+    """
+    import psutil  # Imported late: it takes 60 ms, and dkv's own nodes never need it.
+
+    def signal_groups(number: int) -> None:
+        for leader in leaders:
+            with suppress(ProcessLookupError, PermissionError):  # macOS raises PermissionError for a group of zombies.
+                os.killpg(leader, number)
+
+    if number in (signal.SIGKILL, signal.SIGSTOP):
+        signal_groups(signal.SIGSTOP)  # Stop them first, so that they cannot fork while their children are listed.
+    descendants = []
+    for leader in leaders:
+        with suppress(psutil.Error):
+            descendants += psutil.Process(leader).children(recursive=True)
+    signal_groups(number)
+    for descendant in descendants:
+        with suppress(psutil.Error, OSError):
+            if os.getpgid(descendant.pid) not in leaders:
+                descendant.send_signal(number)
+
+
+class Child:
+    """A node's process, across all its restarts under this supervisor.
+
+    ``asked`` is the last thing that was done to it ("start", "stop" or "kill"), which explains why it ended.
+    """
+
+    def __init__(self, name: str, log: Path, out: Path, cwd: str, environment: Mapping[str, str]) -> None:
+        self.name = name
+        self.ended = asyncio.Event()
+        self.ended.set()
+        self.asked = "nothing"
+        self.is_ending = False
+        """Whether the process still runs, but has been sent SIGKILL or will be after the grace period."""
+        self.exit_code: int | None = None
+        self.log_start = self.log_end = 0
+        """The byte offsets in the log between which the latest process wrote. ``log_end`` is set when it ends."""
+        self.cpu_share = 1.0
+        """The share of the time for which ``throttle`` lets the process run."""
+        self._throttling: asyncio.TimerHandle | None = None
+        self._log = log
+        self._out = out
+        self._cwd = cwd
+        self._environment = {**without_settings(os.environ), **environment}
+        self._process: subprocess.Popen[bytes] | None = None
+        self._together: list[subprocess.Popen[bytes]] = []
+        self._on_end: Callable[[Child], None] = lambda _: None
+
+    @property
+    def running(self) -> bool:
+        """Whether the process is alive (paused counts as alive)."""
+        return not self.ended.is_set()
+
+    @property
+    def pid(self) -> int | None:
+        """The id of the running process, or None."""
+        return self._process.pid if self._process is not None and self.running else None
+
+    def start(self, command: Sequence[str], on_end: Callable[[Child], None]) -> None:
+        """Start the process, which must not be running. ``reap`` calls ``on_end`` once it has ended."""
+        self._begin(command, self._out, on_end)
+
+    def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:
+        """Start a node of a system other than dkv, with one process for each command.
+
+        All output goes to the node's log, and the node ends when any of its processes does. Signals go to all their
+        descendants too, because such a command is often a script that starts the real server.
+        """
+        self._together = [self._begin(commands[0], self._log, on_end)]
+        for command in commands[1:]:
+            self._together.append(self._spawn(command, self._log))
+
+    def _begin(self, command: Sequence[str], out: Path, on_end: Callable[[Child], None]) -> subprocess.Popen[bytes]:
+        assert not self.running, f"{self.name} is running already: two processes on one data directory"
+        self._log.parent.mkdir(parents=True, exist_ok=True)
+        with self._log.open("ab") as log:
+            self.log_start = log.tell()
+        self._process = self._spawn(command, out)
+        self.exit_code = None
+        self.asked = "start"
+        self._on_end = on_end
+        self.ended.clear()
+        return self._process
+
+    def _spawn(self, command: Sequence[str], out_path: Path) -> subprocess.Popen[bytes]:
+        with self._log.open("ab") as log, out_path.open("ab") as out:
+            return subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=out,
+                stderr=log,
+                cwd=self._cwd,
+                env=self._environment,
+                start_new_session=True,
+                preexec_fn=die_with_parent(os.getpid()),
+            )
+
+    def _reap_together(self) -> int | None:
+        """If one of the node's processes has ended, kill the rest and return the ended one's exit code.
+
+        After SIGTERM only the first process is checked, so that the end of another does not cut its shutdown short.
+        """
+        for process in self._together[:1] if self.asked == "stop" else self._together:
+            # The process stays unreaped until its group is killed, so that the group's id cannot be reused.
+            if linux.has_ended(process.pid):
+                self.signal(signal.SIGKILL)
+                while self._together:
+                    self._together.pop().wait()
+                return process.returncode
+        return None
+
+    def reap(self) -> None:
+        """Check whether the process has ended, and if so call ``on_end``. Call this at every SIGCHLD."""
+        if self._process is None or not self.running:
+            return
+        if (exit_code := self._reap_together() if self._together else self._process.poll()) is None:
+            return
+        self.exit_code = exit_code
+        self.is_ending = False
+        with suppress(OSError):  # The log may have been deleted.
+            self.log_end = self._log.stat().st_size
+        self.ended.set()
+        self.throttle(1)
+        self._on_end(self)
+
+    def signal(self, number: int) -> None:
+        """Send a signal to the process. Do nothing if it has ended."""
+        if self._together:
+            _signal_trees([process.pid for process in self._together], number)
+        if self._process is not None and self.running and not self._together:
+            self._process.send_signal(number)
+
+    def throttle(self, share: float) -> None:
+        """Let the process run for only the fraction ``share`` of the time, by alternating SIGSTOP and SIGCONT.
+
+        This needs no privilege. A share of 1 ends the throttling, and so does the end of the process.
+        """
+        if self._throttling is not None:
+            self._throttling.cancel()
+            self._throttling = None
+            self.signal(signal.SIGCONT)
+        self.cpu_share = share if self.running else 1.0
+        if self.cpu_share < 1:
+            self._alternate(runs=False)
+
+    def _alternate(self, runs: bool) -> None:
+        self.signal(signal.SIGCONT if runs else signal.SIGSTOP)
+        for_s = THROTTLE_PERIOD_S * (self.cpu_share if runs else 1 - self.cpu_share)
+        self._throttling = asyncio.get_running_loop().call_later(for_s, self._alternate, not runs)
+
+    async def stop(self, grace_s: float) -> bool:
+        """Send SIGTERM, and SIGKILL after ``grace_s``. Return whether the process ended without SIGKILL."""
+        self.asked = "stop"
+        self.is_ending = self.running
+        self.throttle(1)
+        self.signal(signal.SIGTERM)
+        self.signal(signal.SIGCONT)  # a paused process would not see the SIGTERM
+        try:
+            await asyncio.wait_for(self.ended.wait(), grace_s)
+            return True
+        except TimeoutError:
+            self.signal(signal.SIGKILL)
+            await self.ended.wait()
+            return False

@@ -1,0 +1,56 @@
+"""How the testbed starts its programs: their command, their environment, and their end with their parent."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from collections.abc import Callable, Mapping
+from pathlib import Path
+
+from dkv_harness.runtime import linux
+
+_orphan_killer: subprocess.Popen[bytes] | None = None
+
+
+def die_with_parent(parent_pid: int) -> Callable[[], None]:
+    """Return a ``preexec_fn`` by which the child gets SIGKILL when its parent ends, in whatever way.
+
+    Linux ties this to the parent's *thread* that forked, so fork from a thread that lives as long as the process. On
+    other systems ``orphans.py`` does the killing. Nothing here imports between fork and exec.
+    """
+    arrange = linux.parent_death_signal() or _orphan_registration()
+
+    def in_the_child() -> None:
+        if not arrange() or os.getppid() != parent_pid:  # If the parent died first, no signal would ever come.
+            os._exit(1)
+
+    return in_the_child
+
+
+def _orphan_registration() -> Callable[[], bool]:
+    """Start ``orphans.py`` unless it is running. Return a function that a child calls to register its pid there."""
+    global _orphan_killer
+    if _orphan_killer is None or _orphan_killer.poll() is not None:
+        program = [sys.executable, "-P", str(Path(__file__).with_name("orphans.py"))]
+        _orphan_killer = subprocess.Popen(
+            program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True
+        )
+    assert _orphan_killer.stdin is not None, "the process has no pipe for stdin"
+    pipe = _orphan_killer.stdin.fileno()
+    return lambda: os.write(pipe, b"%d\n" % os.getpid()) > 0
+
+
+def module_command(name: str) -> tuple[str, ...]:
+    """Return the command that runs one of our modules as a program.
+
+    ``-P`` keeps a package of the same name in the working directory from shadowing ours. In our own checkout it is left
+    out, because there the checkout's modules are meant, installed or not.
+    """
+    in_checkout = Path(__file__).parents[4].samefile(".")
+    return (sys.executable, *(() if in_checkout else ("-P",)), "-m", name)
+
+
+def without_settings(environ: Mapping[str, str]) -> dict[str, str]:
+    """Return the environment without ``DKV_*`` variables, which the user set for a client or for another cluster."""
+    return {name: value for name, value in environ.items() if not name.startswith("DKV_")}

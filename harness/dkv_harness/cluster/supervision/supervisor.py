@@ -1,0 +1,414 @@
+"""The supervisor is the parent process of all nodes of one run directory. It starts, signals and reaps them.
+
+It knows nothing of HTTP or Raft. The subcommands send it requests over the run directory's unix socket (see
+``control``), and each request names a *verb* such as ``start``. The nodes die with the supervisor, and in the
+foreground the supervisor dies with the command that started it, so that nothing outlives a ``kill -9`` of either. It is
+a separate process, with few imports, because the nodes need one parent while commands come and go.
+"""
+
+from __future__ import annotations
+
+import argparse
+import asyncio
+import json
+import os
+import shutil
+import signal
+import sys
+import time
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
+from typing import Any
+
+from dkv_harness.cluster.configuration import ports, roster
+from dkv_harness.cluster.configuration.roster import Node, Roster
+from dkv_harness.cluster.configuration.rundir import RunDir, find
+from dkv_harness.cluster.processes.node_process import Child
+from dkv_harness.cluster.supervision.control import LINE_BYTES_MAX
+from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
+from dkv_harness.runtime import linux
+
+GOSSIP_PROFILE = "local"
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """The paths of a node's files. ``settled`` says that the node has joined the cluster and still has its data."""
+
+    data_dir: str
+    gossip_key: str = ""
+    settled: bool = False
+    certificate: str = ""
+    key: str = ""
+    authority: str = ""
+    root_token: str = ""
+
+
+def command_line(roster: Roster, name: str, home: Home) -> list[str]:
+    """Return the command line that starts a dkv node. For other systems the roster has the command lines already.
+
+    A ``settled`` node gets no ``--join``: it finds the others by the gossip state in its data. Until the cluster is
+    ``founded``, the first node founds it and each other node joins through the one before it. After that, a node that
+    is not settled joins through any other, so that a wiped directory can never found a second cluster.
+    """
+    node = roster.node(name)
+    return [*node.entry, *roster.command, *_dkv(roster, node, home)]
+
+
+def _dkv(roster: Roster, node: Node, home: Home) -> list[str]:
+    flags = ["--id", node.name, "--rest", node.rest, "--raft", node.raft, "--data-dir", home.data_dir]
+    flags += ["--gossip", node.gossip, "--gossip-profile", GOSSIP_PROFILE, "--gossip-rpc", node.gossip_rpc]
+    if roster.encrypted:
+        flags += ["--gossip-key", home.gossip_key]
+    if roster.tls:
+        flags += ["--tls-cert", home.certificate, "--tls-key", home.key, "--tls-ca", home.authority]
+        flags += ["--plain-http", "refuse"]
+    if roster.tokens:
+        flags += ["--token-file", home.root_token]
+    if contacts := () if home.settled else _contacts(roster, node):
+        flags += ["--join", ",".join(contact.gossip for contact in contacts)]
+    if node.fault:
+        flags += ["--fault-port", node.fault.rpartition(":")[2]]
+    return flags + roster.layout.flags(node.name)
+
+
+def _contacts(roster: Roster, node: Node) -> tuple[Node, ...]:
+    if roster.founded:
+        return tuple(other for other in roster.nodes if other != node)
+    before = roster.nodes.index(node) - 1
+    return () if before < 0 else (roster.nodes[before],)
+
+
+GRACE_S = 10.0
+"""The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
+FOUNDER_POLL_S = 0.05
+FOUNDER_LEAD_S = 0.7
+"""The longest head start of the first node of a new cluster. Until it is ready, the other nodes could only wait.
+
+A node needs 0.7 s of processor time to start. With five nodes on two cores, this head start brings the first write to
+about 2 s (2.4 s with one of 0.5 s), and does not delay the last voter, at 4.7 s.
+"""
+JOINING_MAX = 8
+JOINING_S = 5.0
+"""Of a new cluster of dkv, only ``JOINING_MAX`` nodes start at a time, or they would starve the leader that admits
+them. The next one waits for ``JOINING_S`` at most.
+"""
+KILL_WAIT_S = 10.0
+"""Longest wait for the kernel to end a process that was sent SIGKILL."""
+POLL_S = 0.2
+"""The interval at which the supervisor checks that its run directory still exists.
+
+After the directory is deleted, the next ``up`` wants the same ports, but takes longer than this to start.
+"""
+
+Request = dict[str, Any]
+Verb = Callable[[Request], Awaitable[Request]]
+
+
+class Supervisor:
+    """Owns the child processes and the roster.
+
+    ``origin`` is the nodes' working directory, and ``lock`` the descriptor of the run directory's lock. ``parent`` is a
+    process that the supervisor must not outlive. ``allowed_hosts`` is passed on to the nodes.
+    """
+
+    def __init__(
+        self, run_dir: RunDir, cluster: Roster, origin: str, lock: int, parent: int | None, allowed_hosts: str
+    ) -> None:
+        self._run_dir = run_dir
+        self._roster = cluster
+        self._origin = origin
+        self._lock = lock
+        self._parent = parent
+        # The allowed hosts are passed in a variable, because older builds of dkv would reject the flag.
+        self._environment = {"DKV_ALLOWED_HOSTS": allowed_hosts} if allowed_hosts else {}
+        self._children = {name: self._child(name) for name in cluster.names}
+        self._held: dict[str, ports.Held] = {}
+        """The port reservations of added nodes. Those of the initial nodes are inherited descriptors, and stay open."""
+        self._done = asyncio.Event()
+        self._is_going_down = False
+        self._verbs: dict[str, Verb] = {
+            "state": self._state,
+            "start": self._start,
+            "signal": self._signal,
+            "throttle": self._throttle,
+            "stop": self._stop,
+            "add": self._add,
+            "drop": self._drop,
+            "founded": self._founded,
+            "install": self._install,
+            "down": self._down,
+        }
+
+    async def run(self) -> None:
+        """Start every node, then serve requests until ``down``, SIGTERM, or the loss of the run directory or parent."""
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGTERM, self._done.set)
+        # Children are reaped on SIGCHLD, because that works on every operating system.
+        loop.add_signal_handler(signal.SIGCHLD, self._reap)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # Our parent may have blocked it.
+        # A killed supervisor may have left its socket. We hold the lock, so the socket is not in use.
+        self._run_dir.control.unlink(missing_ok=True)
+        server = await asyncio.start_unix_server(self._serve, self._run_dir.control.name, limit=LINE_BYTES_MAX)
+        polling = asyncio.create_task(self._end_when_abandoned())
+        try:
+            await self._start_all()
+            await self._done.wait()
+        finally:
+            await self._down({"grace_s": GRACE_S})
+            polling.cancel()
+            if self._run_dir.has_lock(self._lock):  # Otherwise the path may belong to a new cluster by now.
+                self._run_dir.control.unlink(missing_ok=True)
+            server.close()
+            # asyncio closes its wake-up socket before it removes signal handlers, and a signal in between would put a
+            # traceback into the log. That is likely, because the testbed sends SIGTERM right after `down`.
+            loop.remove_signal_handler(signal.SIGCHLD)
+            loop.remove_signal_handler(signal.SIGTERM)
+            signal.signal(signal.SIGTERM, signal.SIG_IGN)
+
+    async def _end_when_abandoned(self) -> None:
+        """Kill the nodes and end once the run directory or the parent is gone.
+
+        Without its directory no command can reach the cluster. The nodes get SIGKILL, because a node that shuts down
+        cleanly writes files, and their paths may belong to a new cluster by now. The parent is polled for operating
+        systems that have no parent-death signal.
+        """
+        while self._run_dir.has_lock(self._lock) and self._parent in (None, os.getppid()):  # noqa: ASYNC110
+            await asyncio.sleep(POLL_S)
+        self._is_going_down = True
+        await self._signal({"names": list(self._children), "signal": signal.SIGKILL})
+        self._done.set()
+
+    def _reap(self) -> None:
+        """Check all children, because one SIGCHLD may stand for several."""
+        for child in tuple(self._children.values()):
+            child.reap()
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        verb = ""
+        try:
+            request = json.loads(await reader.readline())
+            verb = request["verb"]
+            writer.write(json.dumps(await self._answer(verb, request)).encode() + b"\n")
+            await writer.drain()
+        except (ValueError, KeyError, TypeError, OSError) as error:
+            _log("a request was cut off or malformed", verb=verb, error=str(error))
+        finally:
+            writer.close()
+            if verb == "down":  # End only now, after the caller has been sent its reply.
+                self._done.set()
+
+    async def _answer(self, verb: str, request: Request) -> Request:
+        if verb not in self._verbs:
+            return {"ok": False, "error": f"the supervisor has no verb {verb!r}"}
+        try:
+            return {"ok": True, **await self._verbs[verb](request)}
+        except (HarnessError, OSError) as error:
+            return {"ok": False, "error": str(error)}
+
+    async def _state(self, _: Request) -> Request:
+        return {
+            "pid": os.getpid(),
+            "founded": self._roster.founded,
+            "nodes": [self._facts(name) for name in self._roster.names],
+        }
+
+    async def _start_all(self) -> None:
+        first, *others = self._roster.names
+        await self._start({"names": [first]})
+        is_new = not self._roster.founded
+        if others and is_new:
+            await self._wait_for_founder(first)
+        for count, name in enumerate(others):
+            if is_new and self._roster.system == "dkv":
+                await self._wait_few_joining(others[:count])
+            if not self._done.is_set() and name in self._children:
+                await self._start({"names": [name]})
+
+    async def _wait_for_founder(self, name: str) -> None:
+        for _ in range(round(FOUNDER_LEAD_S / FOUNDER_POLL_S)):
+            if self._done.is_set() or self._run_dir.was_ready(name):
+                return
+            await asyncio.sleep(FOUNDER_POLL_S)
+
+    async def _wait_few_joining(self, started: list[str]) -> None:
+        for _ in range(round(JOINING_S / POLL_S)):
+            if self._done.is_set() or sum(not self._run_dir.was_ready(name) for name in started) < JOINING_MAX:
+                return
+            await asyncio.sleep(POLL_S)
+
+    async def _start(self, request: Request) -> Request:
+        """Start ``names``. A running node is left alone, but one that is ending is waited for and started anew."""
+        for child in sorted(map(self._known, request["names"]), key=lambda child: child.is_ending):
+            if child.is_ending:
+                await child.ended.wait()
+            if not child.running and not self._is_going_down:
+                self._launch(child)
+        return {}
+
+    async def _signal(self, request: Request) -> Request:
+        """Send ``signal`` to ``names``; for SIGKILL wait until they are gone, unless ``wait`` is false."""
+        number = int(request["signal"])
+        children = [self._known(name) for name in request["names"]]
+        for child in children:
+            if number not in _HARMLESS:
+                child.asked = "kill"
+            child.is_ending |= child.running and number == signal.SIGKILL
+            child.throttle(1)  # The throttle's SIGCONT would undo a pause.
+            child.signal(number)
+        if number == signal.SIGKILL and request.get("wait", True):
+            waits = (asyncio.wait_for(child.ended.wait(), KILL_WAIT_S) for child in children)
+            await asyncio.gather(*waits, return_exceptions=True)
+        return {}
+
+    async def _throttle(self, request: Request) -> Request:
+        """Let ``names`` run for only a ``share`` of the time; 1 ends that."""
+        for child in map(self._known, request["names"]):
+            child.throttle(float(request["share"]))
+        return {}
+
+    async def _stop(self, request: Request) -> Request:
+        """Send SIGTERM to all of ``names`` at once. The reply lists those that had to be killed after ``grace_s``."""
+        children = [child for child in map(self._known, request["names"]) if child.running]
+        willing = await asyncio.gather(*(child.stop(float(request["grace_s"])) for child in children))
+        return {"killed": [child.name for child, by_itself in zip(children, willing, strict=True) if not by_itself]}
+
+    async def _add(self, request: Request) -> Request:
+        """Start a new node under the next unused name, on free ports. ``host`` and ``entry`` may give its ``Place``."""
+        place = roster.Place(request.get("host", ports.HOST), tuple(request.get("entry", ())))
+        held = ports.take([self._roster.next_number], self._roster.offset, ours=True)
+        grown, node = roster.with_new_node(self._roster, held.offset, place)
+        self._held[node.name] = held
+        self._save(grown)
+        self._children[node.name] = self._child(node.name)
+        self._launch(self._children[node.name])
+        return {"name": node.name}
+
+    async def _drop(self, request: Request) -> Request:
+        """Forget a node that has ended; its files stay until ``clean``."""
+        name = request["name"]
+        if self._known(name).running:
+            raise Refused(f"{name} still runs")
+        self._save(roster.without_node(self._roster, name))
+        del self._children[name]
+        if name in self._held:
+            self._held.pop(name).close()
+        return {}
+
+    async def _founded(self, _: Request) -> Request:
+        self._save(replace(self._roster, founded=True))
+        return {}
+
+    async def _install(self, request: Request) -> Request:
+        """Use ``command`` to start nodes from now on. Running nodes are left alone."""
+        self._save(replace(self._roster, command=tuple(request["command"]), told=True))
+        return {}
+
+    async def _down(self, request: Request) -> Request:
+        self._is_going_down = True
+        return await self._stop({"names": list(self._children), "grace_s": request["grace_s"]})
+
+    def _known(self, name: str) -> Child:
+        if name not in self._children:
+            raise Refused(f"no node is called {name}: there are {', '.join(self._roster.names)}")
+        return self._children[name]
+
+    def _child(self, name: str) -> Child:
+        environment = {**self._environment, **self._roster.layout.environment}
+        return Child(name, self._run_dir.log(name), self._run_dir.out(name), self._origin, environment)
+
+    def _launch(self, child: Child) -> None:
+        run_dir = self._run_dir
+        name = child.name
+        if run_dir.is_empty(name):
+            run_dir.out(name).unlink(missing_ok=True)  # A wiped node's earlier events no longer hold.
+        home = Home(
+            str(run_dir.data(name)),
+            str(run_dir.gossip_key),
+            settled=run_dir.was_ready(name),
+            certificate=str(run_dir.certificate(name)),
+            key=str(run_dir.key(name)),
+            authority=str(run_dir.authority),
+            root_token=str(run_dir.root_token),
+        )
+        node = self._roster.node(name)
+        if node.commands:
+            child.start_together([[*node.entry, *command] for command in node.commands], _log_ended)
+        else:
+            child.start(command_line(self._roster, name, home), _log_ended)
+        _log("started", node=child.name, pid=child.pid)
+
+    def _save(self, changed: Roster) -> None:
+        self._run_dir.save(changed)
+        self._roster = changed
+
+    def _facts(self, name: str) -> Request:
+        node = self._roster.node(name)
+        child = self._children[name]
+        return {
+            "name": name,
+            "rest": node.rest,
+            "raft": node.raft,
+            "gossip": node.gossip,
+            "gossip_rpc": node.gossip_rpc,
+            "fault": node.fault,
+            "zone": self._roster.layout.zone(name),
+            "entry": list(node.entry),
+            "running": child.running,
+            "pid": child.pid,
+            "exit_code": child.exit_code,
+            "asked": child.asked,
+            "cpu_share": child.cpu_share,
+            "log_start": child.log_start,
+        }
+
+
+_HARMLESS = (signal.SIGSTOP, signal.SIGCONT)
+"""The signals that do not count as killing a node: if it ends after one, it has ended by itself."""
+
+
+def _log(event: str, **fields: object) -> None:
+    print(json.dumps({"ts": round(time.time(), 3), "event": event, **fields}), file=sys.stderr, flush=True)
+
+
+def _log_ended(child: Child) -> None:
+    _log(
+        "ended",
+        node=child.name,
+        how=describe_exit(child.exit_code),
+        exit_code=child.exit_code,
+        asked=child.asked,
+        log_start=child.log_start,
+        log_end=child.log_end,
+    )
+
+
+def main() -> None:
+    """Run the supervisor. It exits with 1 if the directory has a supervisor already."""
+    parser = argparse.ArgumentParser(prog="dkv_harness.cluster.supervision.supervisor")
+    parser.add_argument("--dir", required=True)
+    parser.add_argument("--parent", type=int, help="die with this process")
+    parser.add_argument("--temporary", action="store_true", help="delete the directory if the parent ends first")
+    parser.add_argument("--allowed-hosts", default="", help="the names that nodes take in Host")
+    arguments = parser.parse_args()
+    dies_at_once = arguments.parent is not None and not arguments.temporary  # Otherwise it polls its parent.
+    if dies_at_once and (die_with_parent := linux.parent_death_signal()):
+        die_with_parent()
+    run_dir = find(arguments.dir)
+    cluster = run_dir.load()
+    if cluster is None or (lock := run_dir.take_lock()) is None:
+        sys.exit(f"{run_dir.path}: no cluster.json, or another supervisor is at work")
+    origin = os.getcwd()
+    # The socket is bound by a relative path, because its address has room for only about 100 bytes.
+    os.chdir(run_dir.path)
+    try:
+        asyncio.run(Supervisor(run_dir, cluster, origin, lock, arguments.parent, arguments.allowed_hosts).run())
+    except OSError as error:  # For example, a node's folder cannot be written. `up` shows this message.
+        sys.exit(f"{run_dir.path}: {explained(error)}")
+    finally:
+        if arguments.temporary and os.getppid() != arguments.parent and run_dir.has_lock(lock):
+            shutil.rmtree(run_dir.path, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    main()

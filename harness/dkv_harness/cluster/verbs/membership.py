@@ -1,0 +1,147 @@
+"""The subcommands ``add``, ``leave``, ``remove`` and ``transfer``, which change the members or the leader.
+
+They use the nodes' HTTP API, as an operator would. The command line calls them, and so do the membership faults,
+through ``DkvSystem``. The *roster* is the testbed's own list of the cluster's nodes.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from dkv.notation import counted
+from dkv_harness.cluster.access import security
+from dkv_harness.cluster.access.exchange import Reply, Unanswered, exchange
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.configuration.roster import HERE, Place
+from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.errors import Refused, Undecided
+from dkv_harness.survey.gossip import described
+from dkv_harness.survey.survey import Member, Survey
+
+CHANGE_S = 30.0
+"""The timeout for a change of members. A new node first catches up, and a leader that leaves first hands over."""
+
+NO_MEMBER = 404
+"""The HTTP status of a removal if the node is no longer a member, perhaps because the leader's autopilot removed it.
+
+The node's process must still be stopped.
+"""
+
+
+def add(cluster: Cluster, place: Place | None = None, timeout_s: float = CHANGE_S) -> list[str]:
+    """Start a new node under the next unused name, and wait until it is a voter."""
+    roster = cluster.run_dir.load()
+    place = place or (cluster.places(roster.next_number) if roster else HERE)
+    with cluster.operator.acting("add") as added:
+        with security.next_node_certified(cluster.run_dir, place.host):
+            name: str = ask(cluster.run_dir, "add", host=place.host, entry=place.entry)["name"]
+        added.append(name)
+        cluster.say(f"waiting until {name} is a voter")
+        survey = cluster.wait(lambda s: _votes(s, name), timeout_s, f"{name} to become a voter", [name])
+    member = survey.member(name)
+    return [f"added {name} (pid {member.pid}, {member.url}): {counted(len(survey.voters), 'voter')} now"]
+
+
+def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[str]:
+    """Ask one node to leave, wait until its process has ended by itself, and drop it from the roster."""
+    member = _one(cluster, selector)
+    with cluster.operator.acting("leave", [member.name]):
+        reply = _call(cluster, member, "POST", "/leave", timeout_s=timeout_s)
+        if reply is not None and reply.status >= 300:
+            raise Refused(f"{member.name} does not leave: {reply.error}")
+        cluster.say(f"waiting until {member.name} has left")
+        cluster.wait(lambda s: s.member(member.name).pid is None, timeout_s, f"{member.name} to leave and end")
+    ended = cluster.survey().member(member.name)
+    if ended.exit_code != 0:
+        cluster.raise_if_dead(cluster.survey(), [member.name])
+    seen = described(cluster.survey(detailed=True).member(member.name).gossip)
+    ask(cluster.run_dir, "drop", name=member.name)
+    gossip = f" (gossip has it as {seen})" if seen else ""
+    return [f"{member.name} left and ended by itself{gossip}; its files stay until `clean`"]
+
+
+def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str]:
+    """Have the leader remove a node, whether it runs or not. Then stop its process and drop it from the roster.
+
+    A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped.
+    """
+    survey = cluster.survey_for("leader")
+    gone = survey.member(_known(survey, name))
+    leader = _leader(survey)
+    with cluster.operator.acting("remove", [name]):
+        reply = _call(cluster, leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
+        if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:
+            raise Refused(f"{leader.name} does not remove {name}: {reply.error}")
+        cluster.say(f"waiting until {name} is no voter any more")
+        cluster.wait(lambda s: s.leader is not None and not _votes(s, name), timeout_s, f"{name} to be removed")
+    stopped = cluster.stop(name) if cluster.survey().member(gone.name).pid is not None else []
+    ask(cluster.run_dir, "drop", name=name)
+    done = f"removed {name} from the cluster"
+    if reply is not None and reply.status == NO_MEMBER:
+        done = f"{name} was no member any more"
+    return [done, *stopped, f"the files of {name} stay until `clean`"]
+
+
+def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) -> list[str]:
+    """Hand the leadership to ``name``, or to the follower that has applied most."""
+    survey = cluster.survey_for("leader")
+    leader = _leader(survey)
+    target = survey.member(_known(survey, name)) if name else _best_follower(survey, leader)
+    if target.name == leader.name:
+        return [f"{leader.name} leads already"]
+    with cluster.operator.acting("transfer", [leader.name, target.name]):
+        reply = _call(cluster, leader, "POST", "/leader", {"target": target.name}, timeout_s=timeout_s)
+        if reply is not None and reply.status >= 300:
+            raise Refused(f"{leader.name} does not hand over: {reply.error}")
+        cluster.say(f"waiting until {target.name} leads")
+        after = cluster.wait(
+            lambda s: s.leader is not None and s.leader.name == target.name, timeout_s, f"{target.name} to lead"
+        )
+    return [f"{leader.name} handed the leadership to {target.name} (term {survey.term} → {after.term})"]
+
+
+def _votes(survey: Survey, name: str) -> bool:
+    return survey.leader is not None and name in survey.voters
+
+
+def _one(cluster: Cluster, selector: str) -> Member:
+    chosen = cluster.choose(selector, lambda member: member.status is not None, cluster.survey_for(selector))
+    if len(chosen) != 1:
+        raise Refused(f"one node at a time: {selector!r} selects {len(chosen)}")
+    if chosen[0].pid is None:
+        raise Refused(f"{chosen[0].name} does not run, so it cannot leave by itself: `dkv-harness remove` takes it out")
+    return chosen[0]
+
+
+def _known(survey: Survey, name: str) -> str:
+    if name not in survey.names:
+        raise Refused(f"no node is called {name}: there are {', '.join(survey.names)}")
+    return name
+
+
+def _leader(survey: Survey) -> Member:
+    if survey.leader is None:
+        raise Refused("there is no leader, and only a leader can do that; `dkv-harness status` tells why")
+    return survey.leader
+
+
+def _best_follower(survey: Survey, leader: Member) -> Member:
+    able = [(m.status.applied_index, m) for m in survey.members if m.status and m.name in survey.voters and m != leader]
+    if not able:
+        raise Refused("there is no other voter that could lead")
+    return max(able, key=lambda pair: pair[0])[1]
+
+
+def _call(
+    cluster: Cluster, member: Member, method: str, path: str, body: Any = None, *, timeout_s: float
+) -> Reply | None:
+    """Send a request to a node. Return None if it was sent but not answered, as when a leaving node exits first."""
+    try:
+        reply = exchange(member.rest, method, path, body, timeout_s=timeout_s, credentials=cluster.credentials)
+    except Unanswered as error:
+        if error.sent:
+            return None
+        raise Refused(f"{member.name} cannot be reached: {error}") from error
+    if reply.status == 504:
+        raise Undecided(f"{member.name}: {reply.error}")
+    return reply

@@ -1,0 +1,1 @@
+"""The tables and sentences in which the subcommands describe a cluster."""

@@ -1,0 +1,247 @@
+"""The output of the subcommands: tables and sentences for a terminal, JSON lines for programs, and the nodes' logs.
+
+rich is imported only when it is needed, so that the import takes no CPU time from the nodes of a starting cluster.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import Any, BinaryIO
+
+import msgspec
+
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.cluster import Say
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.views.columns import CELLS, NUMBERS, node_row
+from dkv_harness.cluster.views.placement import legend, lines, placement
+from dkv_harness.errors import HarnessError
+from dkv_harness.runtime.terminal import clean
+from dkv_harness.survey.gossip import Stranger, described
+from dkv_harness.survey.survey import Health, Member, State, Survey, health
+from dkv_harness.survey.wording import document, headline, versions
+
+_STATE_STYLE: dict[State, str | None] = {
+    State.RUNNING: None,
+    State.PAUSED: "yellow",
+    State.STOPPED: "dim",
+    State.KILLED: "red",
+    State.DEAD: "bold red",
+}
+_HEALTH_STYLE = {
+    Health.HEALTHY: "bold green",
+    Health.DEGRADED: "bold yellow",
+    Health.NO_LEADER: "bold red",
+    Health.NO_QUORUM: "bold red",
+    Health.DOWN: "bold red",
+}
+WIDE = 120
+"""The width of running text if there is no terminal."""
+ENDLESS = 1000
+"""The width for a table in a file or a pipe, which is so large that no cell is cut."""
+PROMOTE = "promote"
+DECISIONS = 3
+"""How many of the leader's automatic changes of members are shown. `-o json` has all that the leader remembers."""
+_COLUMNS = ("name", "state", "role", "gossip", "term", "commit", "applied", "lag", "pid", "memory", "cpu", "url")
+_NARROW = (
+    ("name", "state", "role", "gossip", "term", "lag", "address"),
+    ("name", "state", "role", "gossip", "address"),
+    ("name", "state", "role", "address"),
+)
+"""Smaller sets of columns for narrow terminals. Names and addresses are never cut."""
+_NONE_WRAPPED: Mapping[str, int] = {}
+
+
+class View:
+    """The output of one command. With ``as_json``, stdout has one JSON document per line and nothing else."""
+
+    def __init__(self, *, as_json: bool) -> None:
+        self.as_json = as_json
+
+    def done(
+        self, sentences: Sequence[str], survey: Survey | None = None, broken: Broken | None = None, **fields: Any
+    ) -> None:
+        """Print the ``sentences``, which say what a command did, and then the cluster's state if it is given."""
+        if self.as_json:
+            state = _state(survey, broken) if survey is not None else {}
+            self.line({"ok": True, "done": list(sentences), **fields, **state})
+            return
+        for sentence in sentences:
+            self.say(sentence)
+        if survey is not None:
+            self.survey(survey, broken)
+
+    def survey(self, survey: Survey, broken: Broken | None = None) -> None:
+        """Print the headline, the active faults, and a row for each node."""
+        if self.as_json:
+            self.line(_state(survey, broken))
+            return
+        from rich.console import Console
+        from rich.text import Text
+
+        console = Console(highlight=False)
+        if not console.is_terminal:
+            console.width = ENDLESS
+        console.print(Text(headline(survey), style=_HEALTH_STYLE[health(survey)]))
+        for sentence in broken.sentences() if broken else ():
+            console.print(Text(sentence, style="bold magenta"))
+        rows = [_cells(survey, member) for member in survey.members]
+        print_fitting(console, (table_of(rows, columns) for columns in (_COLUMNS, *_NARROW)))
+        for line, style in _groups(survey):
+            console.print(Text(clean(line), style=style))
+        if running := versions(survey):
+            console.print(Text(clean(running), style="dim"))
+        for stranger in survey.strangers:
+            console.print(Text(_stranger_line(stranger), style="dim"))
+        for sentence in _autopilot_lines(survey):
+            console.print(Text(sentence, style="dim"))
+
+    def failed(self, error: HarnessError) -> None:
+        """Print an error: on stderr, or with ``-o json`` as a document on stdout."""
+        if self.as_json:
+            self.line({"ok": False, "error": str(error), "exit_code": error.exit_code})
+        else:
+            print(f"dkv-harness: {error}", file=sys.stderr)
+
+    def say(self, sentence: str) -> None:
+        """Print one sentence, or with ``-o json`` an event that has it."""
+        if self.as_json:
+            self.line({"event": sentence})
+        else:
+            print(sentence, flush=True)
+
+    def line(self, value: dict[str, Any]) -> None:
+        """Print one JSON document."""
+        print(json.dumps(value), flush=True)
+
+    @contextmanager
+    def progress(self) -> Iterator[Say]:
+        """Show a spinner within the block, and yield a function that sets its text. Silent without a terminal."""
+        if self.as_json or not sys.stderr.isatty():
+            yield lambda _: None
+            return
+        from rich.console import Console
+
+        console = Console(stderr=True)
+        with console.status("starting", spinner="line" if console.options.ascii_only else "dots") as spinner:
+            yield spinner.update
+
+
+def print_fitting(console: Any, tables: Iterable[Any]) -> None:
+    """Print the first of these tables that fits. If none does, print the last in full and let the terminal wrap it."""
+    for table in tables:
+        needed = console.measure(table, options=console.options.update(max_width=ENDLESS)).minimum
+        if needed <= console.width:
+            break
+    room, console.width = console.width, max(console.width, needed)
+    console.print(table)
+    console.width = room
+
+
+def _state(survey: Survey, broken: Broken | None) -> dict[str, Any]:
+    links = {"links": broken.document()} if broken is not None else {}
+    return {**document(survey), "shards": msgspec.to_builtins(placement(survey)), **links}
+
+
+def _groups(survey: Survey) -> Iterator[tuple[str, str]]:
+    """Yield the lines about a sharded cluster's groups, each with its style."""
+    if (shown := placement(survey)) is None:
+        return
+    head, *rows = lines(shown, survey.names)
+    yield from (("", ""), (head, "bold"))
+    for group, row in zip(shown.groups, rows, strict=True):
+        yield row, "red" if group.id in survey.stopped_groups else ""
+    yield legend(shown), "dim"
+    yield from ((sentence, "cyan") for sentence in shown.moving)
+    yield from ((f"decided: {sentence}", "dim") for sentence in shown.decisions)
+
+
+def table_of(
+    rows: Sequence[Mapping[str, Any]], columns: Sequence[str], wrapped: Mapping[str, int] = _NONE_WRAPPED
+) -> Any:
+    """Return a rich table of these rows and columns.
+
+    Each row maps a column to a string or a rich text, and may have a "style". Only the columns in ``wrapped`` may wrap,
+    and ``wrapped`` gives the minimum width of each.
+    """
+    from rich import box
+    from rich.cells import cell_len
+    from rich.table import Table
+
+    table = Table(box=box.SIMPLE_HEAD, padding=(0, 2, 0, 0), show_edge=False)
+    for column in columns:
+        room = wrapped.get(column) or max(cell_len(str(cell)) for cell in (column, *(row[column] for row in rows)))
+        justify: Any = "right" if column in NUMBERS else "left"
+        table.add_column(column, justify=justify, no_wrap=column not in wrapped, min_width=room)
+    for row in rows:
+        table.add_row(*(row[column] for column in columns), style=row.get("style"))
+    return table
+
+
+def _cells(survey: Survey, member: Member) -> dict[str, str | None]:
+    row = node_row(survey, member)
+    cells = {title: cell(row) for title, cell in CELLS.items()}
+    if member.state is State.DEAD:
+        cells["state"] += f" ({member.exit_code})"
+    return {**cells, "style": "red" if member.damage else _STATE_STYLE[member.state]}
+
+
+def _autopilot_lines(survey: Survey) -> list[str]:
+    """Describe the autopilot's last decisions, except promotions, which are routine."""
+    latest = [decision for decision in survey.autopilot if decision.get("decision") != PROMOTE][-DECISIONS:]
+    return [
+        f"autopilot: {d.get('decision')} {d.get('member')} ({d.get('at')}), because {d.get('reason')}" for d in latest
+    ]
+
+
+def _stranger_line(stranger: Stranger) -> str:
+    about = (described(stranger.seen), stranger.address, *(f"{key}={value}" for key, value in stranger.tags.items()))
+    return clean(
+        f"gossip knows {stranger.name} too, which is not a node of this testbed: {', '.join(filter(None, about))}"
+    )
+
+
+# ---- the nodes' logs
+
+
+FOLLOW_POLL_S = 0.2
+"""How often followed logs are polled for new lines."""
+
+
+Emit = Callable[[str, str], bool]
+"""Prints a line of a node's log, given (node, line). Returns False once the output is closed."""
+
+
+def show(run_dir: RunDir, names: Sequence[str], count: int, emit: Emit) -> None:
+    """Call ``emit`` with the last ``count`` lines of each node's log."""
+    for name in names:
+        for line in run_dir.log_tail(name, count):
+            emit(name, line)
+
+
+def follow(run_dir: RunDir, names: Sequence[str], emit: Emit) -> None:
+    """Call ``emit`` with every new line of the nodes' logs, until interrupted or until the output is closed."""
+    files = {name: _at_end(run_dir, name) for name in names}
+    rest = dict.fromkeys(names, b"")
+    try:
+        while True:
+            for name, file in files.items():
+                *lines, rest[name] = (rest[name] + file.read()).split(b"\n")
+                for line in lines:
+                    if not emit(name, line.decode(errors="replace")):
+                        return
+            time.sleep(FOLLOW_POLL_S)
+    finally:
+        for file in files.values():
+            file.close()
+
+
+def _at_end(run_dir: RunDir, name: str) -> BinaryIO:
+    file = run_dir.log(name).open("rb")
+    file.seek(0, os.SEEK_END)
+    return file

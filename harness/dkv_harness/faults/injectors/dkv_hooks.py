@@ -1,0 +1,37 @@
+"""``DkvHooks`` sets a node's clocks and kill points (named places in the code where the node kills itself)."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from dkv_harness.cluster.access.fault_ports import FaultPorts
+
+
+class DkvHooks:
+    """The ``FaultHooks`` of dkv. A request that fails raises HarnessError.
+
+    Invariant: ``arm`` (see ``Supervised.arm``) is called before a kill point is sent, so that the exit is no crash.
+    """
+
+    def __init__(self, ports: FaultPorts, arm: Callable[[str, str], None]) -> None:
+        self._ports = ports
+        self._arm = arm
+
+    async def state(self, name: str) -> dict[str, Any]:
+        return await asyncio.to_thread(self._ports.state, name)
+
+    async def clock(self, name: str, state: Mapping[str, Any]) -> None:
+        """Set the node's clocks. ``state`` is ``{"monotonic": {"jump_s", "rate"}, "wall": …}``."""
+        await asyncio.to_thread(self._ports.put, "clock", {name: state})
+
+    async def points(self, name: str, kill_at: Mapping[str, int]) -> None:
+        """Set kill points. The node sends itself SIGKILL when it has reached a point ``kill_at[point]`` more times."""
+        if kill_at:
+            self._arm(name, "points")
+        points = {point: {"kill_at": count} for point, count in kill_at.items()}
+        await asyncio.to_thread(self._ports.put, "points", {name: points})
+
+    async def heal(self, name: str) -> None:
+        await asyncio.to_thread(self._ports.heal, [name])

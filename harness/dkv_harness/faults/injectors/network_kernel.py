@@ -1,0 +1,414 @@
+"""The kernel's network: a network namespace for each node, and nft rules between them. Nodes need no support for it.
+
+::
+
+    n1: 10.0.0.1 ─veth─┐
+    n2: 10.0.0.2 ─veth─┤ hub: the harness and its clients (10.0.0.254); forwards, and drops what is cut
+    n3: 10.0.0.3 ─veth─┘
+
+A loopback address for each node would not be enough: what a process sends over loopback comes from 127.0.0.1 unless it
+binds another source address, which etcd cannot do and no system should have to.
+
+A cut drops packets silently: established connections stall, and new ones cannot be made. A **one-way** cut applies to
+packets, as in a real network: when a → b is cut, b's data still reaches a, but a's acknowledgements are lost, so b
+retransmits and stalls when its congestion window is full (about 14 KB); no new connection is made either way. Clients
+and the harness send from the hub, which no partition cuts off.
+
+The packets of a *shaped* link (one with delay, loss or the like) are routed through ``relay``. For a link between a
+node and CLIENTS, that applies only to the node's client port, so that the testbed still reaches its fault port.
+
+The hub is a namespace too, so the machine's own network is never changed. Unless the user is root, it is created inside
+a user namespace, which needs no privileges. Files, processes and unix sockets are the same inside.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import shutil
+import socket
+import subprocess
+import threading
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import NoReturn, TypeVar
+
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.configuration import ports
+from dkv_harness.cluster.configuration.roster import Place
+from dkv_harness.errors import Refused
+from dkv_harness.faults.injectors.relay import INTERFACE, Pair, Relay
+from dkv_harness.interfaces import CLIENTS, Link, Shape
+from dkv_harness.runtime import linux
+
+# The hub's one nft table. Its set ``cut`` holds the (source, target) pairs whose packets are dropped.
+
+
+TABLE = "ip dkv_harness"
+
+SETUP = f"""\
+table {TABLE} {{
+  set cut {{ type ipv4_addr . ipv4_addr; }}
+  set dropped {{ type ipv4_addr . ipv4_addr; flags dynamic; size 65535; }}
+  chain between {{
+    type filter hook forward priority 0; policy accept;
+    ip saddr . ip daddr @cut update @dropped {{ ip saddr . ip daddr counter }} drop
+  }}
+}}
+"""
+
+
+def cut_script(pairs: Iterable[Pair]) -> str:
+    """Return an nft script that cuts exactly these pairs of addresses. nft applies it atomically."""
+    lines = [f"flush set {TABLE} cut"]
+    if elements := ", ".join(f"{source} . {target}" for source, target in sorted(set(pairs))):
+        lines.append(f"add element {TABLE} cut {{ {elements} }}")
+    return "\n".join(lines) + "\n"
+
+
+def dropped_in(listing: str) -> dict[Pair, int]:
+    """Return the number of dropped packets for each pair, from the output of ``nft list set`` for ``dropped``."""
+    found = re.findall(r"([\d.]+) \. ([\d.]+) counter packets (\d+)", listing)
+    return {(source, target): int(packets) for source, target, packets in found}
+
+
+T = TypeVar("T")
+
+
+def new_network() -> int:
+    """Create an empty network namespace and return its descriptor. Raises OSError if the kernel does not allow it.
+
+    The namespace exists as long as a thread is in it or a descriptor of it is open.
+    """
+    # This thread enters the new namespace and then returns to its own. A helper thread would not do: under Locust a
+    # thread is a greenlet, and would move the whole process.
+    home = linux.open_network()
+    try:
+        linux.unshare_network()
+        try:
+            return linux.open_network()
+        finally:
+            linux.enter_network(home)
+    finally:
+        os.close(home)
+
+
+def inside(network: int, function: Callable[[], T]) -> T:
+    """Call ``function`` inside the namespace ``network`` (a descriptor), and return its result.
+
+    Sockets that the function creates belong to that namespace.
+    """
+
+    def enter_and_call() -> T:
+        linux.enter_network(network)
+        return function()
+
+    # Invariant: a thread that has entered another namespace ends there and is never reused.
+    with ThreadPoolExecutor(1, thread_name_prefix="namespace") as thread:
+        return thread.submit(enter_and_call).result()
+
+
+TOOL_S = 10.0
+"""The timeout of one run of ``ip`` or ``nft``, which usually takes 10 ms."""
+_OUTSIDE = "DKV_HARNESS_OUTSIDE"
+"""The environment variable that ``enter_namespace`` sets to the number of the namespace that it leaves."""
+_TOOLS = {"unshare": "util-linux", "nsenter": "util-linux", "ip": "iproute2", "ss": "iproute2", "nft": "nftables"}
+"""The required programs, each with the Debian package that has it."""
+_SYSTEM_PATH = os.defpath + ":/usr/sbin:/sbin"
+"""Where to find the tools if the user's PATH lacks the administrator's commands."""
+_TRIAL = f"""
+set -e
+ip link set lo up
+ip link add trial0 type veth peer name trial1
+echo 1 > {linux.IP_FORWARD}
+nft -f - <<END
+{SETUP}
+END
+unshare -n true
+"""
+"""A shell script that tries everything that the kernel's network needs."""
+
+
+def obstacle() -> str | None:
+    """Return None if the kernel's network works here, or else why not and what would help. The trial takes 0.1 s."""
+    if not linux.has_networks():
+        return "the kernel's network needs Linux"
+    for tool, package in _TOOLS.items():
+        if shutil.which(tool, path=_path()) is None:
+            return f"{tool} is not installed (Debian: {package})"
+    reasons = [_try(flags) for flags in _ways_in()]
+    if None in reasons:
+        return None
+    return (
+        f"a network namespace cannot be made: {reasons[-1]} (as root it works in most places; on Ubuntu also after "
+        "`sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`)"
+    )
+
+
+def enter_namespace(command: Sequence[str]) -> NoReturn:
+    """Replace this process with ``command`` in a new namespace. Raises Refused if there is an ``obstacle``."""
+    if (reason := obstacle()) is not None:
+        raise Refused(reason)
+    flags = next(flags for flags in _ways_in() if _try(flags) is None)
+    environ = {**os.environ, _OUTSIDE: str(linux.network_number())}
+    os.execve(tool("unshare"), ["unshare", *flags, "--", *command], environ)
+
+
+def _leave_for_a_hub() -> None:
+    if (reason := obstacle()) is not None:
+        raise Refused(reason)
+    try:
+        linux.unshare_network()
+    except OSError as error:
+        raise Refused(
+            f"this process may not make a network namespace ({error.strerror}). That needs no root if it is started "
+            "in a user namespace, as by `unshare -r pytest`"
+        ) from error
+
+
+def is_inside() -> bool:
+    """Whether this process was started by ``enter_namespace``. Only then may it change its network."""
+    return linux.has_networks() and os.environ.get(_OUTSIDE, "") not in ("", str(linux.network_number()))
+
+
+def tool(name: str) -> str:
+    """Return the path of a program. Raises Refused if it is not installed."""
+    path = shutil.which(name, path=_path())
+    if path is None:
+        raise Refused(f"{name} is not installed (Debian: {_TOOLS[name]})")
+    return path
+
+
+def run(*command: str, script: str) -> str:
+    """Run a program with ``script`` as its input, and return its output. Raises Refused with its error message."""
+    done = subprocess.run(
+        [tool(command[0]), *command[1:]], input=script, capture_output=True, text=True, timeout=TOOL_S, check=False
+    )
+    if done.returncode != 0:
+        raise Refused(f"{' '.join(command)} failed: {done.stderr.strip()}")
+    return done.stdout
+
+
+def _path() -> str:
+    return os.pathsep.join([*os.get_exec_path(), _SYSTEM_PATH])
+
+
+def _ways_in() -> list[list[str]]:
+    """Return the sets of flags for ``unshare``, in the order in which to try them.
+
+    Root first tries without a user namespace, because inside one the files of other users lose their owners.
+    """
+    return [["-n"], ["-rn"]] if os.geteuid() == 0 else [["-rn"]]
+
+
+def _try(flags: Sequence[str]) -> str | None:
+    command = [tool("unshare"), *flags, "sh", "-c", _TRIAL]
+    environ = {**os.environ, "PATH": _path()}
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TOOL_S, env=environ, check=False)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        return str(error)
+    return None if done.returncode == 0 else (done.stderr.strip().splitlines() or ["no reason given"])[-1]
+
+
+__all__ = ["KernelNetwork", "enter_namespace", "is_inside", "obstacle"]
+
+HUB = "10.0.0.254"
+POLLS_MAX = 30
+POLL_S = 0.01
+"""How many times a probe datagram is polled for (POLLS_MAX), and the pause between polls (POLL_S).
+
+It crosses two veths in microseconds; the rest of the time is for a busy machine.
+"""
+TOKEN_BYTES = 8
+RELAY_TABLE = 100
+"""The number of the routing table that routes all packets to the relay."""
+RELAY_PRIORITY = 100
+LOCAL_PRIORITY = 1000
+"""The priorities of the routing rules for the relay and for the hub's own addresses.
+
+By default the rule for the hub's own addresses comes first, so packets for clients would never be relayed.
+"""
+CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFFSET_STEP}"
+
+
+class KernelNetwork:
+    """A ``LinkInjector`` of network namespaces, in which node n7 has 10.0.0.7. Close it when the nodes have ended."""
+
+    name = "kernel"
+
+    def __init__(self, *, for_this_thread: bool = False) -> None:
+        """Make the current namespace the hub.
+
+        Raises Refused unless the process was started by ``enter_namespace``, so that the machine's own network is never
+        changed. With ``for_this_thread`` the hub is instead a new namespace, which this thread and the threads that it
+        starts never leave.
+        """
+        if for_this_thread:
+            _leave_for_a_hub()
+        elif not is_inside():
+            raise Refused("the kernel's network is changed inside a namespace only (enter_namespace)")
+        self._networks: dict[str, int] = {}
+        self._relay: Relay | None = None
+        self._cuts = frozenset[Link]()
+        self._shapes: Mapping[Link, Shape] = {}
+        self._lock = threading.Lock()
+        run("ip", "-batch", "-", script=f"link set lo up\naddr add {HUB}/32 dev lo\n")
+        Path(linux.IP_FORWARD).write_text("1")
+        run("nft", "-f", "-", script=SETUP)
+
+    @property
+    def addresses(self) -> Mapping[str, str]:
+        """The IP address of each node for which ``place`` has created a namespace."""
+        return {name: f"10.0.0.{name.removeprefix('n')}" for name in self._networks}
+
+    def place(self, number: int) -> Place:
+        """Return where node ``number`` runs: in a namespace connected to the hub, which is created on first use."""
+        name = f"n{number}"
+        if name not in self._networks:
+            self._networks[name] = new_network()
+            self._wire(name)
+        return Place(self.addresses[name], tuple(self._entry(name)))
+
+    def network(self, name: str) -> int:
+        """A descriptor of the node's namespace."""
+        return self._networks[name]
+
+    def _wire(self, name: str) -> None:
+        address = self.addresses[name]
+        hub_side = f"hub-{name}"
+        path = linux.path_of_network(self._networks[name])
+        outside = (
+            f"link add {hub_side} type veth peer name eth0 netns {path}",
+            f"link set {hub_side} up",
+            f"route add {address} dev {hub_side}",
+        )
+        inside = (
+            "link set lo up",
+            "link set eth0 up",
+            f"addr add {address}/32 dev eth0",
+            f"route add {HUB} dev eth0",
+            f"route add default via {HUB}",
+        )
+        run("ip", "-batch", "-", script="\n".join(outside) + "\n")
+        run(*self._entry(name), tool("ip"), "-batch", "-", script="\n".join(inside) + "\n")
+
+    def _entry(self, name: str) -> list[str]:
+        return [tool("nsenter"), f"--net={linux.path_of_network(self._networks[name])}", "--"]
+
+    def current(self) -> Broken:
+        return Broken(self._cuts, self._shapes)
+
+    def set_links(self, wanted: Broken) -> list[str]:
+        """Cut and shape exactly these links. Raises Refused.
+
+        Cuts take one run of ``nft`` (about 10 ms) however many they are. Shapes apply to packets, so TCP resends lost
+        ones and restores their order.
+        """
+        if any(shape.messages for shape in wanted.shapes.values()):
+            raise NotImplementedError("the kernel's network knows no kinds of messages; the nodes' own hook does")
+        with self._lock:
+            if wanted.cuts != self._cuts:
+                run("nft", "-f", "-", script=cut_script(map(self._pair, wanted.cuts)))
+                self._cuts = wanted.cuts
+            if wanted.shapes != self._shapes:
+                self._route(wanted.shapes)
+        return []
+
+    def _route(self, shapes: Mapping[Link, Shape]) -> None:
+        if self._relay is None:
+            self._relay = Relay()
+            settings = Path(linux.IP_FORWARD).with_name("conf")
+            for interface in ("all", INTERFACE):  # Relayed packets have the source address of a node or of the hub.
+                (settings / interface / "rp_filter").write_text("0")
+                (settings / interface / "accept_local").write_text("1")
+            # With early demux, the kernel would not forward a packet that matches one of the hub's own sockets.
+            settings.with_name("ip_early_demux").write_text("0")
+            lines = [
+                f"link set {INTERFACE} up",
+                f"route add default dev {INTERFACE} table {RELAY_TABLE}",
+                f"rule add priority {LOCAL_PRIORITY} table local",
+                "rule del priority 0",
+            ]
+            run("ip", "-batch", "-", script="\n".join(lines) + "\n")
+        self._relay.shape({self._pair(link): shape for link, shape in shapes.items()})
+        rules = [
+            f"rule {'add' if link in shapes else 'del'} priority {RELAY_PRIORITY} {self._selector(link)} "
+            f"table {RELAY_TABLE}\n"
+            for link in sorted(self._shapes.keys() ^ shapes.keys())
+        ]
+        run("ip", "-batch", "-", script="".join(rules))
+        self._shapes = shapes
+
+    def _selector(self, link: Link) -> str:
+        """Return the ``ip rule`` selector for the packets of this link."""
+        source, target = link
+        _, address = self._pair(link)
+        if source == CLIENTS:
+            return f"iif lo to {address} ipproto tcp dport {CLIENT_PORTS}"
+        return f"iif hub-{source} to {address}" + (f" ipproto tcp sport {CLIENT_PORTS}" if target == CLIENTS else "")
+
+    def effects(self, link: Link) -> int:
+        """How many packets of this link were late, lost or doubled so far."""
+        return self._relay.effects[self._pair(link)] if self._relay else 0
+
+    async def dropped(self, links: Iterable[Link]) -> dict[Link, int]:
+        """How many packets the cuts of each link have dropped so far."""
+        counts = dropped_in(await asyncio.to_thread(run, "nft", "list", "set", *TABLE.split(), "dropped", script=""))
+        return {link: counts.get(self._pair(link), 0) for link in links}
+
+    async def reset(self, name: str, *, of_clients: bool) -> int:
+        """Reset the node's TCP connections with clients, or else with the other nodes. Returns how many there were.
+
+        ``ss`` lists only what it has closed, so a kernel without CONFIG_INET_DIAG_DESTROY gives 0.
+        """
+        others = [HUB] if of_clients else [address for node, address in self.addresses.items() if node != name]
+        wanted = " or ".join(f"dst {address}" for address in others)
+        command = (*self._entry(name), tool("ss"), "--kill", "--tcp", "--numeric", "--no-header")
+        closed = await asyncio.to_thread(run, *command, "state", "established", f"( {wanted} )", script="")
+        return len(closed.splitlines())
+
+    async def heal(self) -> None:
+        """Remove all cuts and shapes."""
+        await asyncio.to_thread(self.set_links, Broken())
+
+    def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
+        """Test each link by sending a datagram. This works for paused and dead nodes too, whose namespaces remain."""
+        unheard = {os.urandom(TOKEN_BYTES): link for link in links}
+        with ExitStack() as stack:
+            ends = {name: stack.enter_context(self._datagrams(name)) for name in set[str]().union(*links)}
+            for token, (source, target) in unheard.items():
+                ends[source].sendto(token, ends[target].getsockname())
+            # Count polls and not time: if this process stalls, a deadline could pass with a datagram unread.
+            for _ in range(POLLS_MAX):
+                for _, target in [*unheard.values()]:
+                    with suppress(BlockingIOError):
+                        unheard.pop(ends[target].recv(TOKEN_BYTES), None)
+                if not unheard:
+                    break
+                time.sleep(POLL_S)
+        return {link: link not in unheard.values() for link in links}
+
+    def _datagrams(self, name: str) -> socket.socket:
+        made = inside(self._networks[name], lambda: socket.socket(socket.AF_INET, socket.SOCK_DGRAM))
+        made.setblocking(False)
+        made.bind((self.addresses[name], 0))
+        return made
+
+    def close(self) -> None:
+        """Stop the relay and release the namespaces."""
+        with self._lock:
+            if self._relay is not None:
+                self._relay.close()
+                self._relay = None
+        for network in self._networks.values():
+            os.close(network)
+        self._networks.clear()
+
+    def _pair(self, link: Link) -> Pair:
+        addresses = {**self.addresses, CLIENTS: HUB}
+        return addresses[link[0]], addresses[link[1]]

@@ -1,0 +1,169 @@
+"""Faults that make a node's clock jump or run at another rate.
+
+Monotonic clocks drive elections, leases and expiry; wall clocks should drive nothing. A monotonic clock only jumps
+forwards, as it does after a machine has slept.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import permutations
+from typing import TYPE_CHECKING, Any, ClassVar
+
+import msgspec
+
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.world import World
+from dkv_harness.interfaces import Ability, Shape
+
+if TYPE_CHECKING:
+    import random
+
+SKEWED_S = (1.0, 8.0)
+HASTE = (2.0, 3.0)
+LATE_S = (0.07, 0.14)
+HASTY_S = (2.0, 4.0)
+"""The ranges from which ``hasty-leader`` draws its clock rate (HASTE), link delay (LATE_S) and duration (HASTY_S).
+
+Measured by so fast a clock, a request that takes two link delays exceeds a short client deadline (0.3 s), and it
+completes soon after. The leader still hears from a majority within 1.2 s by its own clock, so it does not step down.
+"""
+ROUNDED_S = 0.05
+"""Tolerance between the jump that was requested and the change of offset that the node reports."""
+
+
+class ClockKind(Kind):
+    """Base of the clock faults. ``which`` is the clock (monotonic or wall), ``setting`` is jump_s or rate."""
+
+    family = Family.CLOCK
+    needs = frozenset({Ability.CLOCK})
+    which: ClassVar[str]
+    setting: ClassVar[str]
+
+    def value(self, rng: random.Random) -> float:
+        raise NotImplementedError
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        role = rng.choice(("leader", "follower"))
+        return Draft(milli(rng.uniform(*SKEWED_S)), (role,), {self.setting: milli(self.value(rng))})
+
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return 0
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        facts = {}
+        for name in nodes:
+            facts[name] = await self._clock_state(world, name)
+            await world.require(name, lambda n: world.node_clocks.clock(n, {self.which: dict(fault.parameters)}))
+        return Injection(nodes, at_s=world.clock(), facts=facts)
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        words = [
+            self.holds(fault, injection.facts[name], await self._clock_state(world, name)) for name in injection.nodes
+        ]
+        return bool(words) and all(words)
+
+    def holds(self, fault: Fault, before: Mapping[str, float], now: Mapping[str, float]) -> bool:
+        """Whether the fault is in effect, given the node's ``rate`` and ``offset_s`` before the fault and now."""
+        return bool(now.get("rate") == fault.parameters["rate"])
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        for name in injection.nodes:
+            await world.tell(name, lambda n: world.node_clocks.clock(n, self.cure(fault)))
+
+    def cure(self, fault: Fault) -> Mapping[str, Any]:
+        return {}
+
+    async def _clock_state(self, world: World, name: str) -> Mapping[str, float]:
+        states: list[Mapping[str, Any]] = []
+
+        async def ask(node: str) -> None:
+            states.append(await world.node_clocks.state(node))
+
+        await world.require(name, ask)
+        clock: Mapping[str, float] = states[-1].get("clock", {}).get(self.which, {})
+        return clock
+
+
+class ClockJump(ClockKind):
+    """Moves the monotonic clock forwards, so that timers fire at once and leases expire."""
+
+    name = "clock-jump"
+    which = "monotonic"
+    setting = "jump_s"
+
+    def value(self, rng: random.Random) -> float:
+        return rng.uniform(0.3, 10.0)
+
+    def holds(self, fault: Fault, before: Mapping[str, float], now: Mapping[str, float]) -> bool:
+        gained_s = now.get("offset_s", 0.0) - before.get("offset_s", 0.0)
+        return bool(abs(gained_s - fault.parameters["jump_s"]) < ROUNDED_S)
+
+
+class ClockRate(ClockKind):
+    """Runs the monotonic clock either fast or slow. On a slow clock the node's leases last too long."""
+
+    name = "clock-rate"
+    which = "monotonic"
+    setting = "rate"
+
+    def value(self, rng: random.Random) -> float:
+        return rng.choice((rng.uniform(0.3, 0.9), rng.uniform(1.1, 3.0)))
+
+
+class HastyLeader(ClockRate):
+    """Runs the leader's clock fast while all links between nodes are delayed.
+
+    The leader then times out requests that may still commit, and its error arrives while the client is still waiting.
+    """
+
+    name = "hasty-leader"
+    needs = ClockRate.needs | {Ability.SHAPE}
+    nodes_min = 2
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        parameters = {"rate": milli(rng.uniform(*HASTE)), "delay_s": milli(rng.uniform(*LATE_S))}
+        return Draft(milli(rng.uniform(*HASTY_S)), ("leader",), parameters)
+
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        """Count the fault as using up all spare voters, so that a plan never overlaps two of them.
+
+        Their delays would add up, and together with several fast clocks that would prevent every election.
+        """
+        return cluster.spare
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        late = Shape(delay_s=fault.parameters["delay_s"])
+        await world.links.shape(fault.number, dict.fromkeys(permutations(world.survey.names, 2), late))
+        clock = msgspec.structs.replace(fault, parameters={self.setting: fault.parameters[self.setting]})
+        return await super().inject(world, clock, nodes, rng)
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        await world.links.release(fault.number)
+        await super().heal(world, fault, injection)
+
+
+class WallJump(ClockJump):
+    """Sets the wall clock forwards or backwards by up to an hour. Healing sets it back."""
+
+    name = "wall-jump"
+    which = "wall"
+    needs = frozenset({Ability.WALL_CLOCK})
+
+    def value(self, rng: random.Random) -> float:
+        return rng.choice((-1, 1)) * rng.uniform(1.0, 3600.0)
+
+    def cure(self, fault: Fault) -> Mapping[str, Any]:
+        return {"wall": {"jump_s": -fault.parameters["jump_s"]}}
+
+
+class WallRate(ClockKind):
+    """Runs the wall clock slow or fast."""
+
+    name = "wall-rate"
+    which = "wall"
+    setting = "rate"
+    needs = WallJump.needs
+
+    def value(self, rng: random.Random) -> float:
+        return rng.choice((rng.uniform(0.1, 0.9), rng.uniform(1.1, 10.0)))

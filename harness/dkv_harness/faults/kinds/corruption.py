@@ -1,0 +1,130 @@
+"""Faults that damage flushed data: a node is stopped, one of its files is changed, and it is started again.
+
+Healing only starts the node. The node then either repairs itself while later faults run, or refuses to start and is
+replaced as the system's manual prescribes (``World.tend_damaged``). Until then it counts as damaged
+(``dkv_harness.faults.damaged``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
+from dkv_harness.errors import Refused
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.kinds.process import draw_targets
+from dkv_harness.faults.world import World
+from dkv_harness.interfaces import Ability
+
+if TYPE_CHECKING:
+    import random
+
+DOWN_S = (0.2, 1.0)
+STOPPED_SHARE = 0.25
+"""The share of these faults that stop their nodes gracefully. A graceful stop leaves different files than a kill."""
+UNDECIDED_S = 5.0
+"""How long after its fault has ended a node's removal may still take effect, if the request got no reply. A node that
+is still a voter after that is assumed to remain one.
+"""
+SPARE_S = UNDECIDED_S + 1.0
+POLL_S = 0.2
+"""SPARE_S is how long ``victims`` waits until every Raft group can spare a voter, since a membership change may be
+under way or have an unknown outcome. POLL_S is the poll interval during that wait.
+"""
+
+
+async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Sequence[str] = ()) -> list[str]:
+    """Choose the nodes to damage, and reserve them for this fault.
+
+    Returns those of ``wanted`` that may be damaged or, if there are none, one of ``others``. Raises Refused if no node
+    qualifies within SPARE_S.
+    """
+    give_up = world.clock() + SPARE_S
+    while True:
+        await world.poll()
+        samples = world.survey.samples
+        leaving = world.leaving if world.clock() < world.members_changed_s + UNDECIDED_S else ()
+        free = [name for name in others if world.claims.get(name, fault.number) == fault.number]
+        chosen = world.damaged.allowed(wanted, samples, leaving)
+        if chosen := chosen or world.damaged.allowed(free, samples, leaving)[:1]:
+            world.claims |= dict.fromkeys(chosen, fault.number)
+            return chosen
+        if world.clock() > give_up:
+            counted = ", ".join(sorted(world.damaged.counted))
+            beside = f" beside {counted}, which may still be damaged" if counted else ""
+            raise Refused(f"some group cannot spare a voter{beside}: nothing was damaged")
+        await world.sleep(POLL_S)
+
+
+async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Random) -> str:
+    """Damage a file of each of these stopped nodes, and return a description. Raises Refused if no file has changed."""
+    sentences = []
+    before = world.survey.samples.values()
+    for name in names:
+        try:
+            what = await world.data_files.corrupt(name, aim, rng)
+        except Refused as refusal:
+            sentences.append(f"{name} was not damaged: {refusal}")
+            continue
+        world.damaged.note(name, what, world.clock(), before)
+        sentences.append(f"{name}: {what}")
+    if not any(sentence.startswith(f"{name}: ") for name, sentence in zip(names, sentences, strict=True)):
+        raise Refused("; ".join(sentences))
+    return "; ".join(sentences)
+
+
+class Corruption(Kind):
+    """Base of the faults that stop nodes and damage one file of each. A subclass's ``name`` is its ``DamageKind``.
+
+    With the parameter ``stopped`` the nodes get SIGTERM instead of SIGKILL. The parameters ``file`` and ``offset`` are
+    never drawn from the seed; only a user sets them.
+    """
+
+    family = Family.CORRUPTION
+    needs = frozenset({Ability.PROCESS})
+    nodes_min = 3
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), draw_targets(rng, cluster), {"stopped": rng.random() < STOPPED_SHARE})
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        is_named = set(fault.targets) == set(nodes)
+        again = [] if is_named else [name for name in world.survey.names if name in world.damaged.counted]
+        names = await victims(world, fault, nodes, again)
+        if is_named and len(names) < len(nodes):
+            raise Refused(f"{', '.join(nodes)} would not be a minority in some group: nothing was damaged")
+        aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"))
+        await (world.system.terminate if fault.parameters.get("stopped") else world.system.kill)(names)
+        return Injection(tuple(names), detail=await damage(world, names, aim, rng), at_s=world.clock())
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return True  # ``damage`` raises unless a file has changed
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        claimed = [name for name, number in world.claims.items() if number == fault.number]
+        await world.launch(await world.dead(list(dict.fromkeys([*injection.nodes, *claimed]))))
+
+
+class FlipBit(Corruption):
+    """Inverts one bit of a file."""
+
+    name = DamageKind.FLIP_BIT.value
+
+
+class ZeroBlock(Corruption):
+    """Zeroes one aligned block of 4 KiB, or gives it other contents."""
+
+    name = DamageKind.ZERO_BLOCK.value
+
+
+class CutFile(Corruption):
+    """Truncates a file."""
+
+    name = DamageKind.CUT_FILE.value
+
+
+class LoseFile(Corruption):
+    """Deletes a file."""
+
+    name = DamageKind.LOSE_FILE.value

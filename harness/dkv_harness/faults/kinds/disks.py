@@ -1,0 +1,104 @@
+"""Faults that make a running node's disk full, failing or slow. The node keeps running or exits by itself."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.world import World
+from dkv_harness.interfaces import Ability
+
+if TYPE_CHECKING:
+    import random
+
+DISK_FAULT_S = (0.5, 3.0)
+
+
+class DiskKind(Kind):
+    """Base of the disk faults. ``state`` returns the fault settings that are sent to the node's disk."""
+
+    family = Family.DISK
+    needs = frozenset({Ability.DISK})
+
+    def state(self, fault: Fault) -> Mapping[str, Any]:
+        return dict(fault.parameters)
+
+    def parameters(self, rng: random.Random) -> Mapping[str, Any]:
+        raise NotImplementedError
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        role = rng.choice(("leader", "follower"))
+        return Draft(milli(rng.uniform(*DISK_FAULT_S)), (role,), self.parameters(rng))
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        for name in nodes:
+            await world.require_disk(name, self.state(fault))
+        return Injection(nodes, at_s=world.clock())
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        if world.disks is not None:
+            return any([await world.disks.disk_effects(name) for name in injection.nodes])
+        counts: list[int | None] = []
+
+        async def ask(name: str) -> None:
+            counts.append((await world.ports.state(name)).get("disk_effects"))
+
+        for name in injection.nodes:
+            if not await world.tell(name, ask):
+                return True  # The node has exited because of the fault.
+        return None if None in counts else any(counts)  # The fault hooks of older dkv versions report no count.
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        if world.disks is None:
+            dead = [
+                name for name in injection.nodes if not await world.tell(name, lambda n: world.system.set_disk(n, {}))
+            ]
+            await world.launch(dead)
+            return
+        felt = [name for name in injection.nodes if await world.disks.disk_effects(name)]
+        for name in injection.nodes:
+            await world.system.set_disk(name, {})
+        if felt and self.needs_restart(world):
+            await world.system.kill(felt)
+        await world.launch(await world.dead(injection.nodes))
+
+    def needs_restart(self, world: World) -> bool:
+        """Whether healing must restart a node that this fault has affected.
+
+        Such a node may be about to exit, or may refuse to work until it is restarted.
+        """
+        return False
+
+
+class DiskFull(DiskKind):
+    """Fails writes for lack of space. The node must report that it has written nothing."""
+
+    name = "disk-full"
+
+    def parameters(self, rng: random.Random) -> Mapping[str, Any]:
+        return {"full": True}
+
+    def needs_restart(self, world: World) -> bool:
+        return world.hooks is None  # Only dkv has fault hooks, and it promises to recover without a restart.
+
+
+class SlowFsync(DiskKind):
+    """Delays every fsync. Heartbeats must not wait for it."""
+
+    name = "slow-fsync"
+
+    def parameters(self, rng: random.Random) -> Mapping[str, Any]:
+        return {"fsync_delay_s": milli(rng.choice((rng.uniform(0.01, 0.1), rng.uniform(0.1, 0.8))))}
+
+
+class IoError(DiskKind):
+    """Fails writes with EIO. The node is allowed to exit, since it cannot serve from an unreliable disk."""
+
+    name = "io-error"
+
+    def parameters(self, rng: random.Random) -> Mapping[str, Any]:
+        return {"io_error": True}
+
+    def needs_restart(self, world: World) -> bool:
+        return True

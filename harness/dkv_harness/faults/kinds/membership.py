@@ -1,0 +1,188 @@
+"""Faults that add and remove members or transfer the leadership, while the load and other faults go on.
+
+Healing removes a member for each one added and adds one for each removed, so a cluster ends as large as it began. A
+refused change (no leader just now, or another change under way) is retried, as an operator would do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, TypeVar
+
+from dkv_harness.errors import Refused
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.kinds.process import poll_until, slow_down
+from dkv_harness.faults.world import World
+from dkv_harness.interfaces import Ability
+
+if TYPE_CHECKING:
+    import random
+
+T = TypeVar("T")
+
+CHANGED_S = (0.5, 3.0)
+SLOW_S = (0.08, 0.2)
+"""Range of link delays for ``slow-remove``: a change takes several delays, and heartbeats still arrive in time."""
+UNDER_WAY_S = 0.6
+"""The wait between delaying the links and removing the node, so that even the slowest link has messages in flight."""
+RETRY_TIMEOUT_S = 8.0
+"""How long a refused change is retried: time for several elections."""
+AGAIN_S = 0.3
+WHOLE_S = 8.0
+"""How long to wait for a leader after a partition, before checking which nodes are still members."""
+
+
+async def retry_refused(world: World, change: Callable[[], Awaitable[T]]) -> T:
+    """Retry ``change`` while it is refused, for at most RETRY_TIMEOUT_S. Raises Refused or Undecided."""
+    give_up = world.clock() + RETRY_TIMEOUT_S
+    while True:
+        try:
+            return await change()
+        except Refused:
+            if world.clock() > give_up:
+                raise
+        await world.sleep(AGAIN_S)
+
+
+async def take_out_member(world: World, name: str, change: Callable[[str], Awaitable[None]]) -> None:
+    """Take ``name`` out of the cluster by ``change``, retrying as ``retry_refused`` does.
+
+    If that raises, the node stays in ``world.leaving``, and the end of the run checks whether it was removed.
+    """
+    world.leaving.add(name)
+    await retry_refused(world, partial(change, name))
+    world.leaving.discard(name)
+
+
+def agreed_voters(world: World) -> tuple[str, ...]:
+    """Return the voters as the leader reports them, or () if there is no leader or a node is in a later term."""
+    survey = world.survey
+    leader = survey.samples.get(survey.claimant)
+    return leader.voters if leader is not None and leader.term == survey.term else ()
+
+
+async def replace_removed(world: World, names: Iterable[str]) -> None:
+    """Clean up after removals of unknown outcome: replace each of ``names`` that is no longer a voter by a new node."""
+    await poll_until(world, WHOLE_S, lambda: bool(agreed_voters(world)))
+    voters = agreed_voters(world)
+    for name in names:
+        if voters and name not in voters and name in world.system.nodes:
+            await take_out_member(world, name, world.changes.remove)
+            await retry_refused(world, world.changes.add)
+
+
+class MembersKind(Kind):
+    """Base of the faults that change the membership, and restore the cluster's size when healed."""
+
+    family = Family.MEMBERS
+    needs = frozenset({Ability.MEMBERS})
+    nodes_min = 3
+    changes_voters = True
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*CHANGED_S)), (rng.choice(("leader", "follower")),))
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return True  # Each change returns only when it was seen to take effect, and raises otherwise.
+
+
+class Add(MembersKind):
+    """Adds a node. Healing makes it leave."""
+
+    name = "add"
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*CHANGED_S)))
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        name = await retry_refused(world, world.changes.add)
+        return Injection((name,), at_s=world.clock())
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        for name in injection.nodes:
+            if name in world.system.nodes:
+                await take_out_member(world, name, world.changes.leave)
+
+
+class Remove(MembersKind):
+    """Removes a running member. Healing adds a new one."""
+
+    name = "remove"
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        for name in nodes:
+            await self.take_out(world, name)
+        return Injection(nodes, at_s=world.clock())
+
+    async def take_out(self, world: World, name: str) -> None:
+        await take_out_member(world, name, world.changes.remove)
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        for name in injection.nodes:
+            if name not in world.system.nodes:
+                await retry_refused(world, world.changes.add)
+            elif await world.dead([name]):
+                await world.launch([name])
+
+
+class Leave(Remove):
+    """Makes a member leave gracefully. Healing adds a new one."""
+
+    name = "leave"
+
+    async def take_out(self, world: World, name: str) -> None:
+        await take_out_member(world, name, world.changes.leave)
+
+
+class Replace(Remove):
+    """Simulates a machine that is lost for good: kills a member and removes it while dead. Healing adds a new one."""
+
+    name = "replace"
+    needs = frozenset({Ability.MEMBERS, Ability.PROCESS})
+
+    async def take_out(self, world: World, name: str) -> None:
+        await world.system.kill([name])
+        await super().take_out(world, name)
+
+
+class SlowRemove(Remove):
+    """Removes a member over slow links, so that its earlier acknowledgements arrive when it is no longer a member."""
+
+    name = "slow-remove"
+    needs = frozenset({Ability.MEMBERS, Ability.SHAPE})
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*CHANGED_S)), ("follower",), {"delay_s": milli(rng.uniform(*SLOW_S))})
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        await slow_down(world, fault, fault.parameters["delay_s"], rng)
+        await world.sleep(UNDER_WAY_S)
+        injection = await super().inject(world, fault, nodes, rng)
+        await world.links.release(fault.number)
+        return injection
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        await world.links.release(fault.number)  # The delays are still in place if the removal was refused.
+        await super().heal(world, fault, injection)
+
+
+class Transfer(MembersKind):
+    """Transfers the leadership to a follower."""
+
+    name = "transfer"
+    claims = False
+    changes_voters = False
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(0.2, 1.0)), ("follower",))
+
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return 0
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        await retry_refused(world, partial(world.changes.transfer, nodes[0]))
+        return Injection(nodes, at_s=world.clock())
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        return None

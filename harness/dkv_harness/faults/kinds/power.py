@@ -1,0 +1,360 @@
+"""Power losses, which discard unflushed data, and crashes at named points in a node's code.
+
+Neither may lose an acknowledged write or make a node vote twice in a term.
+
+A power loss is simulated in one of two ways. With the fault hook that is built into dkv, the node is told to keep its
+writes in memory until they are synced ("volatile"), and is killed a while later. On the testbed's own FUSE disks
+(``World.disks``) everything unflushed is undone, unless it is older than ``Disks.writeback_s``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, ClassVar
+
+from dkv.notation import counted
+from dkv_harness.cluster.access.links import both_ways
+from dkv_harness.errors import HarnessError
+from dkv_harness.faults.disk.operations import Loss
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.kinds.process import OUTAGE_S, all_dead, draw_targets, poll_for, slow_down
+from dkv_harness.faults.world import World
+from dkv_harness.interfaces import Ability
+
+if TYPE_CHECKING:
+    import random
+
+VOLATILE_S = (0.3, 2.0)
+"""How long unsynced writes are kept volatile before the power fails: enough for hundreds of writes to be at stake."""
+VOTING_S = (0.6, 2.2)
+"""Range of the time from killing the leader to the power loss. It covers an election timeout and some link delays, so
+that the power fails while votes are being cast.
+"""
+VOTE_DELAY_S = 0.3
+"""The link delay during the election that precedes a power loss: half of the shortest election timeout."""
+FSYNC_DELAY_S = (0.05, 0.3)
+"""Range of the followers' fsync delay in ``power-loss-slow-disks``. It is many round trips long, but under half an
+election timeout, so that no election starts.
+"""
+LAST_S = 12.0
+POLL_S = 0.1
+"""LAST_S is how long ``power-loss-slow-disks`` waits for the restarted followers to elect a leader, and POLL_S is the
+poll interval. The followers need some seconds of processor time to start, and then an election.
+"""
+ALONE_S = 2.5
+"""The time that the followers usually need to restart and elect a leader. It is part of the planned duration."""
+SHORT_S = (0.3, 1.2)
+BLINK_S = (0.1, 0.4)
+"""The ranges of the time before the power loss (SHORT_S) and of the downtime after it (BLINK_S), in
+``power-loss-slow-disks``. Together with the restart they add up to about the longest outage that a plan allows.
+"""
+ALL_SHARE = 0.5
+UNEVEN_SHARE = 0.5
+ELECTION_SHARE = 0.6
+STALL_S = 0.2
+"""How long all flushes are stalled before the power fails. Without the stall, a node that replies before its flush has
+finished would be caught only if the kill fell into that millisecond. With it, such a node is caught every time.
+"""
+STALLED = {"fsync_delay_s": 5.0}
+"""The disk fault that stalls the flushes. Its delay is long because a busy testbed may kill the nodes late. If the kill
+comes later still, the flushes finish and their data survives.
+"""
+
+
+async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random | None = None) -> Injection:
+    """Kill these nodes and discard what they have not flushed. With ``tearing`` a part of that data survives."""
+    if world.disks is None:
+        await world.system.kill(nodes)
+        return Injection(tuple(nodes), at_s=world.clock())
+    for name in nodes:
+        await world.system.set_disk(name, STALLED)
+    await world.sleep(STALL_S)
+    losses = await world.disks.cut_power(nodes, tearing)
+    facts = {name: {"is_used": loss.is_used} for name, loss in losses.items()}
+    detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
+    return Injection(tuple(nodes), detail=detail, facts=facts, at_s=world.clock())
+
+
+def _in_words(loss: Loss) -> str:
+    if not loss.is_used:
+        return "has never written to its data directory"
+    torn = f" ({loss.torn} torn)" if loss.torn else ""
+    files = f": {', '.join(loss.files)}" if loss.files else ""
+    return f"lost {counted(loss.writes, 'write')}{torn} and {counted(loss.names, 'change')} of names{files}"
+
+
+def _with_detail(injection: Injection, detail: str) -> Injection:
+    return replace(injection, detail="; ".join(filter(None, (detail, injection.detail))))
+
+
+def _were_used(injection: Injection) -> bool:
+    """Whether any of the nodes ever wrote to the testbed's disks; if none did, the power loss was a plain kill.
+
+    Always true if the fault hook was used instead of these disks.
+    """
+    return not injection.facts or any(facts["is_used"] for facts in injection.facts.values())
+
+
+class PowerLoss(Kind):
+    """Cuts the power of some or all nodes.
+
+    With the parameter ``voting_s`` the leader is killed first, and the others lose power during the election.
+    """
+
+    name = "power-loss"
+    family = Family.POWER
+    needs = frozenset({Ability.DISK, Ability.PROCESS})
+    torn: ClassVar[bool] = False
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        targets = ("all",) if rng.random() < ALL_SHARE else draw_targets(rng, cluster)
+        parameters = {"volatile_s": milli(rng.uniform(*VOLATILE_S)), "torn": self.torn}
+        if targets == ("all",) and rng.random() < ELECTION_SHARE:
+            parameters["voting_s"] = milli(rng.uniform(*VOTING_S))
+        down_s = rng.uniform(*OUTAGE_S) + sum(value for key, value in parameters.items() if key.endswith("_s"))
+        return Draft(milli(down_s), targets, parameters)
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        volatile = {"volatile": True, "torn": fault.parameters["torn"]}
+        for name in nodes:
+            await world.require_disk(name, volatile)
+        await world.sleep(fault.parameters["volatile_s"])
+        detail = ""
+        if "voting_s" in fault.parameters and (leader := world.survey.claimant) in nodes:
+            detail = f"{leader} first, which led"
+            await self._vote(world, fault, leader, rng)
+        return _with_detail(await cut_power(world, nodes, rng if fault.parameters["torn"] else None), detail)
+
+    async def _vote(self, world: World, fault: Fault, leader: str, rng: random.Random) -> None:
+        """Kill the leader, and watch the election for ``voting_s``.
+
+        The links are delayed, so that the nodes' votes can be observed before any entry of the new term is written.
+        """
+        if Ability.SHAPE in world.system.abilities:
+            await slow_down(world, fault, VOTE_DELAY_S, rng)
+        await world.system.kill([leader])
+        await poll_for(world, fault.parameters["voting_s"])
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        """Whether the nodes lost power, even if no write was torn. The record's detail lists what was lost."""
+        return await all_dead(world, injection) and _were_used(injection)
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        await world.links.release(fault.number)
+        await world.launch(injection.nodes)
+
+
+class TornWrite(PowerLoss):
+    """A power loss in which a part of the last unflushed write does reach the disk."""
+
+    name = "torn-write"
+    torn = True
+
+
+class SlowDiskPowerLoss(PowerLoss):
+    """Cuts the power of all nodes while the followers' disks are slow, and restarts the old leader last.
+
+    The followers then elect a leader among themselves, so they must still have everything that they acknowledged. With
+    the parameter ``uneven`` one follower keeps its fast disk, so that it is the only follower with all committed
+    entries. The slow followers restart before that one, and so stand for election first.
+    """
+
+    name = "power-loss-slow-disks"
+    nodes_min = 3
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        parameters = {
+            "volatile_s": milli(rng.uniform(*SHORT_S)),
+            "torn": False,
+            "fsync_delay_s": milli(rng.uniform(*FSYNC_DELAY_S)),
+            "down_s": milli(rng.uniform(*BLINK_S)),
+            "uneven": rng.random() < UNEVEN_SHARE,
+        }
+        return Draft(milli(parameters["volatile_s"] + parameters["down_s"] + ALONE_S), ("all",), parameters)
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        quick = [name for name in nodes if name != world.survey.claimant][:1] if fault.parameters["uneven"] else []
+        slow = {"volatile": True, "fsync_delay_s": fault.parameters["fsync_delay_s"]}
+        for name in nodes:
+            if name not in (world.survey.claimant, *quick):
+                await world.require_disk(name, slow)
+        await world.sleep(fault.parameters["volatile_s"])
+        leader = world.survey.claimant if world.survey.claimant in nodes else nodes[-1]
+        others = [name for name in nodes if name != leader]
+        injection = await cut_power(world, nodes)
+        await world.sleep(fault.parameters["down_s"])
+        await self._bring_back([name for name in others if name not in quick], quick, world)
+        led = await self._led_by(others, world, injection.at_s + fault.parameters["down_s"])
+        detail = f"{leader} comes back last" + ("" if led else f", though none of the others led within {LAST_S:g} s")
+        return _with_detail(replace(injection, nodes=(*others, leader)), detail)
+
+    async def _bring_back(self, first: Sequence[str], then: Sequence[str], world: World) -> None:
+        await world.launch(first)
+        launched_s = world.clock()
+        while then and world.clock() < launched_s + LAST_S and not self._answer(first, world, launched_s):
+            await world.sleep(POLL_S)
+        await world.launch(then)
+
+    def _answer(self, names: Sequence[str], world: World, since_s: float) -> bool:
+        survey = world.survey
+        return world.surveyed_s > since_s and all(survey.samples[name].role for name in names if name in survey.samples)
+
+    async def _led_by(self, others: Sequence[str], world: World, since_s: float) -> bool:
+        give_up = world.clock() + LAST_S
+        while world.clock() < give_up:
+            survey = world.survey
+            has_no_leaders = any(sample.role == "member" for sample in survey.samples.values())
+            if world.surveyed_s > since_s and (survey.claimant in others or has_no_leaders):
+                return True
+            await world.sleep(POLL_S)
+        return False
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        # ``all_dead`` cannot be used, because the followers have restarted already. The kill was complete when it
+        # returned.
+        return _were_used(injection)
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        await world.launch(await world.dead(injection.nodes))
+
+
+class CrashPoint(Kind):
+    """Base of the faults in which a node kills itself when it reaches a named point for the ``kill_at``-th time.
+
+    With the parameter ``volatile`` it also loses its unsynced writes, as if its power had failed there.
+    """
+
+    family = Family.POINTS
+    needs = frozenset({Ability.POINTS, Ability.DISK, Ability.PROCESS})
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        point = fault.parameters["point"]
+        kill_at = fault.parameters["kill_at"]
+        volatile = {"volatile": fault.parameters["volatile"], "torn": fault.parameters["torn"]}
+        for name in nodes:
+            await world.require(name, lambda n: world.system.set_disk(n, volatile, by_hook=True))
+            await world.require(name, lambda n: world.ports.points(n, {point: kill_at}))
+        at_s = world.clock()
+        detail = f"{point} at hit {kill_at}"
+        if fault.parameters.get("election") and world.members is not None:
+            candidates = [name for name in world.survey.names if name not in (*nodes, world.survey.claimant)]
+            try:
+                await world.members.transfer(rng.choice(candidates) if candidates else None)
+            except HarnessError as refusal:
+                detail += f"; {refusal}"
+        return Injection(nodes, detail=detail, at_s=at_s)
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        """Whether a node has died, which shows that it reached the crash point during the fault."""
+        return bool(await world.dead(injection.nodes))
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        async def disarm(name: str) -> None:
+            await world.ports.points(name, {})
+            await world.system.set_disk(name, {}, by_hook=True)
+
+        await world.launch([name for name in injection.nodes if not await world.tell(name, disarm)])
+
+
+def _loss(rng: random.Random) -> dict[str, bool]:
+    volatile = rng.random() < 0.6
+    return {"volatile": volatile, "torn": volatile and rng.random() < 0.5}
+
+
+class KillAtFsync(CrashPoint):
+    """Crashes a node just before its k-th fsync."""
+
+    name = "kill-at-fsync"
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        parameters = {"point": "fsync", "kill_at": rng.randint(1, 50), **_loss(rng)}
+        return Draft(milli(rng.uniform(1.0, 3.0)), (rng.choice(("leader", "follower")),), parameters)
+
+
+class LostAnswers(CrashPoint):
+    """Crashes the leader after it has applied writes but before it replies, so that the clients retry them all."""
+
+    name = "lost-answers"
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        point = rng.choice(("apply.after", "apply.after", "apply.after", "answer.before"))
+        parameters = {"point": point, "kill_at": rng.randint(1, 100), "volatile": False, "torn": False}
+        return Draft(milli(rng.uniform(0.5, 1.5)), ("leader",), parameters)
+
+
+POINTS = (
+    "append.before_commit",
+    "append.after_commit",
+    "vote.before_commit",
+    "vote.after_commit",
+    "send.before",
+    "send.after",
+    "answer.before",
+    "apply.before",
+    "apply.after",
+    "trim.before_commit",
+    "trim.after_commit",
+    "checkpoint.before_rename",
+    "checkpoint.after_rename",
+    "checkpoint.before_discard",
+    "snapshot.before_rename",
+    "snapshot.after_rename",
+    "snapshot.before_install",
+    "snapshot.after_install",
+)
+"""The points at which a node can be told to crash."""
+INSTALL = tuple(point for point in POINTS if point.startswith("snapshot."))
+AWAY_S = (1.0, 4.0)
+INSTALL_S = (1.0, 2.5)
+"""The ranges for ``kill-at-install``. AWAY_S is how long the follower is cut off, so that the others trim the log
+entries that it lacks. INSTALL_S is the time that it then has to reconnect and receive the snapshot.
+"""
+OFTEN = ("vote.before_commit", "vote.after_commit", "answer.before", "answer.before", "answer.before", "send.after")
+"""Points that are added to POINTS so that they are drawn more often. A crash there happens during a vote, or leaves
+writes that were applied but never answered.
+"""
+FREQUENT = ("append.", "send.", "answer.", "apply.")
+"""Prefixes of the points that are reached hundreds of times a second. The others are reached rarely, or once."""
+
+
+class KillAtPoint(CrashPoint):
+    """Crashes a node at a point drawn from POINTS.
+
+    For a ``vote.`` point it also requests a leadership transfer, so that there is an election to vote in.
+    """
+
+    name = "kill-at-point"
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        point = rng.choice((*POINTS, *OFTEN))
+        kill_at = rng.randint(1, 200) if point.startswith(FREQUENT) else 1
+        parameters = {"point": point, "kill_at": kill_at, "election": point.startswith("vote."), **_loss(rng)}
+        role = "follower" if parameters["election"] else rng.choice(("leader", "follower"))
+        return Draft(milli(rng.uniform(1.0, 3.0)), (role,), parameters)
+
+
+class KillAtInstall(CrashPoint):
+    """Cuts a follower off until it needs a snapshot, and crashes it while it installs that snapshot."""
+
+    name = "kill-at-install"
+    nodes_min = 3
+    needs = CrashPoint.needs | {Ability.CUT}
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        away_s = milli(rng.uniform(*AWAY_S))
+        parameters = {"point": rng.choice(INSTALL), "kill_at": 1, "away_s": away_s, **_loss(rng)}
+        return Draft(milli(away_s + rng.uniform(*INSTALL_S)), ("follower",), parameters)
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        injection = await super().inject(world, fault, nodes, rng)
+        await world.links.cut(
+            fault.number, both_ways(nodes, [name for name in world.survey.names if name not in nodes])
+        )
+        await world.sleep(fault.parameters["away_s"])
+        await world.links.release(fault.number)
+        return injection
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        await world.links.release(fault.number)
+        await super().heal(world, fault, injection)

@@ -1,0 +1,241 @@
+"""Faults of a sharded cluster: slots, replicas and leaderships move, and the leader of one Raft group fails.
+
+Keys are hashed into 256 slots, and the shard table assigns each slot to a group. Healing undoes no move. The cluster
+rebalances by itself, which causes more moves during the faults that follow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from abc import abstractmethod
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from dkv.slots import HOME, slot_of
+from dkv_harness.cluster.configuration.layout import GROUPS_MAX
+from dkv_harness.errors import Refused, Undecided
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.kinds.membership import retry_refused
+from dkv_harness.faults.kinds.partitions import IsolateLeader
+from dkv_harness.faults.kinds.process import DOWN_S, PAUSE_S, Kill, Pause
+from dkv_harness.faults.world import GROUP_LEADER, World
+from dkv_harness.interfaces import Ability
+from dkv_harness.survey.shards import Table, named
+
+if TYPE_CHECKING:
+    import random
+
+MOVING_S = (0.5, 3.0)
+IDLE_SLOTS = (0, 1, 4, 16)
+"""The choices for how many further slots are moved together with the slot that clients are using."""
+UNSEEN = "(it was not seen to finish)"
+REST_S = 0.1
+"""The pause between two moves, so that clients get to write to the new owner."""
+UNDER_WAY_S = (0.005, 0.02, 0.05, 0.15)
+"""The choices for the time from requesting a move to killing a leader, in ``kill-in-move``. A move takes several Raft
+round trips, each of a millisecond on an idle machine and of tens of milliseconds on a busy one.
+"""
+
+
+class MoveRequest(NamedTuple):
+    """A request for a move: its HTTP body, its description for the records, and the groups that take part."""
+
+    body: dict[str, Any]
+    words: str
+    groups: tuple[int, ...]
+
+
+async def _table(world: World) -> Table:
+    """Fetch the shard table from the leader of group 1. Raises Refused if it does not answer."""
+    table = await world.sharding.table(world.survey.claimant)
+    if table is None:
+        raise Refused("no leader of group 1 answers")
+    return table
+
+
+async def _sharded_table(world: World) -> Table:
+    table = await _table(world)
+    if len(table.groups) < 2:
+        raise Refused("the cluster has only one group so far")
+    return table
+
+
+def _draw_slot_move(world: World, table: Table, rng: random.Random) -> MoveRequest:
+    """Draw a move of slots to another group, including one slot that clients are using.
+
+    Clients use only a handful of the 256 slots, so a purely random choice would seldom hit one.
+    """
+    busy = rng.choice([slot_of(key) for key in world.busy_keys()] or range(len(table.slots)))
+    source = table.slots[busy]
+    others = [slot for slot, group in enumerate(table.slots) if group == source]
+    slots = sorted({busy, *rng.choices(others, k=rng.choice(IDLE_SLOTS))})
+    target = rng.choice([group.id for group in table.groups if group.id != source])
+    return MoveRequest(
+        {"slots": slots, "group": target}, f"{named(slots)} from group {source} to {target}", (source, target)
+    )
+
+
+class ShardsKind(Kind):
+    """Base of the faults that request a change of the sharding, as an operator would. All voters stay available."""
+
+    family = Family.SHARDS
+    needs = frozenset({Ability.MEMBERS})
+    claims = False
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*MOVING_S)))
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        return any(not part.endswith(UNSEEN) for part in injection.detail.split("; ")) or None
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        return None
+
+
+class Moves(ShardsKind):
+    """Base of the faults that make one move after another for their whole duration, and at least one."""
+
+    @abstractmethod
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+        """Draw the next move. Raises Refused if there is nothing to move just now."""
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        async def move() -> str:
+            table = await _sharded_table(world)
+            request = self.draw_move(world, table, rng)
+            try:
+                await world.sharding.move(table.node, request.body)
+            except Undecided:  # Another fault has interfered, which is what a run is meant to test.
+                return f"{request.words} {UNSEEN}"
+            return request.words
+
+        end = world.clock() + fault.duration_s
+        done = [await retry_refused(world, move)]
+        while world.clock() + REST_S < end:
+            await world.sleep(REST_S)
+            with suppress(Refused):
+                done.append(await move())
+        return Injection(detail="; ".join(done), at_s=world.clock())
+
+
+class MoveSlots(Moves):
+    """Moves slots to other groups while they are read and written."""
+
+    name = "move-slots"
+
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+        return _draw_slot_move(world, table, rng)
+
+
+class MoveReplica(Moves):
+    """Moves replicas to other nodes, including nodes that held a replica of that group before."""
+
+    name = "move-replica"
+
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+        group = rng.choice([group for group in table.groups if group.id != HOME])
+        free = [name for name in world.survey.statuses if name not in group.replicas]
+        if not free or not group.replicas:
+            raise Refused(f"every node that answers has a replica of group {group.id}")
+        source = rng.choice(group.replicas)
+        target = rng.choice(free)
+        body = {"group": group.id, "from": source, "to": target}
+        return MoveRequest(body, f"group {group.id} from {source} to {target}", (group.id,))
+
+
+class MoveLeader(Moves):
+    """Transfers the leaderships of groups to other replicas."""
+
+    name = "move-leader"
+    nodes_min = 2
+
+    def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
+        group = rng.choice(table.groups)
+        able = sorted(set(group.replicas) & set(world.survey.statuses) - {world.survey.group_claimants.get(group.id)})
+        if not able:
+            raise Refused(f"no follower of group {group.id} answers")
+        target = rng.choice(able)
+        return MoveRequest({"group": group.id, "leader": target}, f"group {group.id} to {target}", (group.id,))
+
+
+class AddGroup(ShardsKind):
+    """Adds a group, which takes its share of the slots. This shards a cluster that had only one group."""
+
+    name = "add-group"
+    changes_voters = True
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        async def add() -> int:
+            table = await _table(world)
+            groups = min(GROUPS_MAX, max(1, len(table.groups)) + 1)
+            await world.sharding.set_groups(table.node, groups)
+            return groups
+
+        return Injection(detail=f"{await retry_refused(world, add)} groups", at_s=world.clock())
+
+
+class KillGroupLeader(Kill):
+    """Kills the leader of a group other than the first."""
+
+    name = "kill-group-leader"
+    family = Family.SHARDS
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*DOWN_S)), (GROUP_LEADER,))
+
+
+class PauseGroupLeader(Pause):
+    """Pauses a group's leader. When it resumes, others lead its groups and may have moved their slots away."""
+
+    name = "pause-group-leader"
+    family = Family.SHARDS
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        return Draft(milli(rng.uniform(*rng.choice(PAUSE_S))), (GROUP_LEADER,))
+
+
+class IsolateGroupLeader(IsolateLeader):
+    """Cuts a group's leader off from the other nodes. Clients still reach it, while its shard table goes stale."""
+
+    name = "isolate-group-leader"
+    family = Family.SHARDS
+    target = GROUP_LEADER
+
+
+class KillInMove(Kill):
+    """Kills a leader while slots move: that of the source group, the target group, or group 1, which coordinates."""
+
+    name = "kill-in-move"
+    family = Family.SHARDS
+    needs = frozenset({Ability.PROCESS, Ability.MEMBERS})
+
+    def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
+        after_s = milli(rng.choice(UNDER_WAY_S) * rng.uniform(0.5, 1.5))
+        return Draft(milli(rng.uniform(*DOWN_S)), (), {"after_s": after_s})
+
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return 1
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        async def choose() -> tuple[str, MoveRequest, str]:
+            table = await _sharded_table(world)
+            request = _draw_slot_move(world, table, rng)
+            victim = world.survey.group_claimants.get(rng.choice((HOME, *request.groups)))
+            if victim is None or victim in world.claims:
+                raise Refused("the chosen group has no known leader, or another fault has claimed its leader")
+            world.claims[victim] = fault.number
+            return table.node, request, victim
+
+        async def move() -> None:
+            with suppress(Refused, Undecided):
+                await world.sharding.move(at, request.body)
+
+        at, request, victim = await retry_refused(world, choose)
+        moving = asyncio.create_task(move())
+        try:
+            await world.sleep(fault.parameters["after_s"])
+            when = "after" if moving.done() else "during"
+            await world.system.kill([victim])
+        finally:
+            moving.cancel()
+        return Injection((victim,), detail=f"{when} the request to move {request.words}", at_s=world.clock())

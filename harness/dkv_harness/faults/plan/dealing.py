@@ -1,0 +1,287 @@
+"""The ``Dealer`` chooses what each run of a budget has: cluster, workloads, settings and a few kinds of fault.
+
+This is swarm testing: short runs with few features each reach states that one run with all features does not, because
+features suppress one another. But a budget has only some dozen runs, and independent draws would miss much. So each
+choice goes to what has had the fewest turns, and the seed only breaks ties.
+
+Invariant: the same offer, seed, limits of time and reports of what fired give the same deals.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TypeVar
+
+from dkv.notation import counted
+from dkv_harness.cluster.configuration.layout import Layout
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import ClusterShape, Family
+from dkv_harness.faults.kinds.membership import Add, Leave
+from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
+from dkv_harness.faults.kinds.power import KillAtInstall, PowerLoss
+from dkv_harness.faults.kinds.process import Kill, Pause
+from dkv_harness.faults.kinds.shards import MoveSlots
+from dkv_harness.faults.plan.drawing import QUIET_S, STRANDED_S, WARM_UP_S
+from dkv_harness.faults.plan.operations import clients_for
+
+T = TypeVar("T")
+
+RUN_S = 20.0
+"""The usual length of a run. Four faults fit in one after the other, and it is long beside a cluster's start."""
+RUN_S_MIN = 8.0
+"""The shortest run, with which a budget's rest is used up. Two faults fit in."""
+STRANDING_RUN_S = WARM_UP_S + STRANDED_S + QUIET_S[0]
+DKV_RATE = 150.0
+OTHER_RATE = 60.0
+"""The planned operations a second. They leave two cores the time to restart nodes."""
+SLOWER = 3
+"""The second try of an undecided run has its rate divided by this."""
+FEW_CLIENTS = 4
+"""The clients of a second try, and of runs in which more would only hinder one another: with TLS each timeout costs a
+handshake with each node, and ``list-append`` has so few keys that its transactions across groups nearly all conflict.
+"""
+HARSH_KINDS = 4
+MILD_KINDS = 3
+"""A run has HARSH_KINDS kinds that make voters unavailable and so come in turn, and MILD_KINDS that overlap them."""
+SHARD_KINDS = 2
+"""So many kinds of the family ``shards`` come first in a sharded run, since no other run can have them."""
+MISSES_PER_TURN = 3
+"""A kind that failed to fire this often has had its turn, so that one that never fires cannot use up the budget."""
+FIRST_KINDS = (Kill.name, Pause.name, IsolateLeader.name, PowerLoss.name, Add.name, Leave.name)
+"""The faults that every cluster meets, which even a short budget must have."""
+ON_REGISTERS = ("register", "write")
+SHARING = ("watch", "client", "pipeline", "count")
+"""The workloads that only add clients to another, and so need no run of their own."""
+ACROSS_GROUPS = ("register", "txn", "store", "bank", "list-append")
+"""The workloads of which every second run is sharded, because their transactions or watches span groups."""
+SETTINGS: Mapping[str, Sequence[int | None]] = {
+    "keep_entries": (2, 20, 1000, 100_000),
+    "snapshot_chunk_bytes": (None, 16_384),
+    "busy_rounds": (None, None, 1),
+    "apply_s": (None, None, 0),
+}
+"""The choices for dkv's settings; None is the default. They lead small runs onto the paths of large or busy ones."""
+
+
+@dataclass(frozen=True, slots=True)
+class Size:
+    """The numbers of a cluster's nodes, groups and replicas."""
+
+    nodes: int
+    layout: Layout
+
+    @property
+    def is_sharded(self) -> bool:
+        return self.layout.groups_min > 1
+
+
+@dataclass(frozen=True, kw_only=True)
+class Fixed:
+    """The options that the user gave. None, or False for the flags ``tls`` and ``tokens``, leaves the choice open."""
+
+    duration_s: float | None
+    every_s: float | None
+    lasting_s: float | None
+    rate: float | None
+    clients: int | None
+    backups: int | None
+    rough_callers: bool | None
+    tls: bool
+    tokens: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class Offer:
+    """All that a dealer may choose from. ``kinds`` returns the kinds of fault for a cluster and a run's seed."""
+
+    sizes: Sequence[Size]
+    workloads: Sequence[str]
+    kinds: Callable[[Size, int], Sequence[str]]
+    fixed: Fixed
+    is_dkv: bool
+
+
+@dataclass(frozen=True, kw_only=True)
+class Deal:
+    """The choices for one run. ``beside`` are the workloads that share it, and ``kinds`` has the most urgent first."""
+
+    seed: int
+    size: Size
+    workload: str
+    beside: tuple[str, ...]
+    kinds: tuple[str, ...]
+    duration_s: float
+    rate: float
+    clients: int
+    settings: Mapping[str, int]
+    backups: int
+    rough_callers: bool
+    tls: bool
+    tokens: bool
+
+    def __str__(self) -> str:
+        words = ["+".join((self.workload, *self.beside)), counted(self.size.nodes, "node")]
+        features = {
+            f"{self.size.layout.groups} groups": self.size.is_sharded,
+            "rough": self.rough_callers,
+            "TLS": self.tls,
+            "tokens": self.tokens,
+            "backups": self.backups,
+        }
+        return ", ".join([*words, *(word for word, is_on in features.items() if is_on)])
+
+
+class Dealer:
+    """Deals the runs of one budget. After each ``deal``, ``report`` tells it what came of the run."""
+
+    def __init__(self, offer: Offer, seed: int) -> None:
+        self.seed = seed
+        self._offer = offer
+        self._fixed = offer.fixed
+        self._rng = random.Random(f"dkv-budget {seed}")
+        self._runs = Counter[str]()
+        """How many runs each workload was dealt."""
+        self._fired = Counter[str]()
+        self._missed = Counter[str]()
+        self._waiting: dict[str, list[int]] = {}
+        """For each topic of ``_in_turn``, the places of the choices that have not come in this round."""
+
+    @property
+    def next_seed(self) -> int:
+        """The seed of the next run: the budget's, followed by the run's number."""
+        return self.seed * 1000 + self._runs.total() + 1
+
+    @property
+    def shortest_s(self) -> float:
+        """The length of the shortest run that can be dealt."""
+        return self._fixed.duration_s or RUN_S_MIN + (self._fixed.every_s or self._fixed.lasting_s or 0.0)
+
+    def deal(self, longest_s: float) -> Deal:
+        """Choose the next run, which lasts for ``longest_s`` at most."""
+        fixed = self._fixed
+        is_dkv = self._offer.is_dkv
+        seed = self.next_seed
+        workload = self._workload()
+        size, kinds = self._size_and_kinds(workload, seed)
+        beside = self._beside(workload, size)
+        duration_s = fixed.duration_s or min(longest_s, self.shortest_s + RUN_S - RUN_S_MIN)
+        if self._strands((workload, *beside), kinds, longest_s):
+            duration_s = STRANDING_RUN_S
+            kinds = [IsolateFollower.name]
+        kinds = self._few(kinds, workload, size)
+        tls = fixed.tls or (is_dkv and self._once_in(6, "tls"))
+        is_crowded = tls or (size.is_sharded and workload == "list-append")
+        rate = fixed.rate or (DKV_RATE if is_dkv else OTHER_RATE)
+        # Rough callers are only a quarter of the clients, so a workload loses little if its first runs have them.
+        is_rough = is_dkv and (self._runs[workload] == 0 or self._once_in(2, "rough"))
+        self._runs[workload] += 1
+        return Deal(
+            seed=seed,
+            size=size,
+            workload=workload,
+            beside=beside,
+            kinds=tuple(kinds),
+            duration_s=duration_s,
+            rate=rate,
+            clients=fixed.clients or (FEW_CLIENTS if is_crowded and not fixed.rate else clients_for(rate)),
+            settings=self._settings(kinds) if is_dkv else {},
+            backups=int(is_dkv and self._once_in(3, "backups")) if fixed.backups is None else fixed.backups,
+            rough_callers=is_rough if fixed.rough_callers is None else fixed.rough_callers,
+            tls=tls,
+            tokens=fixed.tokens or (is_dkv and self._once_in(4, "tokens")),
+        )
+
+    def slower(self, deal: Deal, in_doubt: Collection[str]) -> Deal:
+        """Return the same run with less load. Workloads beside it that keep a pace of their own are dropped.
+
+        The workloads ``in_doubt`` stay, or a node that never answers them would pass the second try.
+        """
+        dropped = {"pipeline", "count"}.difference(in_doubt)
+        return replace(
+            deal,
+            rate=self._fixed.rate or deal.rate / SLOWER,
+            clients=self._fixed.clients or FEW_CLIENTS,
+            beside=tuple(name for name in deal.beside if name not in dropped),
+        )
+
+    def report(self, deal: Deal, fired: Collection[str]) -> None:
+        """Note which kinds fired in a decided run. The deal's other kinds stay due."""
+        for kind in deal.kinds:
+            (self._fired if kind in fired else self._missed)[kind] += 1
+
+    def _in_turn(self, topic: str, choices: Sequence[T]) -> T:
+        """Draw one of the choices, so that none recurs for this topic before all have come."""
+        if not self._waiting.get(topic):
+            self._waiting[topic] = self._rng.sample(range(len(choices)), len(choices))
+        return choices[self._waiting[topic].pop()]
+
+    def _once_in(self, times: int, topic: str) -> bool:
+        return self._in_turn(topic, range(times)) == 0
+
+    def _workload(self) -> str:
+        """Choose the workload. The first run has registers, whose violations are the easiest to read."""
+        names = [name for name in self._offer.workloads if name not in SHARING] or self._offer.workloads
+        return "register" if "register" in names and not self._runs else self._in_turn("workload", names)
+
+    def _beside(self, workload: str, size: Size) -> tuple[str, ...]:
+        """Choose the workloads that share the run. ``pipeline`` and ``count`` are too heavy to come together."""
+        names = ["watch", "client"] if workload in ON_REGISTERS else []
+        names.append(self._in_turn(f"beside {size.is_sharded}", ("pipeline", "pipeline", "count", "", "", "")))
+        return tuple(name for name in names if name in self._offer.workloads and name != workload)
+
+    def _size_and_kinds(self, workload: str, seed: int) -> tuple[Size, list[str]]:
+        """Choose a cluster that allows the most urgent kind. Return it with all its kinds, by urgency."""
+        is_sharded = bool(self._runs) and self._once_in(2 if workload in ACROSS_GROUPS else 5, f"sharded {workload}")
+        sizes = [size for size in self._offer.sizes if size.is_sharded == is_sharded] or [*self._offer.sizes]
+        allowed = {size: self._offer.kinds(size, seed) for size in sizes}
+        kinds = [kind for kind in KINDS if any(kind in its for its in allowed.values())]
+        self._rng.shuffle(kinds)
+        kinds.sort(key=self._urgency)
+        of_shards = [kind for kind in kinds if KINDS[kind].family is Family.SHARDS and kind != MoveSlots.name]
+        kinds.sort(key=lambda kind: (not self._is_first(kind), kind not in of_shards[:SHARD_KINDS]))
+        for kind in kinds[:SHARD_KINDS]:
+            sizes = [size for size in sizes if kind in allowed[size]] or sizes
+        # Most clusters are small: they start sooner, and have fewer sound nodes to hide a node's mistake.
+        nodes = self._in_turn("nodes", (3, 3, 3, 3, 4, 5))
+        self._rng.shuffle(sizes)
+        size = min(sizes, key=lambda size: abs(size.nodes - nodes))
+        return size, [kind for kind in kinds if kind in allowed[size]]
+
+    def _urgency(self, kind: str) -> tuple[int, int]:
+        """Return the key by which kinds are sorted: the fewest turns first, and among those the most misses."""
+        turns, misses = divmod(self._missed[kind], MISSES_PER_TURN)
+        return self._fired[kind] + turns, 0 if self._fired[kind] else -misses
+
+    def _is_first(self, kind: str) -> bool:
+        return kind in FIRST_KINDS and self._urgency(kind)[0] == 0
+
+    def _strands(self, workloads: Collection[str], kinds: Collection[str], longest_s: float) -> bool:
+        """Whether this run does nothing but cut off a watcher's node for long, as one in five with watchers does."""
+        if "watch" not in workloads or IsolateFollower.name not in kinds or any(map(self._is_first, kinds)):
+            return False
+        is_timed = self._fixed.duration_s or self._fixed.every_s or self._fixed.lasting_s
+        return self._once_in(5, "stranding") and not is_timed and longest_s >= STRANDING_RUN_S
+
+    def _few(self, kinds: Sequence[str], workload: str, size: Size) -> list[str]:
+        """Take the most urgent kinds that can share a run. Locks always meet a pause, and groups a move of slots."""
+        cluster = ClusterShape(size.nodes)
+        taken = [kind for kind in kinds if kind == MoveSlots.name or (kind, workload) == (Pause.name, "lock")]
+        always = len(taken)
+        room = {True: HARSH_KINDS, False: MILD_KINDS}
+        for name in kinds:
+            kind = KINDS[name]
+            is_harsh = kind.lost(kind.draw(self._rng, cluster), cluster) > 0
+            would_wait = kind.awaits_join and any(KINDS[other].awaits_join for other in taken)
+            if room[is_harsh] and name not in taken and not would_wait:
+                room[is_harsh] -= 1
+                taken.append(name)
+        return taken[always:] + taken[:always]
+
+    def _settings(self, kinds: Collection[str]) -> dict[str, int]:
+        drawn = {name: self._in_turn(name, choices) for name, choices in SETTINGS.items()}
+        if KillAtInstall.name in kinds:  # It fires only if an absent node needs a snapshot.
+            drawn["keep_entries"] = SETTINGS["keep_entries"][0]
+        return {name: value for name, value in drawn.items() if value is not None}

@@ -1,0 +1,454 @@
+"""Draws the plan of a chaos run from a seed. ``draw`` is the entry point, and most of the rest schedules faults.
+
+Faults are drawn as in swarm testing. Each seed has its own pace, and divides the run into *epochs*. An epoch uses only
+some of the allowed kinds of fault, with weights of its own. So different seeds stress different combinations instead of
+one average mix, and the families take turns. A run of a budget has a few kinds instead, which ``dealing`` chooses.
+
+Invariant: the faults together never take more voters than the cluster can spare. The exception is a total outage, which
+is short, comes alone, and has healthy time before and after it.
+"""
+
+from __future__ import annotations
+
+import random
+from collections import deque
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Draft, Family, Fault, milli
+from dkv_harness.faults.kinds.partitions import CUT_S, IsolateFollower, IsolateLeader, MinorityLeader, Partition
+from dkv_harness.faults.kinds.process import Pause
+from dkv_harness.faults.kinds.shards import AddGroup, Moves, MoveSlots
+from dkv_harness.faults.plan import operations as workloads
+from dkv_harness.faults.plan.plan import BESIDE, DEFAULTS_EVERY, ROUGH_EVERY, Plan, PlannedOperation, described
+from dkv_harness.faults.schedules.damaged_election import DamagedElection
+from dkv_harness.interfaces import Ability
+
+if TYPE_CHECKING:
+    import random
+
+
+WARM_UP_S = 0.5
+"""No fault begins earlier, so that the first operations find a healthy cluster."""
+KEEP_SHARE = 0.65
+"""The probability with which an epoch uses each kind of one of its families."""
+EPOCH_S = (5.0, 9.0)
+"""The range of an epoch's length, which is long enough for a few faults of a kind to overlap."""
+FAMILIES = {
+    Family.KILL: 1.5,
+    Family.PAUSE: 1.5,
+    Family.PARTITION: 1.5,
+    Family.POWER: 1.2,
+    Family.CLOCK: 0.6,
+    Family.SHARDS: 2.0,
+}
+"""The weight of each family of faults; any other has 1.0. Faults that disrupt a cluster come more often than mild
+ones.
+"""
+ADD_GROUP_WEIGHT = 0.1
+GAP_S = (0.3, 1.6)
+"""The range of the mean time between the starts of two faults. The mean is drawn once for each seed."""
+RECOVER_S = 1.8
+"""The time allowed for a restart: a node needs a second of processor time, and must then catch up on the log."""
+MEND_S = 4.0
+"""The time allowed for a node with damaged files to start, rejoin the cluster and become a voter again."""
+TOTAL_S_MAX = 4.0
+"""The longest planned total outage, not counting the restart of all nodes."""
+SHORTEST_S = 0.2
+MILD_S_MAX = 4.0
+MILD_PLACES = 20
+"""In a dealt run a mild fault lasts for MILD_S_MAX at most, at the best of MILD_PLACES drawn times."""
+AT_ONCE_MAX = 4
+"""The most faults that are active at the same time. With more, a failure would be too hard to explain."""
+WAIT_S_MAX = 6.0
+"""How long a fault may be postponed if it does not fit beside the faults already placed. Without postponing, the kinds
+that always fit would crowd out the others.
+"""
+FAILOVER_S_MAX = 20.0
+"""The longest wait for another node to take over. NATS needs up to 9 s, and MongoDB 12 s."""
+DEPOSING = (IsolateLeader.name, MinorityLeader.name, Pause.name)
+"""The kinds that depose a leader but leave it alive, which is how a split brain comes about."""
+STRANDED_S = 24.0
+STRANDED_CHAOS_S_MIN = 40.0
+"""A run with watchers begins with a follower cut off for STRANDED_S, if its faults span at least STRANDED_CHAOS_S_MIN.
+
+A watcher may lag for 15 s before that counts as a violation, and no other fault lasts so long.
+"""
+OUTLASTING_S = 3.5
+OUTLASTING_EVERY_S = 20
+"""In the lock workload dkv's leader is paused for OUTLASTING_S at this interval. That outlasts an election and a lock,
+which few drawn pauses do, and leaves room for total outages in between.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Mix:
+    """The mix of faults that a seed drew: the mean gap, the length of an epoch, and each epoch's weights by kind."""
+
+    gap_s: float
+    epoch_s: float
+    epochs: tuple[dict[str, float], ...]
+
+    def described(self) -> dict[str, Any]:
+        return {"gap_s": self.gap_s, "epoch_s": self.epoch_s, "epochs": list(self.epochs)}
+
+    def epoch(self, now_s: float) -> int:
+        """Return the number of the epoch at this time."""
+        return min(len(self.epochs) - 1, int((now_s - WARM_UP_S) / self.epoch_s))
+
+
+def draw_mix(rng: random.Random, kinds: Sequence[str], end_s: float) -> Mix:
+    """Draw the epochs. Each has about half of the families, and no family recurs before all have had their turn."""
+    gap_s = milli(rng.uniform(*GAP_S))
+    epoch_s = milli(rng.uniform(*EPOCH_S))
+    families = sorted({KINDS[kind].family for kind in kinds})
+    waiting: list[Family] = []
+    epochs = []
+    for _ in range(int(end_s / epoch_s) + 1 if families else 0):
+        taken: list[Family] = []
+        while len(taken) < (len(families) + 1) // 2:
+            waiting = waiting or rng.sample(families, len(families))
+            family = waiting.pop()
+            if family not in taken:
+                taken.append(family)
+        epochs.append(_weights(rng, kinds, sorted(taken)))
+    return Mix(gap_s, epoch_s, tuple(epochs))
+
+
+def _weights(rng: random.Random, kinds: Sequence[str], families: Sequence[Family]) -> dict[str, float]:
+    """Draw some kinds of each family, and their weights."""
+    weights: dict[str, float] = {}
+    for family in families:
+        members = [kind for kind in kinds if KINDS[kind].family is family]
+        drawn = [kind for kind in members if rng.random() < KEEP_SHARE] or [rng.choice(members)]
+        mass = FAMILIES.get(family, 1.0) * (0.3 + rng.expovariate(1.0))
+        parts = [0.2 + rng.random() for _ in drawn]
+        weights |= {kind: milli(mass * part / sum(parts)) for kind, part in zip(drawn, parts, strict=True)}
+    damaging = [weight for kind, weight in weights.items() if KINDS[kind].family is Family.CORRUPTION]
+    # Healthy nodes mask nearly all other damage, so give this kind as much weight as all kinds of damage together.
+    if damaging and DamagedElection.name in kinds:
+        weights[DamagedElection.name] = milli(sum(damaging))
+    # ``schedule`` places this kind first. After that it is rare, because groups are never removed.
+    if AddGroup.name in kinds:
+        weights[AddGroup.name] = ADD_GROUP_WEIGHT
+    if MoveSlots.name in kinds:  # Moves of slots should overlap with every other kind of fault.
+        weights[MoveSlots.name] = milli(sum(weights.values()) / 2)
+    return weights
+
+
+def schedule(
+    rng: random.Random,
+    mix: Mix,
+    cluster: ClusterShape,
+    end_s: float,
+    fixed: Sequence[Fault] = (),
+    lasting_s: float | None = None,
+) -> tuple[Fault, ...]:
+    """Draw faults according to ``mix``, and return them together with ``fixed``, sorted by start time.
+
+    All lie between the warm-up and ``end_s``. ``lasting_s`` replaces the drawn durations.
+    """
+    faults = list(fixed)
+    now = WARM_UP_S
+    epoch = -1
+    due = [AddGroup.name] if mix.epochs and AddGroup.name in mix.epochs[0] else []
+    while mix.epochs and now < end_s - SHORTEST_S:
+        if mix.epoch(now) > epoch:
+            epoch = mix.epoch(now)
+            due = _one_of_each(rng, mix.epochs[epoch]) + due
+        is_due = len(due) > 0
+        kind = due.pop() if is_due else _drawn(rng, mix.epochs[epoch])
+        draft = KINDS[kind].draw(rng, cluster)
+        fault = _fitting(kind, replace(draft, duration_s=lasting_s or draft.duration_s), cluster, faults, now, end_s)
+        if fault is not None:
+            faults.append(fault)
+        elif is_due:
+            due.insert(0, kind)  # Try it again later.
+        now = milli(now + max(0.05, rng.expovariate(1.0 / mix.gap_s)))
+    return _numbered(faults)
+
+
+def _numbered(faults: Sequence[Fault]) -> tuple[Fault, ...]:
+    ordered = sorted(faults, key=lambda fault: fault.start_s)
+    return tuple(msgspec.structs.replace(fault, number=number) for number, fault in enumerate(ordered, 1))
+
+
+def dealt_schedule(
+    rng: random.Random,
+    kinds: Sequence[str],
+    cluster: ClusterShape,
+    end_s: float,
+    fixed: Sequence[Fault] = (),
+    lasting_s: float | None = None,
+) -> tuple[Fault, ...]:
+    """Place a fault of each kind in turn, as early as it fits, and go round again until the run is full.
+
+    A kind that waits for a node to join comes only once, since a late one would prolong the run. So does a *mild* kind,
+    which takes no voter: it would always fit, and slow the whole run down. But moves should meet every other fault.
+    """
+    faults = list(fixed)
+    waiting = deque(kinds)
+    mild: dict[str, Draft] = {}
+    while waiting:
+        kind = KINDS[waiting.popleft()]
+        draft = kind.draw(rng, cluster)
+        lost = kind.lost(draft, cluster)
+        duration_s = min(lasting_s or draft.duration_s, TOTAL_S_MAX if lost > cluster.spare else end_s - WARM_UP_S)
+        if not (lost or kind.awaits_join or isinstance(kind, Moves)):
+            mild[kind.name] = replace(draft, duration_s=duration_s if lasting_s else min(duration_s, MILD_S_MAX))
+            continue
+        start_s = max((fault.end_s for fault in faults if fault.kind == kind.name), default=WARM_UP_S)
+        start_s += rng.uniform(*GAP_S)
+        while end_s - start_s >= max(SHORTEST_S, min(duration_s, end_s) / 2):
+            fault = _placed(draft, kind.name, 0, milli(start_s), milli(min(duration_s, end_s - start_s)))
+            if fits(fault, faults, cluster):
+                faults.append(fault)
+                if not kind.awaits_join:
+                    waiting.append(kind.name)
+                break
+            start_s += SHORTEST_S
+    for name, draft in mild.items():
+        starts_s = (milli(rng.uniform(WARM_UP_S, end_s - draft.duration_s)) for _ in range(MILD_PLACES))
+        places = (_placed(draft, name, 0, start_s, milli(draft.duration_s)) for start_s in starts_s)
+        if fitting := [fault for fault in places if fits(fault, faults, cluster)]:
+            faults.append(min(fitting, key=lambda fault: _hindrance(fault, faults, cluster)))
+    return _numbered(faults)
+
+
+def _hindrance(mild: Fault, others: Sequence[Fault], cluster: ClusterShape) -> int:
+    """Rate how other faults keep a mild one from firing. A dead node sends nothing, and forgets what it counted."""
+    at_once = (other for other in others if other.start_s < mild.end_s and mild.start_s < other.end_s + RECOVER_S)
+    return sum(
+        1 + KINDS[other.kind].lost(other, cluster) ** 2 * (Ability.PROCESS in KINDS[other.kind].needs)
+        for other in at_once
+    )
+
+
+def steady_schedule(
+    rng: random.Random,
+    kinds: Sequence[str],
+    cluster: ClusterShape,
+    end_s: float,
+    every_s: float,
+    lasting_s: float | None = None,
+) -> tuple[Fault, ...]:
+    """Return one fault every ``every_s``. Each lasts for ``lasting_s``, or else for at most half of the interval.
+
+    If half of the interval is longer than any duration that a partition draws, partitions last for that whole half. At
+    run time, a fault is skipped if the nodes have not recovered from the previous one in time.
+    """
+    faults: list[Fault] = []
+    while kinds and (start_s := milli(WARM_UP_S + len(faults) * every_s)) < end_s - SHORTEST_S:
+        kind = rng.choice(kinds)
+        draft = KINDS[kind].draw(rng, cluster)
+        is_rare_cut = isinstance(KINDS[kind], Partition) and every_s / 2 > CUT_S[1][1]
+        usual_s = every_s / 2 if is_rare_cut else min(draft.duration_s, every_s / 2)
+        duration_s = milli(min(lasting_s or usual_s, end_s - start_s))
+        faults.append(_placed(draft, kind, len(faults) + 1, start_s, duration_s))
+    return tuple(faults)
+
+
+def until_failovers(faults: Sequence[Fault], end_s: float) -> tuple[Fault, ...]:
+    """Extend every second long fault that deposes a leader, starting with the first, until another node leads.
+
+    The short ones stay short, because they test what happens around an election timeout.
+    """
+    able = [f for f in faults if f.kind in DEPOSING and "leader" in f.targets and f.duration_s >= CUT_S[1][0]]
+    bounds_s = {fault.number: milli(min(FAILOVER_S_MAX, end_s - fault.start_s)) for fault in able[::2]}
+    return tuple(
+        msgspec.structs.replace(fault, parameters={**fault.parameters, FAILOVER_S: bounds_s[fault.number]})
+        if fault.number in bounds_s
+        else fault
+        for fault in faults
+    )
+
+
+def _drawn(rng: random.Random, weights: dict[str, float]) -> str:
+    return rng.choices(list(weights), list(weights.values()))[0]
+
+
+def _one_of_each(rng: random.Random, weights: dict[str, float]) -> list[str]:
+    """Draw the kinds with which an epoch begins: one of each family, so that no family is left out by chance."""
+    families = sorted({KINDS[kind].family for kind in weights})
+    parts = [{kind: weight for kind, weight in weights.items() if KINDS[kind].family is family} for family in families]
+    kinds = [_drawn(rng, part) for part in parts]
+    rng.shuffle(kinds)
+    return kinds
+
+
+def _fitting(
+    kind: str, draft: Draft, cluster: ClusterShape, faults: Sequence[Fault], now: float, end_s: float
+) -> Fault | None:
+    """Place the fault at the first moment from ``now`` on at which it fits, or return None after WAIT_S_MAX."""
+    limit_s = TOTAL_S_MAX if KINDS[kind].lost(draft, cluster) > cluster.spare else end_s
+    ends = [milli(other.end_s + recover_s) for other in faults for recover_s in (0.0, RECOVER_S)]
+    ends += [milli(other.end_s + MEND_S) for other in faults if KINDS[kind].excludes(KINDS[other.kind])]
+    for start_s in (now, *sorted(end for end in ends if now < end <= now + WAIT_S_MAX)):
+        fault = _placed(draft, kind, len(faults) + 1, start_s, milli(min(draft.duration_s, limit_s, end_s - start_s)))
+        if fault.duration_s >= SHORTEST_S and fits(fault, faults, cluster):
+            return fault
+    return None
+
+
+def _placed(draft: Draft, kind: str, number: int, start_s: float, duration_s: float) -> Fault:
+    return Fault(
+        number=number,
+        kind=kind,
+        start_s=start_s,
+        duration_s=duration_s,
+        targets=tuple(draft.targets),
+        parameters=dict(draft.parameters),
+    )
+
+
+def fits(fault: Fault, others: Sequence[Fault], cluster: ClusterShape) -> bool:
+    """Whether ``fault`` can be added to ``others`` without breaking the module's invariant or another limit."""
+    if sum(overlaps(fault, other, 0.0) for other in others) >= AT_ONCE_MAX:
+        return False
+    if isinstance(KINDS[fault.kind], Moves) and any(o.kind == fault.kind and overlaps(fault, o, 0.0) for o in others):
+        return False  # The cluster makes one move after the other, so the second fault would only wait.
+    if any(KINDS[fault.kind].excludes(KINDS[other.kind]) and overlaps(fault, other, MEND_S) for other in others):
+        return False
+    at_once = [other for other in others if overlaps(fault, other, RECOVER_S)]
+    lost = KINDS[fault.kind].lost(fault, cluster)
+    taken = [KINDS[other.kind].lost(other, cluster) for other in at_once]
+    if lost > cluster.spare:  # A total outage must not overlap a fault that makes voters unavailable or reserves nodes.
+        return not any(taken) and not any(KINDS[other.kind].claims for other in at_once)
+    if any(other > cluster.spare for other in taken):
+        return lost == 0 and not KINDS[fault.kind].claims
+    return lost + sum(taken) <= cluster.spare
+
+
+def overlaps(one: Fault, other: Fault, recover_s: float) -> bool:
+    """Whether two faults overlap if each is extended by ``recover_s``, the time that its nodes need to come back."""
+    return one.start_s < other.end_s + recover_s and other.start_s < one.end_s + recover_s
+
+
+QUIET_SHARE = 0.15
+QUIET_S = (1.5, 8.0)
+"""A run ends with a quiet period, in which the clients work without faults. It takes QUIET_SHARE of the run, within the
+bounds QUIET_S.
+"""
+TIMEOUT_S = (0.7, 2.5)
+"""The range of the clients' timeout, from about one election to several. It is drawn once for each seed."""
+
+ENTRIES_S = 12.0
+"""The log entries per second that a run produces on a very busy machine, outages included. Other machines produce ten
+times as many.
+"""
+USUAL_RATE = 300.0
+"""The planned operations per second at which ``ENTRIES_S`` holds."""
+CHECKPOINT_SHARES = (1 / 16, 1 / 8, 1 / 4, 1 / 2)
+"""The choices for the number of log entries between two checkpoints, as shares of a run's expected entries.
+
+All are below 1, so that every run has checkpoints, and nodes that start from one.
+"""
+KEEP_ENTRIES = (5, 20, 100, 1000)
+"""The choices for how many entries a node keeps in its log after a checkpoint. With the fewest, any absent node needs a
+snapshot to catch up; with the most, all entries stay.
+"""
+
+
+def draw(
+    *,
+    seed: int,
+    duration_s: float,
+    nodes: int,
+    kinds: Sequence[str],
+    workload: str,
+    clients: int,
+    rate: float,
+    system: str = "dkv",
+    settings: Mapping[str, int | str] | None = None,
+    every_s: float | None = None,
+    without: Collection[str] = (),
+    lasting_s: float | None = None,
+    default_clients: bool = False,
+    rough_callers: bool = False,
+    beside: Sequence[str] = (),
+    is_dealt: bool = False,
+) -> tuple[Plan, list[PlannedOperation]]:
+    """Draw a plan and its operations. The same arguments give the same bytes.
+
+    ``kinds`` are the kinds of fault that may happen (see ``dkv_harness.faults.catalog.possible``). ``settings`` replace
+    the nodes' drawn settings, ``every_s`` the drawn pace of faults, and ``lasting_s`` their drawn durations.
+    ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
+    settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead. ``beside``
+    names workloads that share the run. With ``is_dealt``, each of ``kinds`` comes in turn (``dealt_schedule``).
+    """
+    assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
+    # So that 60 and 60.0 give the same plan.
+    duration_s = milli(float(duration_s))
+    rate = milli(float(rate))
+    # A string seed is the same on every platform. Each part has its own generator, so that it affects no other.
+    for_faults, for_operations, for_clients, for_settings = (
+        random.Random(f"dkv-plan {seed} {part}") for part in ("faults", "operations", "clients", "settings")
+    )
+    quiet_s = milli(min(max(duration_s * QUIET_SHARE, QUIET_S[0]), QUIET_S[1], duration_s / 2))
+    if is_dealt:
+        quiet_s = min(quiet_s, QUIET_S[0])
+    chaos_s = milli(duration_s - quiet_s)
+    cluster = ClusterShape(nodes)
+    if every_s is None:
+        fixed = _stranding((workload, *beside), kinds, chaos_s, is_dealt=is_dealt)
+        if (system, workload) == ("dkv", "lock") and Pause.name in kinds and cluster.spare and lasting_s is None:
+            fixed += _outlasting(chaos_s)
+        if is_dealt:
+            faults_mix = Mix(0.0, chaos_s, (dict.fromkeys(kinds, 1.0),))
+            faults = dealt_schedule(for_faults, kinds, cluster, chaos_s, fixed, lasting_s)
+        else:
+            faults_mix = draw_mix(for_faults, kinds, chaos_s)
+            faults = schedule(for_faults, faults_mix, cluster, chaos_s, fixed, lasting_s)
+        if system != "dkv" and lasting_s is None:  # The drawn durations outlast only dkv's fast elections.
+            faults = until_failovers(faults, chaos_s)
+    else:
+        faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
+        faults = steady_schedule(for_faults, kinds, cluster, chaos_s, every_s, lasting_s)
+    work_mix = workloads.draw_mix(for_operations, workload, without)
+    drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
+    pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}
+    pace |= {DEFAULTS_EVERY: 3} if default_clients else {}
+    pace |= {ROUGH_EVERY: 4} if rough_callers else {}
+    pace |= {BESIDE: list(beside)} if beside else {}
+    plan = Plan(
+        seed=seed,
+        system=system,
+        nodes=nodes,
+        workload=workload,
+        duration_s=duration_s,
+        quiet_s=quiet_s,
+        clients=clients,
+        rate=rate,
+        timeout_s=milli(for_clients.uniform(*TIMEOUT_S)),
+        settings={**(_settings(for_settings, duration_s, rate) if system == "dkv" else {}), **(settings or {})},
+        mix={"faults": faults_mix.described(), "operations": work_mix.described()} | pace,
+        faults=faults,
+        operations=described(drawn),
+    )
+    return plan, drawn
+
+
+def _outlasting(chaos_s: float) -> list[Fault]:
+    starts_s = range(1, int(chaos_s - OUTLASTING_S), OUTLASTING_EVERY_S)
+    return [_placed(Draft(OUTLASTING_S, ("leader",)), Pause.name, 1, float(at), OUTLASTING_S) for at in starts_s]
+
+
+def _stranding(names: Sequence[str], kinds: Sequence[str], chaos_s: float, *, is_dealt: bool) -> list[Fault]:
+    """Return the long cut of a run with watchers. A dealt run may spend all its time on that, since others follow."""
+    least_s = WARM_UP_S + STRANDED_S if is_dealt else STRANDED_CHAOS_S_MIN
+    if "watch" not in names or IsolateFollower.name not in kinds or chaos_s < least_s:
+        return []
+    return [_placed(Draft(STRANDED_S, (IsolateFollower.target,)), IsolateFollower.name, 1, WARM_UP_S, STRANDED_S)]
+
+
+def _settings(rng: random.Random, duration_s: float, rate: float) -> dict[str, int]:
+    """Draw the nodes' checkpoint settings.
+
+    A higher rate gets more entries between checkpoints, so that checkpoints do not become more frequent.
+    """
+    entries = max(10, int(duration_s * ENTRIES_S * max(1.0, rate / USUAL_RATE) * rng.choice(CHECKPOINT_SHARES)))
+    return {"checkpoint_entries": entries, "keep_entries": rng.choice(KEEP_ENTRIES)}

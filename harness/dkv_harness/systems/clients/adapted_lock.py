@@ -1,0 +1,71 @@
+"""``LockedRegisters`` is the client of the lock workload for systems with an adapter.
+
+The registers are in the testbed's memory, and only the system's locks protect them (see ``dkv_lock``). A lock's lease
+cannot expire earlier than its TTL after it was requested, and a register is changed only within that time. So a slow
+holder causes no violation, but a system that grants a lock to two clients at once does.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from dkv_harness.interfaces import Client, Mismatch, NotApplied, Unknown, Version
+from dkv_harness.systems.clients.adapted_client import AdaptedClient
+from dkv_harness.systems.clients.dkv_lock import FencedRegisters
+
+WORK_S = 0.02
+"""The pause between reading a register and changing it.
+
+It is long enough for two simultaneous holders of a lock to overlap, at some tens of operations per second.
+"""
+TTL_S = 2
+"""The TTL of a lock's lease, the shortest that etcd grants. If a release is lost, other clients wait this long."""
+TRUSTED_S = 0.9 * TTL_S
+"""How long a holder relies on its lease. The margin is for a system that rounds times or has a slightly fast clock."""
+
+
+class LockedRegisters:
+    """A ``system.Client`` that changes in-memory registers while it holds the system's lock of the same name."""
+
+    def __init__(self, registers: FencedRegisters, client: Client) -> None:
+        assert isinstance(client, AdaptedClient), "this lock client is only for systems with an adapter"
+        self.node: str | None = None
+        self._registers = registers
+        self._client = client
+
+    async def read(self, key: str) -> Version:
+        self.node = None
+        return self._registers.get(key)
+
+    async def write(self, key: str, value: str) -> Version:
+        return (await self._change(key, value, None))[1]
+
+    async def cas(self, key: str, expected: Version, value: str) -> Version:
+        return (await self._change(key, value, expected))[1]
+
+    async def delete(self, key: str) -> bool:
+        return (await self._change(key, None, None))[0].value is not None
+
+    async def close(self) -> None:
+        await self._client.close()
+
+    async def _change(self, key: str, value: str | None, expected: Version | None) -> tuple[Version, Version]:
+        """Change a register under its lock, and return the old and the new version.
+
+        The outcome is always known, whatever happens to the lock.
+        """
+        try:
+            held, asked_s = await self._client.lock(key, TTL_S)
+        except Unknown as error:
+            raise NotApplied(error.code, error.node) from error
+        self.node, seen = self._client.node, self._registers.get(key)
+        await asyncio.sleep(WORK_S)
+        is_held = asyncio.get_running_loop().time() < asked_s + TRUSTED_S
+        matches = expected is None or expected.value == seen.value
+        written = self._registers.put(key, value) if is_held and matches else None
+        with suppress(NotApplied, Unknown):  # If the release fails, the lease expires by itself.
+            await self._client.unlock(held)
+        if written is None:
+            raise Mismatch(node=self.node) if is_held else NotApplied("LOCK_LOST", self.node)
+        return seen, written

@@ -1,0 +1,78 @@
+"""Wraps dkv's own client as a testbed client, which returns versions and raises the testbed's errors."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeVar
+
+from mypy_extensions import mypyc_attr
+
+from dkv.client import AsyncClient, CasMismatch, DkvError, Event, Outcome
+from dkv_harness.cluster.access.exchange import ANONYMOUS, Credentials
+from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
+
+T = TypeVar("T")
+
+
+@mypyc_attr(allow_interpreted_subclasses=True)  # The clients for transactions and for locks are subclasses.
+class DkvClient:
+    """A ``system.Client`` for dkv. As for any user, dkv's client retries an operation under one request id."""
+
+    def __init__(
+        self,
+        addresses: Sequence[str],
+        timeout_s: float,
+        name_of: Callable[[str], str],
+        credentials: Credentials = ANONYMOUS,
+    ) -> None:
+        self.node: str | None = None
+        self._revision = 0
+        self._name_of = name_of
+        self._client = AsyncClient(
+            addresses,
+            timeout=timeout_s,
+            history=self._hear,
+            token=credentials.token,
+            ca=credentials.ca,
+            spread_reads=True,  # A follower that answers with an old value has to be asked to be found.
+        )
+
+    async def read(self, key: str) -> Version:
+        row = await self._do(self._client.get_row(key))
+        return Version(None, 0) if row is None else Version(row.value, row.revision)
+
+    async def write(self, key: str, value: str) -> Version:
+        return Version(value, await self._do(self._client.set(key, value)))
+
+    async def cas(self, key: str, expected: Version, value: str) -> Version:
+        return Version(value, await self._do(self._client.set(key, value, cas=expected.token)))
+
+    async def delete(self, key: str) -> bool | None:
+        return await self._do(self._client.delete(key))
+
+    async def close(self) -> None:
+        await self._client.close()
+
+    async def _do(self, operation: Awaitable[T]) -> T:
+        try:
+            return await operation
+        except DkvError as error:
+            raise as_outcome(error, self.node) from error
+
+    def _hear(self, event: Event) -> None:
+        """Record which node answered, from an event of the client's history. An invocation event names no node."""
+        self.node = None if event.node is None else self._name_of(event.node)
+        self._revision = event.revision
+
+
+MakeClient = Callable[[Sequence[str], float, Callable[[str], str], Credentials], DkvClient]
+"""A factory with the arguments of ``DkvClient``."""
+
+
+def as_outcome(error: DkvError, node: str | None) -> NotApplied | Unknown:
+    """Convert a client's error to the testbed's. An unknown outcome gets the code of the error that caused it."""
+    cause = error.__cause__
+    code = cause.code if isinstance(cause, DkvError) else error.code
+    if error.outcome is Outcome.UNKNOWN:
+        return Unknown(code, node)
+    return Mismatch(code, node) if isinstance(error, CasMismatch) else NotApplied(code, node)

@@ -1,0 +1,280 @@
+"""``Supervised`` is the base of systems whose nodes are real processes, started and signalled by a supervisor.
+
+Every call that waits does so in a thread, since the functions of ``dkv_harness.cluster`` block. Invariant: ``_launch``
+is called in a thread that outlives the system, because when that thread ends, the kernel kills the supervisor, and with
+it every node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import random
+import signal
+import subprocess
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any
+
+from dkv_harness.cluster import crashes, startup
+from dkv_harness.cluster.access.fault_ports import Unreached
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.access.observe import process_of
+from dkv_harness.cluster.configuration.ports import Held
+from dkv_harness.cluster.configuration.roster import Place, Roster
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.crashes import Armed, Exits, Life, Sign
+from dkv_harness.cluster.operator import Operator
+from dkv_harness.cluster.supervision.control import ANSWER_S, ask
+from dkv_harness.errors import HarnessError, Refused
+from dkv_harness.faults.disk.mounts import LOG, Mount
+from dkv_harness.faults.disk.operations import Loss
+from dkv_harness.interfaces import Link, Shape
+from dkv_harness.runtime.masking import masked
+from dkv_harness.survey.survey import Member, State, Survey
+
+END_GRACE_S = 2.0
+"""How long a node may take to stop at the end of a run. It is short, because the node is no longer needed."""
+LOG_BYTES_MAX = 256 << 20
+"""How much of a node's log is searched for crashes. A run of an hour writes some megabytes."""
+
+
+class OperatedNetwork:
+    """The ``system.Network`` whose changes an operator carries out."""
+
+    def __init__(self, operator: Operator) -> None:
+        self._operator = operator
+        self.name = operator.links.name
+        self._thread = ThreadPoolExecutor(1, "links")  # One, so that no change overtakes one that was cancelled.
+
+    async def set_links(
+        self, verb: str, names: Sequence[str], cuts: frozenset[Link], shapes: Mapping[Link, Shape]
+    ) -> None:
+        change = partial(self._operator.set_links, verb, names) if verb else self._operator.links.set_links
+        with suppress(Unreached):  # Other faults have stopped all nodes, which are told again when they start.
+            await asyncio.wrap_future(self._thread.submit(change, Broken(cuts, shapes)))
+
+    async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
+        return await asyncio.to_thread(self._operator.links.passes, links)
+
+
+class Supervised:
+    """Controls the processes of a cluster in ``run_dir``, which must be new, and finds their crashes.
+
+    ``sign`` recognizes log lines that show a crash, and ``exits`` says which exits are not crashes. If ``spec`` has
+    ``fuse``, each node's data directory is on the testbed's file system, which simulates faults.
+    """
+
+    disk_exits: Mapping[str, str] = dict.fromkeys(("io_error", "full"), crashes.DISK_ERRORS)
+    """The disk faults that may make a node exit, each with what ``arm`` is told."""
+
+    def __init__(self, run_dir: RunDir, spec: ClusterSpec, sign: Sign, exits: Exits = crashes.DKV_EXITS) -> None:
+        self.run_dir = run_dir
+        self.spec = spec
+        self.operator = Operator(run_dir)
+        self.writeback_s = spec.writeback_s or math.inf
+        self._mounts: dict[str, Mount] = {}
+        self.operator.disks = self._mounts
+        self._sign = sign
+        self._exits = exits
+        self._supervisor: subprocess.Popen[bytes] | None = None
+        self._facts: dict[str, dict[str, Any]] = {}
+        self._armed: list[Armed] = []
+        self._written_off: set[str] = set()
+        self._on_files = asyncio.Lock()
+        """Held while a data directory is changed or nodes are started, so that no process starts during a change."""
+
+    @property
+    def nodes(self) -> tuple[str, ...]:
+        """The names of the current members, running or not."""
+        return tuple(self._facts)
+
+    def facts(self, name: str) -> dict[str, Any]:
+        """Return the node's addresses, process id and exit code, as the supervisor last reported them."""
+        return self._facts[name]
+
+    async def stop(self) -> None:
+        """End every process that was started. It is not an error if a process is already gone."""
+        supervisor, self._supervisor = self._supervisor, None
+        if supervisor is not None or self._mounts:
+            await asyncio.to_thread(self._end, supervisor)
+
+    async def kill(self, names: Sequence[str]) -> None:
+        """Send SIGKILL to all these nodes at once, and return when they have exited."""
+        await asyncio.to_thread(self.operator.signal, names, signal.SIGKILL)
+
+    async def terminate(self, names: Sequence[str]) -> None:
+        """Stop these nodes with SIGTERM, as an operator would, and with SIGKILL after a grace period."""
+        await asyncio.to_thread(self.operator.stop, names)
+
+    async def launch(self, names: Sequence[str]) -> None:
+        """Restart those of these nodes that do not run, from their data. Waits only for processes still exiting."""
+        async with self._on_files:
+            await self._start(names)
+
+    async def pause(self, names: Sequence[str]) -> None:
+        """Send SIGSTOP, and wait until the nodes are paused. One in the middle of an fsync takes a little longer."""
+        await asyncio.to_thread(self.operator.pause, names)
+
+    async def resume(self, names: Sequence[str]) -> None:
+        """Send SIGCONT to these nodes."""
+        await asyncio.to_thread(self.operator.signal, names, signal.SIGCONT)
+
+    async def throttle(self, names: Sequence[str], share: float) -> None:
+        """Let these nodes run for only the fraction ``share`` of the time. A share of 1 ends the throttling."""
+        await asyncio.to_thread(self.operator.throttle, names, share)
+
+    async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
+        """Give a node's disk exactly these faults. The node is armed first, so that an exit they cause is no crash."""
+        for key, by in self.disk_exits.items():
+            if faults.get(key):
+                self.arm(name, by)
+        await asyncio.to_thread(self.operator.set_disks, [name], faults, by_hook=by_hook)
+
+    async def write_off(self, names: Sequence[str]) -> None:
+        """Treat these nodes as lost for good: they no longer count as members, even if they are started again."""
+        self._written_off.update(names)
+        await self.refresh()
+
+    def arm(self, name: str, by: str) -> None:
+        """Record that the fault ``by`` may make the node exit from now on, so that such an exit is not a crash.
+
+        ``crashes.Armed`` lists the values of ``by``.
+        """
+        log = self.run_dir.log(name)
+        self._armed.append(Armed(name, log.stat().st_size if log.exists() else 0, by))
+
+    def crashes(self) -> Sequence[str]:
+        """Return a sentence for every node that exited by itself or logged an assertion, panic or traceback.
+
+        Raises Refused if one of the testbed's FUSE disks has failed, because its node would wrongly be blamed for that.
+        """
+        for name, mount in [*self._mounts.items()]:
+            if failure := mount.failure:
+                raise Refused(
+                    f"the testbed's file system under {name} has failed, which says nothing of the nodes: {failure} "
+                    f"(see {self.run_dir.data(name).with_name(LOG)})"
+                )
+        return [masked(sentence) for _, sentence in self._crashed()]
+
+    def crash_offsets(self) -> dict[str, int]:
+        """Return the size of each node's log at its first crash, by names such as ``n1/stderr.log``."""
+        lives = [life for life, _ in reversed(self._crashed()) if life.asked != "kill"]
+        return {f"{life.node}/{self.run_dir.log(life.node).name}": life.end for life in lives if life.end is not None}
+
+    def _crashed(self) -> list[tuple[Life, str]]:
+        log = self.run_dir.supervisor_log
+        over = crashes.lives(log.read_text(errors="replace")) if log.exists() else []
+        names = {*self.nodes, *self._written_off, *(life.node for life in over)}
+        logs = {name: self._log(name) for name in names}
+        return [
+            (life, sentence)
+            for life in crashes.with_the_living(over, sorted(names))
+            for sentence in crashes.sentences(life, logs[life.node], self._armed, self._sign, self._exits)
+        ]
+
+    # ---- faults.world.Disks
+
+    async def disk_effects(self, name: str) -> int:
+        return await asyncio.to_thread(self._mounts[name].effects)
+
+    async def cut_power(self, names: Sequence[str], tearing: random.Random | None) -> Mapping[str, Loss]:
+        seeds = {name: tearing.getrandbits(64) if tearing else None for name in names}
+        async with self._on_files:
+            return await asyncio.to_thread(self.operator.cut_power, seeds, self.writeback_s)
+
+    async def flush_disks(self) -> None:
+        for name in [*self._mounts]:
+            await self._flush_disk(name)
+
+    async def heal_disks(self) -> None:
+        await asyncio.to_thread(self.operator.set_disks, [*self._mounts], {})
+
+    def _on_disk(self, number: int, place: Place) -> Place:
+        """Return ``place``, plus the command prefix for the node's FUSE disk if ``fuse`` is set. Raises Refused."""
+        if not self.spec.fuse:
+            return place
+        if (name := f"n{number}") not in self._mounts:
+            self._mounts[name] = Mount(self.run_dir.data(name))
+        return Place(place.host, (*place.entry, *self._mounts[name].entry))
+
+    async def _start(self, names: Sequence[str]) -> None:
+        await asyncio.to_thread(self.operator.start, names)
+
+    async def _require_stopped(self, name: str) -> None:
+        """Prepare for changing a node's files from outside: raise Refused unless it is stopped, and flush its disk."""
+        await self.refresh()
+        if name not in self._facts or self._facts[name]["running"]:
+            raise Refused("the node is running again, or is no longer a member")
+        await self._flush_disk(name)
+
+    async def _flush_disk(self, name: str) -> None:
+        """Flush the node's FUSE disk, whose record of unflushed changes would be wrong once files change outside it."""
+        if name in self._mounts:
+            await asyncio.to_thread(self._mounts[name].flush_all)
+
+    async def _exited_on_damage(self, name: str) -> bool:
+        """Whether the node has exited by itself after a start on damaged files."""
+        await self.refresh()
+        if (facts := self._facts.get(name)) is None or facts["running"] or facts["asked"] != "start":
+            return False
+        return crashes.is_damaged(Life(name, facts["log_start"]), self._armed)
+
+    def _log(self, name: str) -> bytes:
+        try:
+            with self.run_dir.log(name).open("rb") as file:
+                return file.read(LOG_BYTES_MAX)
+        except FileNotFoundError:
+            return b""
+
+    def _fresh(self) -> None:
+        if self.run_dir.load() is not None:
+            raise Refused(f"{self.run_dir.path} holds a cluster already, and a run needs an empty directory")
+
+    def _launch(self, roster: Roster, held: Held) -> None:
+        """Save the roster and start its supervisor, which dies with this thread. It inherits the ports in ``held``."""
+        with closing(held):
+            self.run_dir.save(roster)
+            self._supervisor = startup.launch(self.run_dir, held, attached=True)
+
+    async def _serving(self, wait: Callable[[subprocess.Popen[bytes]], None]) -> None:
+        """Run ``wait``, which blocks until the cluster serves. Stop all processes on a HarnessError or cancellation."""
+        assert self._supervisor is not None, "the supervisor was awaited before it was launched"
+        try:
+            await asyncio.to_thread(wait, self._supervisor)
+            await self.refresh()
+        except (HarnessError, asyncio.CancelledError):
+            await self.stop()
+            raise
+
+    async def refresh(self) -> list[dict[str, Any]]:
+        """Fetch and return the supervisor's facts about each node. Raises Refused if the supervisor is gone."""
+        facts = [node for node in (await self._ask("state"))["nodes"] if node["name"] not in self._written_off]
+        self._facts = {node["name"]: node for node in facts}
+        return facts
+
+    async def _processes(self) -> Survey:
+        """Return a survey of the processes alone. Without a supervisor, all are dead."""
+        try:
+            return Survey(tuple(map(process_of, await self.refresh())))
+        except HarnessError:
+            return Survey(tuple(Member(name, node["rest"], State.DEAD) for name, node in self._facts.items()))
+
+    async def _ask(self, verb: str, timeout_s: float = ANSWER_S, **arguments: Any) -> dict[str, Any]:
+        return await asyncio.to_thread(ask, self.run_dir, verb, timeout_s, **arguments)
+
+    def _end(self, supervisor: subprocess.Popen[bytes] | None) -> None:
+        mounts = [*self._mounts.values()]
+        self._mounts.clear()
+        for mount in mounts:
+            with suppress(HarnessError):
+                mount.set_faults({})
+        if supervisor is not None:
+            with suppress(HarnessError):  # The supervisor is gone or stuck; ``give_up`` handles both.
+                ask(self.run_dir, "down", END_GRACE_S + ANSWER_S, grace_s=END_GRACE_S)
+            startup.give_up(supervisor, END_GRACE_S)
+        for mount in mounts:
+            mount.close()

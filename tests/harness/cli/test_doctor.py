@@ -1,0 +1,33 @@
+"""What the doctor tries, and what it only puts together from what it tried."""
+
+from __future__ import annotations
+
+from dkv_harness.cli.doctor import CUTS, DEADLY, GENTLE, PARTS
+from dkv_harness.faults.catalog import KINDS, chosen
+from dkv_harness.faults.kinds.partitions import Partition
+
+
+def test_a_fault_that_needs_more_than_two_nodes_is_not_tried_on_two() -> None:
+    assert all(isinstance(KINDS[name], Partition) for name in CUTS if name not in PARTS)
+
+
+TRIED = {
+    *CUTS,
+    *GENTLE,
+    *(name for names in DEADLY for name in names),
+    "add",
+    "flip-bit",
+    "remove",
+    "leave",
+    "stop",
+    "kill-all",
+}
+
+
+def test_what_is_put_together_is_made_of_what_is_tried() -> None:
+    assert {part for parts in PARTS.values() for part in parts} <= TRIED - set(PARTS)
+
+
+def test_no_kind_is_passed_over() -> None:
+    by_the_relay = set(chosen(["clients", "resets"]))  # It is tried on a link of its own, below the table.
+    assert TRIED | set(PARTS) | by_the_relay == set(KINDS)

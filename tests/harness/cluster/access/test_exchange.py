@@ -1,0 +1,67 @@
+"""The blocking HTTP client: whole replies or none, and connections that are kept."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+from dkv_harness.cluster.access.exchange import KeptConnections, Reply, Unanswered, exchange
+
+WAIT_S = 60.0
+HEAD = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n"
+
+
+@contextmanager
+def asked(**options: Any) -> Iterator[tuple[socket.socket, Future[Reply]]]:
+    """The node's end of a connection on which a request has come, and what the client will make of the answer."""
+    with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as pool:
+        reply = pool.submit(exchange, f"127.0.0.1:{server.getsockname()[1]}", "GET", "/", timeout_s=WAIT_S, **options)
+        server.settimeout(WAIT_S)
+        with server.accept()[0] as node:
+            node.settimeout(WAIT_S)
+            assert node.recv(4096).startswith(b"GET / ")
+            yield node, reply
+
+
+def test_a_body_that_is_no_json_comes_as_it_is() -> None:
+    with asked() as (node, reply):
+        node.sendall(HEAD % 2 + b"\xff\x01")
+        assert (reply.result().body, reply.result().raw) == (None, b"\xff\x01")
+
+
+@pytest.mark.parametrize(("answer", "why"), [(HEAD % 4 + b"ab", "IncompleteRead"), (HEAD % 9 + b"x" * 9, "8 bytes")])
+def test_a_part_of_a_reply_is_no_reply(answer: bytes, why: str) -> None:
+    with asked(bytes_max=8) as (node, reply):
+        node.sendall(answer)
+        node.shutdown(socket.SHUT_WR)
+        with pytest.raises(Unanswered, match=why) as raised:
+            reply.result()
+    assert raised.value.sent
+
+
+def test_a_kept_connection_serves_any_path() -> None:
+    kept = KeptConnections()
+    with asked(kept=kept) as (node, reply):
+        node.sendall(HEAD % 1 + b"1")
+        assert reply.result().body == 1
+        with ThreadPoolExecutor(1) as pool:
+            again = pool.submit(exchange, f"127.0.0.1:{node.getsockname()[1]}", "GET", "/b", None, WAIT_S, kept=kept)
+            assert node.recv(4096).startswith(b"GET /b ")
+            node.sendall(HEAD % 1 + b"2")
+            assert again.result().body == 2
+        kept.close()
+        assert node.recv(1) == b""
+
+
+def test_closing_does_not_wait_for_a_silent_node_and_keeps_nothing_afterwards() -> None:
+    kept = KeptConnections()
+    with asked(kept=kept) as (node, reply):
+        kept.close()
+        assert not reply.done()
+        node.sendall(HEAD % 1 + b"1")
+        assert reply.result().body == 1
+        assert node.recv(1) == b""

@@ -1,0 +1,108 @@
+"""The command lines with which the supervisor starts nodes, and the supervisor's end."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+from dataclasses import replace
+from itertools import pairwise
+from pathlib import Path
+
+import psutil
+import pytest
+from dkv_harness.cluster.configuration import roster
+from dkv_harness.cluster.configuration.roster import Place
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.supervision.supervisor import Home, Supervisor, command_line
+
+THREE = roster.new_roster(3, 0, ("dkv", "serve"))
+NEW = Home("/data")
+SETTLED = Home("/data", settled=True)
+
+
+def told_of(of: roster.Roster, name: str, home: Home) -> list[str]:
+    """The contacts on that node's command line."""
+    joins = [value for flag, value in pairwise(command_line(of, name, home)) if flag == "--join"]
+    return joins[0].split(",") if joins else []
+
+
+@pytest.mark.parametrize(
+    ("founded", "name", "home", "expected"),
+    [
+        (False, "n1", NEW, []),
+        (False, "n2", NEW, ["127.0.0.1:11001"]),
+        (False, "n3", NEW, ["127.0.0.1:11002"]),
+        (False, "n3", SETTLED, []),
+        (True, "n1", NEW, ["127.0.0.1:11002", "127.0.0.1:11003"]),
+        (True, "n3", NEW, ["127.0.0.1:11001", "127.0.0.1:11002"]),
+        (True, "n1", SETTLED, []),
+        (True, "n3", SETTLED, []),
+    ],
+)
+def test_only_the_first_node_founds_and_only_once(founded: bool, name: str, home: Home, expected: list[str]) -> None:
+    assert told_of(replace(THREE, founded=founded), name, home) == expected
+
+
+def test_dkv() -> None:
+    assert command_line(THREE, "n1", NEW) == [
+        *("dkv", "serve", "--id", "n1", "--rest", "127.0.0.1:30001", "--raft", "127.0.0.1:17001"),
+        *("--data-dir", "/data"),
+        *("--gossip", "127.0.0.1:11001", "--gossip-profile", "local", "--gossip-rpc", "127.0.0.1:14001"),
+    ]
+
+
+def test_a_key_where_it_was_asked_for() -> None:
+    home = Home("/data", "/run/gossip.key", settled=True)
+    assert "--gossip-key" not in command_line(THREE, "n2", home)
+    assert command_line(replace(THREE, encrypted=True), "n2", home)[-2:] == ["--gossip-key", "/run/gossip.key"]
+
+
+def test_a_fault_port_where_it_was_asked_for() -> None:
+    broken = roster.new_roster(3, 200, ("dkv", "serve"), fault_ports=True)
+    assert command_line(broken, "n2", NEW)[-2:] == ["--fault-port", "20202"]
+    grown, node = roster.with_new_node(broken, 200)
+    assert node.fault == "127.0.0.1:20204"
+    assert "--fault-port" in command_line(grown, "n4", NEW)
+
+
+def test_a_node_starts_where_it_lives() -> None:
+    away = roster.new_roster(2, 0, ("dkv", "serve"), places=lambda number: Place(f"10.0.0.{number}", ("enter", "it")))
+    command = command_line(away, "n2", NEW)
+    assert command[:4] == ["enter", "it", "dkv", "serve"]
+    assert {"10.0.0.2:30002", "10.0.0.2:11002", "10.0.0.2:14002"} <= set(command)
+    assert told_of(away, "n2", NEW) == ["10.0.0.1:11001"]
+
+
+SIGNALLED_WHILE_CLOSING = """
+import asyncio.selector_events, signal, sys
+from dkv_harness.cluster.supervision import supervisor
+
+loop, name = asyncio.selector_events.BaseSelectorEventLoop, sys.argv.pop()
+close = loop.close
+loop.close = lambda self: (close(self), signal.raise_signal(signal.Signals[name]))
+supervisor.main()
+"""
+"""Runs a supervisor that gets a signal after asyncio has closed its sockets, and before it removes its handlers."""
+
+
+@pytest.mark.parametrize("name", ["SIGTERM", "SIGCHLD"])
+@pytest.mark.slow
+def test_a_signal_while_the_supervisor_ends_leaves_its_log_whole(tmp_path: Path, name: str) -> None:
+    # The only node stops the supervisor.
+    RunDir(tmp_path).save(roster.new_roster(1, 0, ("sh", "-c", "kill $PPID")))
+    command = [sys.executable, "-c", SIGNALLED_WHILE_CLOSING, "--dir", str(tmp_path), name]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert done.returncode == 0, done.stderr
+    assert [json.loads(line)["event"] for line in done.stderr.splitlines()] == ["started", "ended"]
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_nodes_that_come_and_go_leave_no_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Supervisor, "_launch", lambda *_: None)
+    supervisor = Supervisor(RunDir(tmp_path), THREE, str(tmp_path), -1, None, "")
+    before = psutil.Process().num_fds()
+    for _ in range(10):
+        await supervisor._drop(await supervisor._add({}))
+    assert psutil.Process().num_fds() <= before

@@ -1,0 +1,114 @@
+"""The verbs that break links, against fake nodes with fake fault ports."""
+
+from __future__ import annotations
+
+import random
+import time
+from typing import Any
+
+import psutil
+import pytest
+from dkv_harness.cluster.access.exchange import exchange
+from dkv_harness.cluster.access.observe import is_paused
+from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.verbs import partitions
+from dkv_harness.errors import UsageError
+from dkv_harness.survey.survey import State
+
+from dkv.errors import VerbExit
+from tests.harness.command import Harness
+
+
+def cut(document: dict[str, Any]) -> list[str]:
+    return [f"{a}>{b}" for a, b in document["links"]["cut"]]
+
+
+@pytest.mark.parametrize(("text", "seconds"), [("50ms", 0.05), ("1.5s", 1.5), ("0ms", 0.0), ("60s", 60.0)])
+def test_durations(text: str, seconds: float) -> None:
+    assert partitions.parse_duration(text) == pytest.approx(seconds)
+
+
+@pytest.mark.parametrize("text", ["", "50", "-1s", "fast", "61s", "5m"])
+def test_no_durations(text: str) -> None:
+    with pytest.raises(UsageError):
+        partitions.parse_duration(text)
+
+
+@pytest.mark.slow
+def test_partition_isolate_slow_and_heal(harness: Harness) -> None:
+    harness.up("3")
+    assert cut(harness.run("-o", "json", "partition", "n1/n2,n3").last) == ["n1>n2", "n1>n3", "n2>n1", "n3>n1"]
+    assert "cut: n1 ↮ n2, n1 ↮ n3" in harness.run("status").out
+    assert cut(harness.run("-o", "json", "partition", "n2/n3").last) == ["n2>n3", "n3>n2"]
+    assert len(cut(harness.run("-o", "json", "isolate", "n1").last)) == 6
+    assert len(cut(harness.run("-o", "json", "partition", "n3").last)) == 4
+    slowed = harness.run("-o", "json", "slow", "n1", "n2", "50ms").last
+    assert slowed["links"]["shaped"] == [
+        {"from": "n1", "to": "n2", "delay_s": 0.05},
+        {"from": "n2", "to": "n1", "delay_s": 0.05},
+    ]
+    assert len(cut(slowed)) == 4
+    assert len(harness.run("-o", "json", "slow", "n1", "1s").last["links"]["shaped"]) == 4
+    assert len(harness.run("-o", "json", "slow", "n1", "n2", "0ms").last["links"]["shaped"]) == 2
+    assert len(cut(harness.run("-o", "json", "heal", "n1", "n3").last)) == 3
+    assert cut(harness.run("-o", "json", "cut", "n1", "n3").last) == ["n1>n3", "n2>n3", "n3>n1", "n3>n2"]
+    assert harness.run("cut", "n1", "n1").code == harness.run("heal", "n1").code == VerbExit.USAGE
+    harness.run("kill", "n2")
+    assert cut(harness.status()) == ["n1>n3", "n2>n3", "n3>n1", "n3>n2"]  # n3 knows, for both ends
+    assert harness.run("-o", "json", "heal").last["links"] == {"cut": [], "shaped": []}
+    assert harness.run("partition", "n1/n1,n2").code == VerbExit.USAGE
+
+
+@pytest.mark.slow
+def test_without_fault_ports_nothing_is_broken(harness: Harness) -> None:
+    harness.up("2", "--no-fault-port")
+    for done in (harness.run("isolate", "n1"), harness.run("heal")):
+        assert done.code == 1
+        assert "started without a fault port" in done.err
+    assert harness.status()["links"] == {"cut": [], "shaped": []}
+
+
+@pytest.mark.parametrize("text", ["", "10", "0%", "101%", "0.1", "-5%"])
+def test_no_shares(text: str) -> None:
+    with pytest.raises(UsageError):
+        partitions.parse_share(text)
+
+
+@pytest.mark.slow
+def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness) -> None:
+    harness.up("3")
+    cluster = Cluster(RunDir(harness.directory), random.Random(1), lambda _: None)
+    nodes = {member.name: psutil.Process(member.pid) for member in cluster.survey().members}
+    harness.run("slow-disk", "n2", "200ms")
+    told = harness.run("-o", "json", "throttle", "n2,n3", "50%").last["links"]
+    assert told["cpu_shares"] == {"n2": 0.5, "n3": 0.5}
+    assert partitions.current_faults(cluster.run_dir).sentences()[0] == "n2's disk is slower by 200 ms"
+    deadline_s = time.monotonic() + 60
+    for stands in (True, False, True):
+        while is_paused(nodes["n3"].pid) is not stands:
+            assert time.monotonic() < deadline_s, "a throttled node stands and runs in turn"
+            time.sleep(0.007)
+    assert {member.state for member in cluster.survey().members} == {State.RUNNING}
+
+    cluster.pause("n3")
+    assert partitions.current_faults(cluster.run_dir).cpu_shares == {"n2": 0.5}
+    partitions.heal(cluster)
+    cluster.wait(lambda now: now.member("n3").state is State.PAUSED, 60, "the pause")
+    assert (partitions.current_faults(cluster.run_dir).sentences(), is_paused(nodes["n2"].pid)) == ([], False)
+
+    partitions.throttle(cluster, "n1", "90%")
+    port, points = cluster.run_dir.load().node("n2").fault, {"fsync": {"kill_at": 7}}
+    exchange(port, "PUT", "/faults/points", points, timeout_s=60)
+    with cluster.operator.restoring():
+        cluster.resume("n3")
+        partitions.heal(cluster)
+        partitions.isolate(cluster, "n2")
+        cluster.pause("n1")
+    assert exchange(port, "GET", "/faults", timeout_s=60).body["points"] == points
+    assert partitions.current_faults(cluster.run_dir).sentences() == ["n1 runs 90% of the time"]
+    assert [member.state for member in cluster.survey().members] == [State.RUNNING, State.RUNNING, State.PAUSED]
+
+    cluster.resume("n3")
+    told = cluster.restart_in_turn("n2,n3")
+    assert [" ".join(line.split()[:2]) for line in told] == ["stopped n2", "started n2", "stopped n3", "started n3"]

@@ -1,0 +1,47 @@
+"""Smaller plans keep what they keep as it was."""
+
+from __future__ import annotations
+
+from dkv_harness.faults.catalog import chosen
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.plan import Pair, clients_of, described, until, with_clients, with_durations, with_faults
+
+PAIR: Pair = draw(
+    seed=3,
+    duration_s=40,
+    nodes=5,
+    kinds=chosen(["kill", "partition", "pause"]),
+    workload="register",
+    clients=6,
+    rate=30,
+)
+
+
+def test_fewer_faults_keep_their_numbers() -> None:
+    numbers = [fault.number for fault in PAIR[0].faults][1::2]
+    plan, operations = with_faults(PAIR, numbers)
+    assert [fault.number for fault in plan.faults] == numbers
+    assert all(fault in PAIR[0].faults for fault in plan.faults)
+    assert operations == PAIR[1]
+
+
+def test_an_earlier_end() -> None:
+    plan, operations = until(PAIR, 10.0)
+    assert plan.duration_s == 10.0
+    assert all(fault.end_s <= 10.0 for fault in plan.faults)
+    assert operations == [operation for operation in PAIR[1] if operation.time_s < 10.0]
+    assert plan.operations == described(operations)
+
+
+def test_shorter_faults() -> None:
+    first = PAIR[0].faults[0]
+    plan, _ = with_durations(PAIR, {first.number: 0.25})
+    assert plan.faults[0].duration_s == 0.25
+    assert plan.faults[1:] == PAIR[0].faults[1:]
+
+
+def test_fewer_clients() -> None:
+    plan, operations = with_clients(PAIR, [0, 2])
+    assert clients_of(operations) == [0, 2]
+    assert (plan.clients, plan.rate) == (2, 10.0)
+    assert plan.operations == described(operations)

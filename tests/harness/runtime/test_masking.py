@@ -1,0 +1,67 @@
+"""What is taken for a secret in a command, and what stays as it was typed."""
+
+import json
+import shlex
+from urllib.parse import quote, quote_plus
+
+import pytest
+from dkv_harness.runtime import masking
+
+from dkv.protocol.auth import new_token
+
+
+@pytest.fixture(autouse=True)
+def nothing_hidden(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(masking, "_hidden", {})
+
+
+@pytest.mark.parametrize(
+    ("command", "secret"),
+    [
+        ("-H http://ann:{}@shop/a", "p@ss:w%20rd"),
+        ("-H http://ann:{}@shop/a", "b64/x+y=="),
+        ("--host=redis://:{}@shop", "abc"),
+        ("-H ann:{}@shop:1", "sesame"),
+        ("-H http://shop/?access_token={}&a=1", "sesame"),
+        ('--db-password "{}"', "it's open"),
+        ("--node-command 'env PGPASSWORD={} store'", "sesame"),
+        ("--node-command 'store --token \"{}\" -v'", "open sesame"),
+        ("--header 'Authorization: Bearer {}'", "open.sesame"),
+        ("--any {}", None),
+    ],
+)
+def test_a_secret_of_a_command_is_masked_there_and_wherever_it_is_repeated(command: str, secret: str | None) -> None:
+    secret = secret or new_token()
+    assert shlex.split(masking.masked_command(*shlex.split(command.format(secret)))) == shlex.split(
+        command.format("***")
+    )
+    assert masking.masked(f"refused {secret} twice") == "refused *** twice"
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        "chaos --tokens --seed 1 --node-command 'dkv serve --token-file root --probes token --secret-file=a'",
+        "-H http://shop:80/@ann 'http://[::1]:80/@ann'",
+        "-H http://127.0.0.1:80/a@b --only set@leader --dkv-events @drill",
+        "--node-command 'sh -c \"store --password $WORD\"'",
+    ],
+)
+def test_other_commands_stay(command: str) -> None:
+    assert masking.masked_command(*shlex.split(command)) == command
+
+
+def test_a_secret_is_masked_whichever_of_its_characters_are_escaped() -> None:
+    masking.hide(secret := "ä b/c&d\"e'f\\g")
+    in_urls = [quote(secret), quote(secret, safe="&'"), quote(secret, safe="").lower(), quote_plus(secret)]
+    in_code = [repr(secret)[1:-1], repr(secret.encode())[2:-1], json.dumps(secret)[1:-1]]
+    assert {masking.masked(f"/a/{form}/b") for form in (secret, *in_urls, *in_code)} == {"/a/***/b"}
+
+
+def test_a_password_that_was_taken_for_a_port_is_masked() -> None:
+    masking.hide_arguments(["http://ann:sesame#1@shop"])
+    assert masking.masked("not a port: 'sesame'") == "not a port: '***'"
+
+
+def test_a_fencing_token_in_a_log_stays() -> None:
+    assert masking.masked("granted token=17") == "granted token=17"

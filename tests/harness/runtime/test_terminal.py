@@ -1,0 +1,142 @@
+"""What others wrote stays text on a terminal, and columns line up whatever is in them."""
+
+from __future__ import annotations
+
+import ast
+import io
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from dkv_harness.runtime import terminal
+from dkv_harness.runtime.terminal import bare, clean, table
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("plain, with ä and 漢字", "plain, with ä and 漢字"),
+        ("\x1b[31mred", "\\x1b[31mred"),
+        ("two\r\nlines\t", "two\\r\\nlines\\t"),
+        ("\u202ekcab", "\\u202ekcab"),
+        ("\u200binvisible", "\\u200binvisible"),
+        ("a lone half \udc80", "a lone half \\udc80"),
+        ("שלום", "שלום"),
+        ("👩\u200d👧 می\u200cخواهم 漢\u3000字", "👩\u200d👧 می\u200cخواهم 漢\u3000字"),
+    ],
+)
+def test_nothing_commands_a_terminal(text: str, shown: str) -> None:
+    assert clean(text) == shown
+    assert clean(shown) == shown
+
+
+@pytest.mark.parametrize("text", ["1", "-2.5", "1e9", "true", "nil", "nothing", "", " x", 'a "b"'])
+def test_a_text_that_looks_like_something_else_has_quotes(text: str) -> None:
+    assert bare(text).startswith('"')
+
+
+@pytest.mark.parametrize("text", ["v17", "1a", "green", "n1, n2"])
+def test_others_have_none(text: str) -> None:
+    assert bare(text) == text
+
+
+def test_columns_line_up() -> None:
+    rows = [("key", "n"), ("e\u0301", "1"), ("漢字", "22"), ("\x1b", "3")]
+    assert table(rows, numbers_from=1) == ["key    n", "e\u0301      1", "漢字  22", "\\x1b   3"]
+
+
+# Output to terminals that know only ASCII, to readers who have gone and to disks that are full.
+
+
+ASCII = ({"PYTHONIOENCODING": "ascii"}, {"LC_ALL": "C", "PYTHONUTF8": "0"})
+
+
+def own_strings() -> Iterator[str]:
+    """What stands in quotes in the harness's sources; of docstrings only those that are a verb's help."""
+    for path in Path(terminal.__file__).parents[1].rglob("*.py"):
+        tree = ast.parse(path.read_text("utf-8"))
+        comments = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
+        for node in ast.walk(tree):
+            is_text = isinstance(node, ast.Constant) and isinstance(node.value, str)
+            if is_text and (id(node) not in comments or path.parent.name == "cli"):
+                yield node.value
+
+
+@pytest.mark.slow
+def test_every_character_that_we_write_has_a_counterpart_in_ascii() -> None:
+    written = {character for text in own_strings() for character in text if character.isprintable()}
+    assert len(written) > 100
+    plain = {character: character.encode("ascii", terminal.ERRORS).decode() for character in written}
+    assert [character for character, text in plain.items() if "\\" in text and character != "\\"] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding", "expected"),
+    [
+        ("n1 → n2 · ü", "ascii", b"n1 -> n2 - \\xfc"),
+        ("n1 → n2 · ü", "latin-1", b"n1 -> n2 \xb7 \xfc"),
+        ("/tmp/a\udcff", "utf-8", b"/tmp/a\xff"),  # a file whose name is no text
+        ("漢", "ascii", b"\\u6f22"),
+    ],
+)
+def test_what_an_encoding_does_not_have(text: str, encoding: str, expected: bytes) -> None:
+    assert text.encode(encoding, terminal.ERRORS) == expected
+
+
+def test_a_reader_who_has_gone_is_no_failure() -> None:
+    read, write = os.pipe()
+    with io.BufferedWriter(terminal.Outlet(write, "wb")) as out:
+        out.write(b"one")
+        out.flush()
+        os.close(read)
+        out.write(b"two")
+        out.flush()
+        assert isinstance(out.raw, terminal.Outlet)
+        assert out.raw.unheard
+
+
+def test_a_full_disk_is_told_once() -> None:
+    out = io.BufferedWriter(terminal.Outlet(os.open("/dev/full", os.O_WRONLY), "wb"))
+    out.write(b"one")
+    with pytest.raises(OSError, match="No space"):
+        out.flush()
+    out.close()  # what is left in the buffer is nobody's
+
+
+def run(command: str, **environ: str) -> subprocess.CompletedProcess[str]:
+    """A shell's command line, where ``$0`` is dkv-harness."""
+    command = command.replace("dkv-harness", f"{shlex.quote(sys.executable)} -m dkv_harness")
+    return subprocess.run(
+        ["bash", "-c", command], capture_output=True, text=True, timeout=60, env={**os.environ, **environ}, check=False
+    )
+
+
+@pytest.mark.parametrize("environ", ASCII, ids=str)
+@pytest.mark.slow
+def test_a_folder_whose_name_is_not_ascii(environ: dict[str, str], tmp_path: Path) -> None:
+    done = run(f"dkv-harness --dir '{tmp_path}/Zoë' down", **environ)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "no cluster is running" in done.stdout
+    assert f"{tmp_path}/Zo" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        ("dkv-harness --help | true; exit ${PIPESTATUS[0]}", 0),
+        ("dkv-harness down | true; exit ${PIPESTATUS[0]}", 0),
+        ("dkv-harness down >&-", 0),
+        ("dkv-harness status 2>&-", 1),
+        ("dkv-harness down >/dev/full", 1),
+        ("dkv-harness --help >/dev/full", 1),
+    ],
+)
+def test_no_traceback_whatever_becomes_of_the_output(command: str, code: int, tmp_path: Path) -> None:
+    done = run(command, DKV_RUN_DIR=str(tmp_path))
+    assert done.returncode == code, done.stderr
+    assert len(done.stderr.splitlines()) == ("/dev/full" in command), done.stderr

@@ -1,0 +1,81 @@
+"""Registers of three keys each, over a client that answers as it is told."""
+
+from unittest.mock import AsyncMock
+
+import pytest
+from dkv_harness.interfaces import Mismatch, Version
+from dkv_harness.systems.clients.dkv_txn import TxnClient
+
+from dkv.client import Answer, Item, TxnResult
+from dkv.client.requests.txn import Txn
+from dkv.errors import AnswerLost
+
+pytestmark = pytest.mark.asyncio
+
+
+class FakeClient:
+    """Three keys, and the transactions that were sent."""
+
+    def __init__(self, *values, succeeds=True):
+        self.values, self.succeeds, self.sent = values, succeeds, []
+
+    async def batch(self, commands):
+        return [Answer(value, 7 if value else 0) for value in self.values]
+
+    async def scan(self, prefix, **page):
+        for part, value in zip("abc", self.values, strict=True):
+            if value:
+                yield Item(f"{prefix}{part}", value, 7)
+
+    def txn(self):
+        async def send(txn):
+            self.sent.append(txn)
+            return TxnResult(self.succeeds, [Answer("v", 9)] * 3)
+
+        return Txn(send)
+
+
+def client(*values, **more):
+    made = TxnClient(["127.0.0.1:1"], 1.0, str)
+    made._client = FakeClient(*values, **more)
+    return made
+
+
+@pytest.mark.parametrize(
+    ("values", "seen"),
+    [
+        (("v", "v", "v"), Version("v", 7)),
+        ((None, None, None), Version(None, 0)),
+        (("v", "v", "w"), Version("v|v|w", 0)),
+        (("v", None, None), Version("v|nothing|nothing", 0)),
+    ],
+)
+async def test_parts_that_differ_are_a_value_that_nobody_wrote(values, seen):
+    reader = client(*values)
+    assert [await reader.read("k") for _ in range(2)] == [seen, seen]  # by a page and by a batch
+
+
+async def test_changes_are_transactions_on_all_three():
+    writer = client("v", "v", "v")
+    assert await writer.write("k", "v") == Version("v", 9)
+    assert await writer.cas("k", Version("u", 5), "v") == Version("v", 9)
+    assert await writer.delete("k")
+    write, cas, delete = writer._client.sent
+    assert [each["key"] for each in write.on_success] == ["k/a", "k/b", "k/c"]
+    assert cas.compares == ({"key": "k/a", "op": "=", "revision": 5},)
+    assert [each["cmd"] for each in delete.on_success] == ["delete"] * 3
+
+
+async def test_a_comparison_that_fails_is_an_observation():
+    writer = client("v", "v", "v", succeeds=False)
+    with pytest.raises(Mismatch):
+        await writer.cas("k", Version(None, 0), "v")
+    assert not await writer.delete("k")
+
+
+async def test_a_get_of_a_batch_whose_answer_was_lost_has_no_result():
+    sender = client()
+    answers = [Answer("old", 1), AnswerLost("gone"), Answer(None, 1, is_lost=True), Answer("new", 2), Answer(None, 2)]
+    sender._client.batch = AsyncMock(return_value=answers)
+    results = await sender.batch([["r", "a"], ["r", "b"], ["r", "c"], ["w", "a", "new"], ["d", "b"]])
+    assert results == [["r", "a", "old"], ["r", "b"], ["r", "c"], ["w", "a", "new"], ["d", "b", True]]

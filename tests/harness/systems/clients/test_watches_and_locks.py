@@ -1,0 +1,73 @@
+"""Watches and locks of adapters: what their workloads find, and etcd's own."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import aclosing, closing
+from pathlib import Path
+
+import pytest
+from dkv_harness.systems import Change, Node, NotApplied, Unknown, Version
+from dkv_harness.systems.clients.adapted_client import AdaptedClient
+from dkv_harness.systems.clients.adapted_lock import LockedRegisters
+from dkv_harness.systems.clients.dkv_lock import FencedRegisters
+from dkv_harness.systems.etcd import changes_of
+
+from tests.harness.systems.memory_store import Memory, judged
+from tests.harness.systems.real_nodes import one_node
+from tests.harness.virtual_time import run
+
+
+@pytest.mark.parametrize(
+    ("workload", "bug", "told"),
+    [
+        ("watch", "", "nothing wrong"),
+        ("watch", "resumes early", "watches: watcher 1 heard twice"),
+        ("watch", "resumes late", "watches: watcher 1 did not hear"),
+        ("lock", "", "nothing wrong"),
+        ("lock", "grants twice", "linearizability: "),
+    ],
+)
+@pytest.mark.slow
+def test_what_the_workloads_find(workload: str, bug: str, told: str, tmp_path: Path) -> None:
+    verdict = judged(tmp_path, workload, [bug])
+    assert told in verdict.sentence
+    assert verdict.validity == ("invalid" if bug else "valid")
+
+
+def test_a_holder_whose_lease_may_have_ended_changes_nothing() -> None:
+    nodes, registers = [Node(1, "nowhere", 0)], FencedRegisters()
+    client = LockedRegisters(registers, AdaptedClient(Memory(["answers late"]), nodes, nodes, 60.0))
+    with pytest.raises(NotApplied, match="LOCK_LOST"):
+        run(client.write("k", "v"))
+    assert registers.get("k") == Version(None)
+
+
+@pytest.mark.parametrize(
+    "reply", [{"error": {"message": "EOF"}}, {"result": {"canceled": True, "compact_revision": "5"}}]
+)
+def test_a_watch_that_etcd_ends_raises(reply: dict[str, object]) -> None:
+    with pytest.raises(Unknown, match="the watch ended"):
+        changes_of(reply)
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_etcd_has_watches_and_locks(tmp_path: Path) -> None:
+    async with one_node("etcd", tmp_path) as system:
+        one, other, watching = [await system.adapter.connect(system.layout[0], ()) for _ in range(3)]
+        with closing(one), closing(other), closing(watching):
+            first, large = await one.write("k1", "a"), "b" * 200_000
+            await one.write("l", "beside the prefix")
+            await one.write("k2", large)
+            async with aclosing(watching.watch("k", first.token)) as changes:
+                assert await anext(changes) == Change("k2", large, first.token + 2)
+                await one.delete("k1")
+                assert await anext(changes) == Change("k1", None, first.token + 3)
+            held = await one.lock("mine", 600)
+            waiting = asyncio.create_task(other.lock("mine", 600))
+            await one.unlock(await one.lock("another", 600))
+            assert not waiting.done()
+            await one.unlock(held)
+            await one.unlock(held)
+            assert await waiting != held
