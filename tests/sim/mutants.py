@@ -92,7 +92,7 @@ def _volatile_sink(self: MemorySink) -> MemoryCheckpoint:
 
 
 def _execute_each_time(self: KeyValue, command: Any) -> Any:
-    return self._set(command) if command.op is Op.SET else self._delete(command)
+    return self._get(command) if command.op is Op.GET else self._change(command)
 
 
 def _hold_from_now_on(self: Tenure, grant: GrantReply, asked_at: float, ttl_s: float) -> None:

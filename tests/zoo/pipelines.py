@@ -68,7 +68,7 @@ PIPELINES = (
                 Pipeline,
                 "begin",
                 ("assert not self._begun or", "assert True or"),
-                ("group, way is not ALONE", "group, True"),
+                ("= way is not ALONE", "= True"),
             ),
         ),
         groups=6,
