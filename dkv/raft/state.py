@@ -62,6 +62,11 @@ beside the old value that the checkpoint still needs.
 The limit for a turn is then this many windows. A follower that catches up appends a whole window in each turn.
 """
 
+SHORT_RETIRE_STEPS: Final = 64
+"""While memory is short, a turn takes so many steps of freeing the state that a snapshot has replaced. They free more
+than the window of entries takes that a follower appends in each turn of its catch-up.
+"""
+
 KEYS_PER_ENTRY: Final = 3
 LOADED_BYTES_PER_ENTRY: Final = 4000
 """A start replays a small entry in the time in which it loads this many small keys, or bytes of large values."""
@@ -464,9 +469,15 @@ class State(Generic[M]):
         if self._awaits_snapshot:
             self._receiver.load_if_due()
             self._awaits_snapshot = self._receiver.is_busy
-        if self._retiring and next(self._retiring[0], self) is self:
-            self._retiring.pop(0)
+        if self._retiring:
+            self._free_old_state()
         self._is_tidy = self.machine.tidy()
+
+    def _free_old_state(self) -> None:
+        for _ in range(SHORT_RETIRE_STEPS if self._checkpointing.is_short_of_memory else 1):
+            if next(self._retiring[0], self) is self:
+                self._retiring.pop(0)
+                return
 
     def limit_log(self, share: float, catch_up_bytes: int, *, is_short: bool) -> None:
         self._checkpointing.is_short_of_memory = is_short
