@@ -21,7 +21,7 @@ from dkv.raft.options import CHECKPOINT_LAG_MAX, LOG_SHARE
 MIB: Final = 1024 * 1024
 
 PROCESS_BYTES: Final = 128 * MIB
-"""Set aside for the interpreter, the libraries and the buffers of links."""
+"""Set aside for the interpreter, the libraries, the buffers of links and the cache of scanned rows."""
 
 PART_BYTES_MIN: Final = 32 * MIB
 """The floor of each share. It fits two bodies of the largest size, and the changes of 16 of the largest entries."""

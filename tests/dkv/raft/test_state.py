@@ -248,10 +248,9 @@ def test_a_start_finishes_a_trim_and_cuts_no_more_than_that():
         stand.log.append(Entry(b"later", stand.log.last_index + 1, 1))
 
 
-def test_a_replica_that_crashed_before_its_trim_trims_in_its_first_turn():
-    stand = Stand(index=8, checkpoints=(8,))
+def state_on(stand):
     stand.disk.commit()
-    state = State(
+    return State(
         cluster="c",
         group=1,
         log=stand.log,
@@ -263,6 +262,21 @@ def test_a_replica_that_crashed_before_its_trim_trims_in_its_first_turn():
         background=stand.background,
         send=print,
     )
+
+
+@pytest.mark.parametrize(("is_short", "steps_left"), [(False, 49), (True, 0)])
+def test_a_replaced_state_is_freed_faster_while_memory_is_short(is_short, steps_left):
+    state = state_on(Stand(index=8, checkpoints=(8,)))
+    state.limit_log(0.5, 0, is_short=is_short)
+    steps = iter([None] * 50)
+    state._retiring.append(steps)
+    state.settle(8, short_of_room=False)
+    assert len([*steps]) == steps_left
+
+
+def test_a_replica_that_crashed_before_its_trim_trims_in_its_first_turn():
+    stand = Stand(index=8, checkpoints=(8,))
+    state = state_on(stand)
     assert stand.log.first_index == 0
     state.settle(8, short_of_room=False)
     assert stand.log.first_index == 7
