@@ -94,6 +94,7 @@ class Loop(asyncio.AbstractEventLoop):
 
     def close(self) -> None:
         """Tasks are unwound here, or the collector would run their ``finally`` at any time, on another's loop."""
+        assert asyncio._get_running_loop() is None, "from Python 3.14 on, a task cannot end a process: use clock.after"
         self._is_closed = True
         while self._tasks:
             for task in list(self._tasks):
