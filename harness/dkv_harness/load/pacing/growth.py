@@ -15,6 +15,10 @@ PERIOD_S = 0.1
 """The generator is *busy* if it ran or waited for a core for over BUSY_SHARE of the last period."""
 BUSY_ADDS_EVERY_S = 0.02
 """A busy generator still adds a user this often, in case the cluster is slow too."""
+ANSWERS_PER_S_MIN = 600
+"""Fewer answers take about a tenth of a core, so they are not what keeps a generator busy: other programs are, or the
+starts of users. It then adds a user in each tick, since a slow cluster would otherwise get less than the rate.
+"""
 
 
 class Growth:
@@ -26,22 +30,30 @@ class Growth:
         self._awake_before_s = awake_s()
         self._is_busy = False
         self._next_add_s = now_s
-        self.returned_s = now_s
+        self._answers = 0
+        self._has_few_answers = False
+        self._answered_s = now_s
         """When a user last came back from a request. If none has for a period, the cluster stalls."""
+
+    def note_answer(self, now_s: float) -> None:
+        self._answers += 1
+        self._answered_s = now_s
 
     def follow(self, now_s: float) -> None:
         """Begin the next period if it is due."""
         if (period_s := now_s - self._period_from_s) >= PERIOD_S:
             awake_s = self._awake_s()
             self._is_busy = awake_s - self._awake_before_s > BUSY_SHARE * period_s
+            self._has_few_answers = self._answers < ANSWERS_PER_S_MIN * period_s
+            self._answers = 0
             self._period_from_s = now_s
             self._awake_before_s = awake_s
 
     def take(self, wanted: int, now_s: float) -> int:
         """Return how many of the wanted users may be added now."""
-        if not self._is_busy or now_s - self.returned_s > PERIOD_S:
+        if not self._is_busy or now_s - self._answered_s > PERIOD_S:
             return min(wanted, ADDS_PER_TICK)
-        if now_s < self._next_add_s:
+        if now_s < self._next_add_s and not self._has_few_answers:
             return 0
         self._next_add_s = now_s + BUSY_ADDS_EVERY_S
         return 1

@@ -138,7 +138,7 @@ class Pacer:
             return perf_counter()  # Do not delay requests that a user sends while it stops.
         now_s = perf_counter()
         if self._starting.pop(gevent.getcurrent(), None) is None:
-            self._growth.returned_s = now_s
+            self._growth.note_answer(now_s)
         intended_s = self._schedule.take(now_s) if self._schedule else None
         if intended_s is None:
             intended_s = self._wait(self._idle[user_class])
