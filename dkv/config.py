@@ -73,8 +73,9 @@ COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
 APPEND_BYTES_MIN = PROPOSAL_BYTES_MAX + 1024
+"""The least ``append_bytes``: the largest proposal must fit."""
 APPEND_BYTES_MAX = 5 * 1024 * 1024
-"""The range of ``append_bytes``: the largest proposal must fit, and an overshooting append must fit a 9 MiB frame."""
+"""The greatest ``append_bytes``: an overshooting append must fit a 9 MiB frame."""
 
 
 def load(flags: Mapping[str, Any], environ: Mapping[str, str]) -> Config:

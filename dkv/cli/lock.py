@@ -55,11 +55,11 @@ the TTL if that is shorter.
 NOT_EXECUTABLE = 126
 NOT_FOUND = 127
 BY_SIGNAL = 128
-"""The exit codes that a shell uses for these cases. The signal's number is added to ``BY_SIGNAL``."""
+"""``NOT_EXECUTABLE``, ``NOT_FOUND`` and this are a shell's exit codes. The signal's number is added to this one."""
 
 TOKEN = "DKV_LOCK_TOKEN"
 NAME = "DKV_LOCK_NAME"
-"""The variables that are set in the command's environment."""
+"""``TOKEN`` and ``NAME`` are the variables that are set in the command's environment."""
 
 
 @client_command(

@@ -134,8 +134,8 @@ class SlowLeader:
                     spawn(self._hand_over(replica.group, found))
 
     async def _sample_timer(self) -> None:
-        # This uses the machine's clock, because an injected clock fault delays no timer.
         interval_s = self._rng.uniform(*SAMPLE_INTERVAL_S)
+        # This uses the machine's clock, because an injected clock fault delays no timer.
         began = time.monotonic()
         ran_s = time.thread_time()
         if self._detector.is_calm and not self._host.leaders():

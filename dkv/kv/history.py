@@ -83,8 +83,8 @@ limits, in proportion to their slots.
 DELETED = b"deleted"
 EXPIRED = b"expired"
 CLEARED = b"cleared"
-"""Markers that take the place of a record, and are shorter than any record (``DIGEST_BYTES``). ``CLEARED`` means that
-the change's key is a prefix, all of whose keys were deleted.
+"""``DELETED``, ``EXPIRED`` and ``CLEARED`` take the place of a record, and are shorter than any record
+(``DIGEST_BYTES``). ``CLEARED`` means that the change's key is a prefix, all of whose keys were deleted.
 """
 
 BARRIER_KEY: Final = ""

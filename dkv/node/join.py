@@ -106,10 +106,9 @@ POLLS_PER_RETRY = 10
 """How often a joiner looks, during that pause, whether gossip has found a cluster or its vote has arrived."""
 
 COMPLAIN_S = 5.0
+"""The first interval between the warnings that a node logs while it waits to join or found a cluster."""
 COMPLAIN_S_MAX = 60.0
-"""The first and the longest interval between the warnings that a node logs while it waits to join or found a cluster.
-The interval doubles each time.
-"""
+"""The interval doubles each time, up to this."""
 
 REFUSED_MAX = 20
 """The number of refused join requests after which the start fails, which takes 5 s. A refusal may be temporary: another

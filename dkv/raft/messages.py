@@ -14,11 +14,11 @@ import msgspec
 from dkv.raft.contracts import Entry
 
 REGULAR = 0
+"""The first byte of an entry's command (pysyncobj's ``_COMMAND_TYPE``), if it is a payload for the state machine."""
 NO_OP = 1
+"""The first byte of the command in a new leader's first entry."""
 CONFIGURATION = 2
-"""The first byte of an entry's command (pysyncobj's ``_COMMAND_TYPE``): a payload for the state machine, a new leader's
-first entry, or a change of voters.
-"""
+"""The first byte of a command that changes the voters."""
 
 
 Number = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]

@@ -52,9 +52,10 @@ REPORT_KEPT_S: Final = 2.0
 ASK_IN_DOUBT_S = 0.15
 ASK_AGAIN_S = 1.0
 ASK_SELDOM_S = 10.0
-"""The least times between two inquiries of a node whose commits would take more than ``SLOWER_BY_S``. The first applies
-while the node seems slower than the peers last were, but is not slow yet. Otherwise the second applies to a leader and
-to a slow node, and the third to the rest. So delays that all nodes share, as on a loaded machine, cause few messages.
+"""The least times between two inquiries of a node whose commits would take more than ``SLOWER_BY_S``.
+``ASK_IN_DOUBT_S`` applies while the node seems slower than the peers last were, but is not slow yet. Otherwise
+``ASK_AGAIN_S`` applies to a leader and to a slow node, and ``ASK_SELDOM_S`` to the rest. So delays that all nodes
+share, as on a loaded machine, cause few messages.
 """
 
 TRIP_DECAY: Final = 0.9

@@ -15,10 +15,9 @@ BATCH_COMMANDS_MAX: Final = 1024
 """The maximum number of commands in a batch. They become one log entry, and are applied without a pause."""
 
 TIMEOUT_S_MIN = 0.01
+"""The least ``X-DKV-Timeout``. A request never succeeds in under 10 ms."""
 TIMEOUT_S_MAX = 60.0
-"""The range of ``X-DKV-Timeout``. A request never succeeds in under 10 ms, and one that waits for over a minute only
-ties up memory.
-"""
+"""The greatest ``X-DKV-Timeout``. A request that waits for over a minute only ties up memory."""
 
 AFTER_WAIT_S: Final = 0.9
 """How long a request may take beyond its time to wait for a key or a lock, as for a last read."""

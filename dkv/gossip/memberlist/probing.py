@@ -30,8 +30,9 @@ from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, State
 
 _TCP_PINGS_SINCE = 3
+"""The first memberlist protocol version with TCP pings."""
 _NACKS_SINCE = 4
-"""The first memberlist protocol versions with TCP pings and with nacks."""
+"""The first memberlist protocol version with nacks."""
 
 
 @dataclass(slots=True)

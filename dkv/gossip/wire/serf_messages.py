@@ -28,8 +28,9 @@ from dkv.gossip.wire.particulars import (
 )
 
 _NODE = 0
+"""The first byte of a query's encoded filter that selects members by name."""
 _TAG = 1
-"""The first byte of a query's encoded filter, which selects members by name or by tag."""
+"""The first byte of a filter that selects them by tag."""
 
 
 class NodeFilter(msgspec.Struct, frozen=True):

@@ -42,10 +42,9 @@ Rate = Callable[[Runner, DkvNodes, int], Awaitable[float]]
 """Measures a cluster's rate in the round with the given number. The nodes are paused before and after."""
 
 COMMANDS_METRIC = "dkv_server_proposals_applied_total"
+"""The server metric that confirms a client's count."""
 KEYS_METRIC = "dkv_kv_keys"
-"""The server metrics that confirm a client's count. An import is checked by KEYS_METRIC, because its keys are all new
-and one transaction of many keys counts as one command.
-"""
+"""The metric that confirms an import. Its keys are all new, and one transaction of many keys counts as one command."""
 
 
 def _plain(operation: str, in_flight: int, connections: int) -> Rate:

@@ -109,9 +109,10 @@ INSTALL_CELL = Cell(
     value_bytes=INSTALL_VALUE_BYTES,
 )
 USUAL_S = 6.0
+"""The duration of the baseline load before the join."""
 INSTALL_BLOCK_S = 1.0
-"""The duration of the baseline load before the join, and of each block of load during it. The latter are short, because
-the last one counts in full even though the join ends within it.
+"""The duration of each block of load during the join. It is short, because the last block counts in full even though
+the join ends within it.
 """
 JOIN_S_MAX = 300.0
 

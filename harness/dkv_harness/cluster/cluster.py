@@ -32,8 +32,9 @@ from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_ru
 LOG_LINES = 50
 """How many log lines are shown of a node that died while it was waited for."""
 POLL_S = 0.05
+"""The least pause between two surveys of a wait."""
 POLL_PER_NODE_S = 0.01
-"""The least pause between two surveys of a wait, and that for each node, so that surveys leave the nodes their time."""
+"""The least pause for each node of the cluster, so that surveys leave the nodes their time."""
 READY_S = 60.0
 """The timeout for a started node to be ready.
 

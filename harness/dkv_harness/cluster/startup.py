@@ -45,8 +45,9 @@ NODE_BYTES = 100 << 20
 SERVE_S = 60.0
 """The timeout for the first write. It can be generous, because a node that fails exits, which is noticed at once."""
 VOTERS_S = 30.0
+"""The least timeout, after the first write, for all nodes to become voters."""
 VOTER_S = 3.0
-"""The least timeout, after the first write, for all nodes to become voters, and the timeout for each of many nodes."""
+"""With many nodes, that timeout is this long for each node."""
 WRITE_S = 2.0
 """The timeout of one attempt at the first write. It is longer than an election, for which the node may wait."""
 ATTEMPT_PAUSE_S = 0.02

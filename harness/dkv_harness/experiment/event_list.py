@@ -17,11 +17,11 @@ from dkv_harness.errors import UsageError
 from dkv_harness.history.text import NoText, decoded
 
 EVENTS_MAX = 200
+"""The most events in a list. A test with events keeps every request in memory until its end, so it has to be short."""
 AT_S_MAX = 3_600
+"""The latest time of an event."""
 FILE_BYTES_MAX = 64 * 1024
-"""The limits on a list: its number of events, the latest time of an event, and the size of its file. A test with events
-keeps every request in memory until its end, so it has to be short.
-"""
+"""The greatest size of a list's file."""
 
 _ROLES = ("leader", "follower")
 _CHURN = [

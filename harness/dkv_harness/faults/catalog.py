@@ -120,11 +120,10 @@ _KINDS: tuple[type[Kind], ...] = (
 )
 KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
 ALL = "all"
+"""The word of ``--faults`` that selects the faults that a system gets by default."""
 EVERYTHING = "everything"
+"""The word that adds the faults that a system gets only on request."""
 NONE = "none"
-"""Special words of ``--faults``. ``all`` selects the faults that a system gets by default; ``everything`` adds those
-that it gets only on request.
-"""
 ISOLATE = "isolate"
 """The fault's name as a command. It selects the kinds that isolate a leader and a follower."""
 BEYOND_ALL = frozenset({Family.CLIENTS, Family.RESETS, Family.SLOW})

@@ -40,11 +40,13 @@ to show a stall, so all latencies count in full.
 LATE_S = 0.05
 """A timed event that comes later than this gets a remark."""
 COLUMNS_MAX = 120
+"""The width of a row in a terminal."""
 TITLE_MAX = 32
-"""The widths in a terminal of a row and of its title. A remark has what is cut off."""
+"""The width of a row's title. A remark has what is cut off."""
 WARM_UP = "warm-up"
+"""The row of the requests before the quiet window."""
 REST = "rest"
-"""The rows of the requests before the quiet window, and of all others that are in no window, as after the last."""
+"""The row of all other requests that are in no window, as after the last."""
 
 
 @dataclass(slots=True)

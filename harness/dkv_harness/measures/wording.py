@@ -125,9 +125,10 @@ CLIENT = "dkv Client"
 the retry policy that all systems share (``bench.events.policy``).
 """
 ETCD_GRPC = "etcd-grpc"
+"""etcd reached by gRPC."""
 ETCD_JSON = "etcd"
-"""etcd reached by gRPC, and by its JSON gateway. Plain "etcd" means the gateway in every stored run, so that
-``compare`` never compares gateway results with gRPC results.
+"""etcd reached by its JSON gateway. Plain "etcd" means the gateway in every stored run, so that ``compare`` never
+compares gateway results with gRPC results.
 """
 BEFORE, ONE_GROUP, SIX_OF_3, SIX_OF_5, PER_NODE = SHARDING = (
     "before", "1 group", "6 groups of 3", "6 groups of 5", "a group per node"

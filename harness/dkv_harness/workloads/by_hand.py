@@ -98,8 +98,8 @@ class StoreClient:
     """A blocking wrapper of ``AsyncStoreClient``, for one thread without an event loop."""
 
     def __init__(self, client: AsyncStoreClient) -> None:
-        # With a factory, the runner does not replace the thread's current loop, which may be pytest-asyncio's.
         self._client = client
+        # With a factory, the runner does not replace the thread's current loop, which may be pytest-asyncio's.
         self._runner = asyncio.Runner(loop_factory=SteadyLoop)
         self._is_closed = False
 

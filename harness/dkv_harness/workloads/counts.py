@@ -39,14 +39,15 @@ FOLDER_KEYS = 100
 CACHE = "count/cache{jobs}/"
 CACHE_KEYS = 20_000
 CACHE_S = 4.0
-"""So many keys expire together in the group of ``JOBS``, so long after the first is set. While over 10,000 expired keys
-are left, a count cannot use the index.
+"""CACHE_KEYS keys expire together in the group of ``JOBS``, CACHE_S after the first is set. While over 10,000 expired
+keys are left, a count cannot use the index.
 """
 CACHE_PAUSE_S = 8.0
 BATCH_KEYS = 1000
 PREPARE_S = 30.0
+"""The timeout before the faults."""
 TIMEOUT_S = 3.0
-"""The timeouts before the faults and during them. A plan's own may be too short for a transaction over three groups."""
+"""The timeout during the faults. A plan's own may be too short for a transaction over three groups."""
 WAIT_S = 0.2
 """A wait's timeout, and a short time to live. It is the time of a few transactions."""
 PAUSE_S = 0.04

@@ -50,10 +50,9 @@ WINDOW_S = 8
 HEALED_S = 4.0
 """The longest window after ``heal`` and ``resume``, which need to show only a node's return."""
 WARM_S = 1.0
+"""The warm-up load before the quiet window."""
 JIT_WARM_S = 30.0
-"""The warm-up load before the quiet window; JIT_WARM_S is for a JVM. After only 10 s on a busy machine, a tenth of
-ZooKeeper's requests were still slow.
-"""
+"""The warm-up of a JVM. After only 10 s on a busy machine, a tenth of ZooKeeper's requests were still slow."""
 START_S = 8.0
 """The estimated time to start a cluster, preload its keys, warm it up and stop it."""
 SYSTEM_OF: Mapping[Via, str] = {

@@ -77,8 +77,9 @@ HEAD = struct.Struct(">IBI")
 INITIAL_WINDOW_SIZE = 4
 """The identifier of the HTTP/2 setting SETTINGS_INITIAL_WINDOW_SIZE."""
 WINDOW_BYTES = 65_535
+"""HTTP/2's default flow-control window, which applies unless the server raises it."""
 FRAME_BYTES_MAX = 16_384
-"""HTTP/2's default flow-control window and maximum frame size, which apply unless the server raises them."""
+"""HTTP/2's default maximum frame size, which the server may raise too."""
 OUR_WINDOW_BYTES = 1 << 30
 """Our flow-control window, so large that no reply ever waits for it."""
 POST_OVER_HTTP = b"\x83\x86"

@@ -10,8 +10,9 @@ from dkv_harness.errors import Refused, UsageError
 AUTO = "auto"
 PER_NODE = "per-node"
 GROUPS_MAX = 64
+"""The most groups that a cluster can have, as dkv itself limits them."""
 REPLICAS_MAX = 9
-"""The most groups that a cluster can have, and the most replicas that a group can have, as dkv itself limits them."""
+"""The most replicas that a group can have, as dkv itself limits them."""
 REPLICAS = 5
 """The number of replicas of each group that dkv uses by default."""
 _ZONE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]*")

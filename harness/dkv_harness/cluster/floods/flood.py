@@ -23,8 +23,9 @@ STEADY_KINDS = ("batches", "values", "scans", "gets")
 KINDS = (*STEADY_KINDS, "bursts")
 SYSTEMS = ("dkv", "etcd")
 IN_FLIGHT = 64
+"""The default number of requests in flight."""
 IN_FLIGHT_MAX = 4_096
-"""The default and the greatest number of requests in flight. Each has a connection of its own."""
+"""The greatest number of requests in flight. Each has a connection of its own."""
 START_S = 40.0
 """The timeout for the process to start, and to write the keys that it will read."""
 GRACE_S = 5.0

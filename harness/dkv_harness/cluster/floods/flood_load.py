@@ -36,9 +36,9 @@ from dkv_harness.generators.routed_load import Connection, Counts, RoutedLoad
 
 PREFIX = "flood/"
 BATCHES = 64
+"""With 64 batches, those of a usual flood share no key, so that they do not wait for one another's locks."""
 BATCH_KEYS = 1_000
 SMALL_BYTES = 100
-"""With 64 batches, those of a usual flood share no key, so that they do not wait for one another's locks."""
 VALUES = 16
 LARGE_BYTES = 1_000_000
 BURST_BYTES = 100_000

@@ -30,8 +30,8 @@ if TYPE_CHECKING:
 
 WRITES = 24
 WRITE_BYTES = 400_000
-"""The number and size of the writes that form the first leader's tail. Together they are twice what one AppendEntries
-holds (4 MiB), and they are more entries than the second leader appends before the testbed detects it.
+"""The first leader's tail is WRITES writes of WRITE_BYTES each. Together they are twice what one AppendEntries holds (4
+MiB), and they are more entries than the second leader appends before the testbed detects it.
 """
 DELAY_S = (0.1, 0.18)
 """Range of the link delay between the other nodes during step 2, so that the second leader is killed before its first

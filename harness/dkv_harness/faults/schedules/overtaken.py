@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     import random
 
 SENT_WRITES = 48
-WRITE_BYTES = 600
-"""The number and size of the writes sent to the old leader. Each becomes a log entry of its own, and sending them all
-takes less than the 1.2 s after which a leader without replies steps down.
+"""The number of writes sent to the old leader. Each becomes a log entry of its own, and sending them all takes less
+than the 1.2 s after which a leader without replies steps down.
 """
+WRITE_BYTES = 600
 SENT_S = 0.5
 """How long those writes still reach the followers. Then the leader is cut off, and only it gets the remaining ones."""
 MORE_WRITES = 72

@@ -20,10 +20,13 @@ WIDTH = 1150
 LEFT = 56
 RIGHT = 1120
 PANEL = 100
+"""The height of a plot, in pixels."""
 GAP = 44
+"""The height of the space for a plot's title."""
 TEXT = 20
+"""The height of a line of text."""
 BAR = 7
-"""Heights in pixels: of a plot, of the space for its title, of a line of text, and of an event's or condition's bar."""
+"""The height of an event's or condition's bar."""
 CHARACTER = 8
 """A generous mean width of a label's characters, in pixels. Only the browser knows the true one."""
 ALIKE_MAX = 5

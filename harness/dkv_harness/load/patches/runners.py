@@ -15,8 +15,9 @@ from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
 
 Method = Callable[..., Any]
 TICK_S = 1.0
+"""How often Locust asks a shape."""
 POLL_S = 0.01
-"""How often Locust asks a shape, and how often a shape that is held looks whether its test has begun."""
+"""How often a shape that is held looks whether its test has begun."""
 
 
 def install(before_connecting: Callable[[Any], None]) -> None:

@@ -27,8 +27,9 @@ REPORT = "dkv_report"
 RESET = "dkv_reset"
 PROVIDE = "dkv_provide"
 LEDGER = "dkv_ledger"
+"""The field of a report that has the worker's measurements."""
 EXCEPTIONS = "dkv_exceptions"
-"""The fields of a report that have the worker's measurements, and what was raised there."""
+"""The field of a report that has what was raised in the worker."""
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
 ENDING_S_MAX = 30.0

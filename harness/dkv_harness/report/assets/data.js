@@ -1,4 +1,4 @@
-/* The run, unpacked from its columns (harness/report/columns.py packs them): typed arrays by operation, seconds. */
+/* The run, unpacked from its columns (report/page.py packs them): typed arrays by operation, seconds. */
 
 const told = JSON.parse(document.getElementById('run').textContent);
 const name = (number) => told.names[number];

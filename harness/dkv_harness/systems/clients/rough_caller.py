@@ -23,13 +23,13 @@ from dkv_harness.systems.clients.rough_http import FILLERS, MOMENT_S, READ_BYTES
 ROUGH_SHARE = 0.3
 """The share of connections that break off."""
 HASTY_SHARE = 0.3
-HASTY_S = (0.01, 0.018)
 """The share of attempts to write that give a follower a timeout from HASTY_S, which a commit often exceeds."""
+HASTY_S = (0.01, 0.018)
 LEADER_SHARE = 0.7
 """The share of the other attempts that go straight to the leader."""
 IMPATIENT_SHARE = 0.5
-IMPATIENT_S = (0.01, 0.08)
 """The share of waits for a lock that end after a time from IMPATIENT_S, which is about as long as a lock is held."""
+IMPATIENT_S = (0.01, 0.08)
 WITHOUT_ID_SHARE = 0.05
 """The share of writes without an idempotency id. It is small, because each unknown outcome costs the checker time."""
 TRUSTING_SHARE = 0.3
