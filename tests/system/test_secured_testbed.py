@@ -13,6 +13,7 @@ from pathlib import Path
 from unittest import mock
 
 import pytest
+from dkv_harness.cluster.access import exchange as exchange_module
 from dkv_harness.cluster.access import security
 from dkv_harness.cluster.access.exchange import Credentials, KeptConnections, exchange
 from dkv_harness.cluster.cluster import Cluster
@@ -69,7 +70,7 @@ def test_verbs_work_where_strangers_are_refused(harness: Harness) -> None:
 def test_a_wait_does_not_shake_hands_for_each_poll(harness: Harness) -> None:
     assert harness.run("up", "1", "-d", "--tls").code == 0
     cluster, left = Cluster(RunDir(harness.directory), random.Random(), lambda _: None), iter(range(10, -1, -1))
-    with mock.patch.object(Credentials, "connection", autospec=True, side_effect=Credentials.connection) as connect:
+    with mock.patch.object(exchange_module, "_connection", wraps=exchange_module._connection) as connect:
         cluster.wait(lambda survey: survey.leader and not next(left), 60, "ten polls")
     assert 1 <= connect.call_count < 10
 
