@@ -40,6 +40,11 @@ USUAL_S: Final = 0.05
 SAMPLES: Final = 16
 """The length of the moving averages. A flow's pace is not trusted before it has been measured so often."""
 
+DRAIN_FACTOR_MAX: Final = 2.5
+"""A refusal expects its flow to drain within this many times what the job could wait for. The pace of a young flow may
+be that of one slow start, which a full queue would turn into minutes.
+"""
+
 
 class Job:
     """One request in a ``FairQueue``. It is refused unless it can start by ``start_by``.
@@ -197,7 +202,8 @@ class FairQueue:
     def _refuse(self, job: Job, later_s: float) -> None:
         """Tell a waiting job when its flow will have drained to half of what the job could wait for."""
         patience_s = job.start_by - job.queued_at
-        job.retry_after_s = max(2 * USUAL_S, self.waiting[job].drain_s + later_s - patience_s / 2)
+        drain_s = min(self.waiting[job].drain_s + later_s, DRAIN_FACTOR_MAX * patience_s)
+        job.retry_after_s = max(2 * USUAL_S, drain_s - patience_s / 2)
         self._dequeue(job)
 
     def _dequeue(self, job: Job) -> None:

@@ -59,6 +59,17 @@ def test_senders_that_find_the_queue_full_return_one_by_one_within_a_further_tim
     assert offer(queue, 1000, now=6.0).retry_after_s == pytest.approx(0.1)
 
 
+@pytest.mark.parametrize("starts", [0, 1, SAMPLES])
+def test_one_slow_start_sends_nobody_away_for_more_than_three_timeouts(starts):
+    queue = FairQueue(1000, 1024)
+    jobs = [offer(queue, 1000) for _ in range(100)]
+    for _ in range(starts):
+        serve_one(queue, 0.5)
+    jobs += [offer(queue, 1000, now=0.5) for _ in range(2000)]
+    queue.take_refused(6.0)
+    assert max(job.retry_after_s for job in jobs) == pytest.approx(15)
+
+
 @pytest.mark.parametrize(("burst", "is_refused"), [(49, False), (80, True)])
 def test_only_a_burst_beyond_its_deadline_is_refused_and_early(burst, is_refused):
     queue = FairQueue(1000, 1000)
