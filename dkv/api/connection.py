@@ -15,7 +15,7 @@ from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 from yarl import URL
 
-from dkv.api.admission.intake import LARGE_BYTES, Intake
+from dkv.api.admission.intake import Intake
 from dkv.runtime.connection_errors import contained, end_connection
 
 DESCRIPTORS_RESERVED: Final = 256
@@ -171,8 +171,7 @@ class Connection(ContainedHandler):
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
-        if len(data) >= LARGE_BYTES:
-            self._intake.note_large_read()
+        self._intake.note_read(len(data))
 
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether to keep the connection open for outstanding replies. Reading an incomplete body now fails."""

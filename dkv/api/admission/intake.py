@@ -1,9 +1,10 @@
-"""Bounds the time that one pass of the event loop spends on reading large requests.
+"""Bounds the time that one pass of the event loop spends on reading requests.
 
 A pass reads every socket that has data before it runs any timer or turn. With thousands of uploads that takes longer
 than followers wait for a heartbeat. So once a pass has read for long, the connections on which much is waiting are
 *held*: their bytes stay in the kernel, and a few of them are released in each later pass, oldest first. Connections
-with small requests, such as probes and renewals of locks, are read as ever.
+with small requests, such as probes and renewals of locks, are read as ever. They are held only if small requests
+themselves make a pass long, and are then released by the hundreds.
 
 Invariant: a held connection is released after a bounded number of passes, and is then read only if its protocol wants.
 """
@@ -30,7 +31,17 @@ reads. Fewer are not worth a system call for each open connection.
 """
 
 RELEASES_PER_PASS: Final = 8
-"""For each of the two queues. Few enough that their reads seldom cause the next holding."""
+"""For each of the two queues of large requests. Few enough that their reads seldom cause the next holding."""
+
+SMALL_READING_S: Final = 0.05
+SMALL_READS_MIN: Final = 1024
+"""Small requests are held once a pass has read for half a heartbeat, and as many of them as may be in flight."""
+
+SMALL_READS_UNTIMED: Final = 64
+"""The timing of a pass begins at this many small reads, so that most reads pay for no clock and no callback."""
+
+SMALL_RELEASES_PER_PASS: Final = 512
+"""Half of ``SMALL_READS_MIN``, so that these alone never cause the next holding."""
 
 
 class Reader(Protocol):
@@ -60,29 +71,53 @@ class Intake:
         self._transports = transports
         self._begun: dict[asyncio.Transport, None] = {}
         self._new: dict[asyncio.Transport, None] = {}
-        self._reads = 0
-        self._began_at = 0.0
+        self._small: dict[asyncio.Transport, None] = {}
+        self._released: set[asyncio.Transport] = set()
+        """The small ones that this pass has released. They are not held again, or busier ones could starve them."""
+        self._large_reads = 0
+        self._large_began_at = 0.0
+        self._small_reads = 0
+        self._small_began_at = 0.0
         self._is_scheduled = False
 
     def holds(self, transport: asyncio.Transport) -> bool:
-        return transport in self._new or transport in self._begun
+        return transport in self._new or transport in self._begun or transport in self._small
 
-    def note_large_read(self) -> None:
-        """Count a read of at least ``LARGE_BYTES``, after its protocol has taken the data."""
-        if not self._reads:
-            self._began_at = self._clock.now()
+    def note_read(self, size_bytes: int) -> None:
+        """Count a read, after its protocol has taken the data."""
+        if size_bytes >= LARGE_BYTES:
+            self._note_large_read()
+            return
+        self._small_reads += 1
+        if self._small_reads == SMALL_READS_UNTIMED:
+            self._small_began_at = self._clock.now()
             self._schedule()
-        self._reads += 1
-        if self._reads >= READS_MIN and self._clock.now() - self._began_at >= READING_S:
-            self._reads = 0
-            self._hold()
+        elif self._small_reads >= SMALL_READS_MIN and self._clock.now() - self._small_began_at >= SMALL_READING_S:
+            self._small_reads = 0
+            self._hold(small_too=True)
 
-    def _hold(self) -> None:
+    def _note_large_read(self) -> None:
+        if not self._large_reads:
+            self._large_began_at = self._clock.now()
+            self._schedule()
+        self._large_reads += 1
+        if self._large_reads >= READS_MIN and self._clock.now() - self._large_began_at >= READING_S:
+            self._large_reads = 0
+            self._hold(small_too=False)
+
+    def _hold(self, *, small_too: bool) -> None:
         for transport in self._transports():
-            if not transport.is_closing() and transport.is_reading() and _waiting_bytes(transport) >= LARGE_BYTES:
-                transport.pause_reading()
+            if transport.is_closing() or not transport.is_reading():
+                continue
+            waiting_bytes = _waiting_bytes(transport)
+            if waiting_bytes >= LARGE_BYTES:
                 queue = self._begun if cast(Reader, transport.get_protocol()).has_begun else self._new
-                queue[transport] = None
+            elif waiting_bytes and small_too and transport not in self._released:
+                queue = self._small
+            else:
+                continue
+            transport.pause_reading()
+            queue[transport] = None
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
@@ -91,9 +126,12 @@ class Intake:
 
     def _begin_pass(self) -> None:
         self._is_scheduled = False
-        self._reads = 0
-        if self._begun or self._new:
+        self._large_reads = 0
+        self._small_reads = 0
+        if self._begun or self._new or self._small:
             self._schedule()
+        self._released = set(islice(self._small, SMALL_RELEASES_PER_PASS))
+        _release(self._small, self._released)
         _release(self._begun, islice(self._begun, RELEASES_PER_PASS))
         _release(self._new, islice(self._new, 1 if self._begun else RELEASES_PER_PASS))
         _release(self._new, islice(reversed(self._new), 1))

@@ -17,7 +17,7 @@ from typing import Final, cast
 
 from aiohttp import web
 
-from dkv.api.admission.intake import LARGE_BYTES, Intake
+from dkv.api.admission.intake import Intake
 from dkv.api.admission.limits import Limits
 from dkv.api.connection import Places, pass_eof_on
 from dkv.api.exchange import scheme_of
@@ -261,8 +261,7 @@ class Lane(asyncio.Protocol):
         elif not self._unread:
             self._since = self._lanes.now
         self._serve_buffered()
-        if len(data) >= LARGE_BYTES:
-            self._lanes.intake.note_large_read()
+        self._lanes.intake.note_read(len(data))
 
     def eof_received(self) -> bool:
         """Keep the connection open, since a client that has half-closed it may still read (RFC 9112 §9.6).

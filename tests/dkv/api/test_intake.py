@@ -27,8 +27,8 @@ def short_passes(monkeypatch):
 async def test_a_burst_is_read_a_little_in_each_pass_and_a_probe_passes_it(start_edge, monkeypatch):
     loop = asyncio.get_running_loop()
     probe = b"GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"
-    reads = mock.create_autospec(intake.Intake.note_large_read, side_effect=intake.Intake.note_large_read)
-    monkeypatch.setattr(intake.Intake, "note_large_read", reads)
+    reads = mock.create_autospec(intake.Intake._note_large_read, side_effect=intake.Intake._note_large_read)
+    monkeypatch.setattr(intake.Intake, "_note_large_read", reads)
     async with start_edge() as edge:
         with ExitStack() as stack:
             address = ("127.0.0.1", edge.port)
@@ -50,6 +50,49 @@ async def test_a_burst_is_read_a_little_in_each_pass_and_a_probe_passes_it(start
             for each in senders:
                 assert (await loop.sock_recv(each, 4096)).startswith(b"HTTP/1.1 200")
     assert len(edge.store.writes) == SENDERS
+
+
+@pytest.fixture
+def few_small_reads(monkeypatch):
+    monkeypatch.setattr(intake, "SMALL_READING_S", 0.0)
+    monkeypatch.setattr(intake, "SMALL_READS_UNTIMED", 1)
+    monkeypatch.setattr(intake, "SMALL_READS_MIN", 4)
+    monkeypatch.setattr(intake, "SMALL_RELEASES_PER_PASS", 2)
+
+
+@pytest.mark.parametrize("path", [b"/v1/kv/k", b"/livez"])
+async def test_a_burst_of_small_requests_is_read_over_many_passes(path, start_edge, few_small_reads, monkeypatch):
+    loop = asyncio.get_running_loop()
+    request = b"GET %s HTTP/1.1\r\nHost: localhost\r\n\r\n" % path
+    reads = mock.create_autospec(intake.Intake.note_read, side_effect=intake.Intake.note_read)
+    monkeypatch.setattr(intake.Intake, "note_read", reads)
+    async with start_edge() as edge:
+        with ExitStack() as stack:
+            senders = [stack.enter_context(socket.create_connection(("127.0.0.1", edge.port))) for _ in range(SENDERS)]
+            for each in senders:
+                each.setblocking(False)
+                each.sendall(request)
+                status = (await loop.sock_recv(each, 4096))[:12]
+            for each in senders:
+                each.sendall(request)
+            counts = [reads.call_count]
+            for _ in range(SENDERS):
+                await asyncio.sleep(0)
+                counts.append(reads.call_count)
+            assert 0 < max(later - earlier for earlier, later in pairwise(counts)) <= 4
+            for each in senders:
+                assert (await loop.sock_recv(each, 4096)).startswith(status)
+
+
+async def test_a_small_request_is_not_held_again_in_the_pass_of_its_release(few_small_reads, monkeypatch):
+    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: 100)
+    transports = [mock.Mock(is_closing=lambda: False) for _ in range(6)]
+    gate = intake.Intake(MonotonicClock(), lambda: transports)
+    for free in ([], [0, 1], [2, 3], [4, 5]):
+        for _ in range(4):
+            gate.note_read(100)
+        assert [number for number, transport in enumerate(transports) if not gate.holds(transport)] == free
+        await asyncio.sleep(0)
 
 
 async def test_held_uploads_over_tls_arrive_whole(start_edge, tmp_path, monkeypatch):
@@ -76,7 +119,7 @@ async def test_a_released_connection_is_read_only_if_its_protocol_wants(meanwhil
     transport = mock.Mock(is_closing=lambda: False)
     gate = intake.Intake(MonotonicClock(), lambda: [transport])
     for _ in range(2):
-        gate.note_large_read()
+        gate.note_read(intake.LARGE_BYTES)
     assert gate.holds(transport)
     transport.is_closing = lambda: meanwhile == "closed"
     transport.get_protocol().is_reading_paused = meanwhile == "paused"
@@ -92,6 +135,6 @@ async def test_begun_requests_and_the_newest_do_not_wait_for_a_whole_burst(monke
         transport.get_protocol().has_begun = number == 5
     gate = intake.Intake(MonotonicClock(), lambda: transports)
     for _ in range(2):
-        gate.note_large_read()
+        gate.note_read(intake.LARGE_BYTES)
     await asyncio.sleep(0)
     assert [number for number, transport in enumerate(transports) if not gate.holds(transport)] == [0, 5, 8]
