@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 
+import gevent
 import pytest
 from dkv_harness.load.clients import connection
 from dkv_harness.load.clients.connection import Connection
@@ -95,3 +96,27 @@ def test_silence_is_a_timeout_and_closes_the_connection() -> None:
 def test_each_request_has_the_whole_timeout() -> None:
     with serving(answering(*[OK] * 32, after_s=0.1), timeout_s=3) as made:
         assert {code(made) for _ in range(32)} == {None}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("idle_s", [0.3, 1.2])
+def test_silence_after_a_reply_is_a_timeout_that_counts_from_its_own_request(idle_s: float) -> None:
+    def answer_once(stream: socket.socket) -> None:
+        answering(OK)(stream)
+        list(iter(lambda: stream.recv(9_999), b""))
+
+    with serving(answer_once, timeout_s=1) as made:
+        assert code(made) is None
+        gevent.sleep(idle_s)
+        began_s = time.perf_counter()
+        assert code(made) == "TIMEOUT"
+        assert time.perf_counter() - began_s >= 1
+
+
+def test_an_idle_connection_that_was_closed_does_not_keep_the_loop_busy() -> None:
+    closed = threading.Event()
+    with serving(lambda stream: (answering(OK)(stream), stream.close(), closed.set())) as made:
+        assert code(made) is None
+        assert closed.wait(PATIENCE_S)
+        gevent.idle()  # It returns only once no watcher has an event.
+        assert not made._readable.active

@@ -40,6 +40,10 @@ class Connection:
         self._rest = f" HTTP/1.1\r\n{lines}Content-Length: ".encode("latin-1")
         self._socket: socket.socket | None = None
         self._readable: Any = None
+        self._timer: Any = None
+        self._waiting: Any = None
+        """The greenlet that waits for a reply, until ``_deadline_s``."""
+        self._deadline_s = 0.0
         self._used_s = 0.0
         self._hub = get_hub()
 
@@ -67,6 +71,7 @@ class Connection:
 
     def close(self) -> None:
         if self._socket is not None:
+            self._stop_timer()
             self._readable.close()
             self._socket.close()
             self._socket = None
@@ -84,15 +89,45 @@ class Connection:
     def _wait_readable(self) -> None:
         """Wait until the reply starts to arrive.
 
-        gevent's own ``recv`` would first make a system call in vain, and its timeout costs several times as much CPU.
+        gevent's own ``recv`` would first make a system call in vain. The watcher and the timer stay on from one request
+        to the next, since starting and stopping them would be a tenth of a request's CPU cost.
         """
-        # A new timer each time: a restarted timer would continue with its remaining time.
-        timer = self._hub.loop.timer(self._timeout_s)
-        timer.start(_time_out, getcurrent(), update=True)
+        self._deadline_s = perf_counter() + self._timeout_s
+        if self._timer is None:
+            self._start_timer(self._timeout_s)
+        if not self._readable.active:
+            self._readable.start(self._on_readable)
+        self._waiting = getcurrent()
         try:
-            self._hub.wait(self._readable)
+            self._hub.switch()
         finally:
-            timer.close()
+            self._waiting = None
+
+    def _on_readable(self) -> None:
+        if self._waiting is None:
+            self._readable.stop()  # Otherwise an idle connection that the node has closed would keep the loop busy.
+        else:
+            self._waiting.switch()
+
+    def _start_timer(self, seconds: float) -> None:
+        self._timer = self._hub.loop.timer(seconds)
+        self._timer.start(self._on_timer, update=True)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.close()
+            self._timer = None
+
+    def _on_timer(self) -> None:
+        """End the wait, unless the timer was started for an earlier request."""
+        self._stop_timer()
+        if self._waiting is None:
+            return
+        left_s = self._deadline_s - perf_counter()
+        if left_s > 0:
+            self._start_timer(left_s)
+        else:
+            self._waiting.throw(TimeoutError("timed out"))
 
     def _parsed(self, stream: socket.socket, data: bytes) -> Response:
         reader = ReplyReader()
@@ -123,10 +158,6 @@ def _dial(node: str, timeout_s: float, tls: ssl.SSLContext | None) -> socket.soc
             return tls.wrap_socket(stream, server_hostname=target.host)  # The TLS socket takes over the descriptor.
         undo.pop_all()
     return stream
-
-
-def _time_out(waiting: Any) -> None:
-    waiting.throw(TimeoutError("timed out"))
 
 
 def _is_readable(stream: socket.socket) -> bool:

@@ -11,6 +11,8 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+import msgspec
+
 from dkv import slots
 from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
@@ -147,7 +149,7 @@ def found_nothing(response: Response) -> bool:
 def document(body: bytes | None) -> dict[str, Any]:
     """Decode a reply's body as a JSON object; {} if it is not one."""
     try:
-        value = json.loads(body or b"{}")
+        value = msgspec.json.decode(body or b"{}")
     except ValueError:
         return {}
     return value if isinstance(value, dict) else {}

@@ -43,7 +43,7 @@ class Mix:
         """Return the class among ``names`` that is most due to send, or None if ``names`` is empty."""
         first = None
         most = -math.inf
-        for name in names:  # This runs three times for each request, and ``max`` would call its key for each name.
+        for name in names:  # This runs for each request, and ``max`` would call its key for each name.
             owed = self._owed.get(name, -OWED_MAX - 1) + self.shares.get(name, 0)
             if owed > most:
                 first = name

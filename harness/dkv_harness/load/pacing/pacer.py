@@ -246,9 +246,9 @@ class Pacer:
             return
         self._ticked_s = now_s
         self._growth.follow(now_s)
-        while (name := self._mix.first(filter(self._idle.get, self._idle))) is not None:
-            if (intended_s := schedule.take(now_s)) is None:
-                break
+        while any(self._idle.values()) and (intended_s := schedule.take(now_s)) is not None:
+            name = self._mix.first(filter(self._idle.get, self._idle))
+            assert name is not None, "a user is idle, but the mix has chosen no class"
             self._idle[name].pop().switch(intended_s)
         if (wanted := schedule.overdue(now_s) - len(self._starting)) <= 0:
             self._add_missing_class(now_s)
