@@ -69,6 +69,7 @@ def has_variable(tree: ast.Module, name: str) -> bool:
     return name in stored or any(isinstance(each, ast.arg) and each.arg == name for each in ast.walk(tree))
 
 
+@pytest.mark.slow
 def test_each_hot_module_means_the_same_in_both_forms() -> None:
     found = [f"{module}: {trap}" for module in MODULES for trap in traps(tree_of(module))]
     found += [

@@ -119,6 +119,7 @@ def test_ramps_and_terms_need_a_unit_and_the_refusal_shows_the_forms(parse, text
         parse(text)
 
 
+@pytest.mark.slow
 def test_h_is_help() -> None:
     """In a process of its own, since a command keeps the names for help that it was first called with."""
     done = subprocess.run([sys.executable, "-m", "dkv", "shards", "-h"], capture_output=True, text=True, check=True)

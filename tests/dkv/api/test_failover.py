@@ -54,6 +54,7 @@ async def test_no_repeat_beside_released_nodes_or_for_a_caller_that_repeats(star
         assert (answer.body["code"], answer.body["outcome"]) == ("LEADERSHIP_LOST", "unknown")
 
 
+@pytest.mark.slow
 async def test_a_silent_leader_is_left_when_the_forwarding_node_itself_leads(start_edge):
     def elect():
         own = follower.store

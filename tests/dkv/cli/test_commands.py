@@ -327,6 +327,7 @@ def test_closed_and_unreadable_streams(node: Any) -> None:
     assert [seen.command["cmd"] for seen in node.seen] == ["get"]
 
 
+@pytest.mark.slow
 def test_an_interrupted_change_may_have_happened(node: Any) -> None:
     node.script = [type(node.script[0])(silent=True)]
     command = [sys.executable, "-m", "dkv", "set", "k", "v", "--timeout", "60", "-n", node.address]

@@ -48,6 +48,7 @@ def delay(cluster, seconds, *nodes):
 
 
 @pytest.mark.parametrize("delay_s", [0.002, 0.4], ids=["healthy", "all slow"])
+@pytest.mark.slow
 def test_equal_nodes_share_the_reads_and_get_hardly_an_extra_request(delay_s):
     cluster = Cluster(1)
     ramp = [(step / 10, delay(cluster, min(delay_s, 0.002 * 1.3**step), *NODES)) for step in range(25)]

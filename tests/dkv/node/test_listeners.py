@@ -39,6 +39,7 @@ async def test_names_are_told_as_names_but_in_gossip(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("at_first", [[], [NOT_OURS]], ids=["unknown", "stale"])
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_start_waits_for_its_own_name(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, at_first: list[str]
 ) -> None:

@@ -109,6 +109,7 @@ async def test_a_node_that_joins_gets_requests_once_it_serves(store: Store) -> N
 
 @pytest.mark.parametrize("fault", ["silent", "refusing"])
 @pytest.mark.asyncio
+@pytest.mark.slow
 async def test_a_failed_node_gets_no_request_until_it_answers_a_probe(store: Store, fault: str) -> None:
     getattr(store, fault).add(2)
     await store.read(10)
@@ -212,6 +213,7 @@ def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> No
     assert (kill["command"], kill["system"], kill["writes"]["stall_ms"]) == ("kill leader", "dkv", 200)
 
 
+@pytest.mark.slow
 def test_a_summary_has_the_medians_of_what_a_flood_got_done(tmp_path: Path) -> None:
     files, listed = RunFiles(tmp_path, {"git": ""}), EventList("mine", ("flood values",), 4.0, False, False)
     for number, per_s in enumerate((90, 10, 20), 1):

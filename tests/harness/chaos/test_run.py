@@ -220,6 +220,7 @@ def test_a_run_out_of_time_has_a_verdict_only_if_it_found_a_violation(tmp_path: 
 
 
 @pytest.mark.parametrize("faults", ["", "kill-leader"])
+@pytest.mark.slow
 def test_a_verdict_counts_what_the_run_covered(faults: str, tmp_path: Path) -> None:
     pair = planned(2, faults, rate=20)
     statistics = executed(tmp_path, pair).statistics

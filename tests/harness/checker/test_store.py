@@ -51,6 +51,7 @@ def workload(seed, size, **how):
 
 
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.slow
 def test_the_workload_is_decided_with_many_clients_and_unknown_outcomes(seed):
     events = workload(seed, 200, clients=8, unknown=0.15)
     branches = Counter(event.value.get("succeeded") for event in events if isinstance(event.value, dict))

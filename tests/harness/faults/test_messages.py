@@ -50,6 +50,7 @@ def test_of_two_candidates_each_has_half_of_the_votes_and_has_them_twice(seed: i
 
 
 @pytest.mark.parametrize("seed", range(4))
+@pytest.mark.slow
 def test_answers_come_when_the_first_leads_again(seed: int) -> None:
     system, pressed = Remembering(5, seed), list[tuple[str, int]]()
     _, injection, _, during = run(life("late-answers", seed, system, pressed))

@@ -120,6 +120,7 @@ async def test_it_goes_on_where_that_is_safe(answers: list[list[Answer]], act: A
         ([["silent"]], read, SHORT_S, NotApplied, "TIMEOUT"),
     ],
 )
+@pytest.mark.slow
 async def test_it_says_what_it_knows(
     answers: list[list[Answer]], act: Any, timeout_s: float, kind: type[Exception], code: str
 ) -> None:

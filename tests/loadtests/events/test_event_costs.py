@@ -87,6 +87,7 @@ def verdict(required: str, table: Measured) -> Verdict:
         ("events.p99<3ms", "1.p99<1ms"),
     ],
 )
+@pytest.mark.slow
 def test_a_requirement_of_each_event_or_of_one(held: str, missed: str) -> None:
     table = measured(refuses, EventWindow("start all", 9, 9, 10))
     assert [verdict(text, table).exit_code for text in (held, missed)] == [0, 1]

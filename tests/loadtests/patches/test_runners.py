@@ -49,6 +49,7 @@ def test_a_shape_neither_ticks_nor_counts_while_its_test_is_prepared(monkeypatch
         ("dkv_harness.load", "runner.stop()", False),
     ],
 )
+@pytest.mark.slow
 def test_a_stop_by_the_locustfile_is_told_from_others(monkeypatch, module: str, code: str, is_locustfile: bool) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
     from dkv_harness.load.patches import runners

@@ -53,7 +53,7 @@ def check(script: Script) -> None:
     assert rate_per_s * END_S == pytest.approx((END_S - unserved_s) / first.period_s, abs=2.2)
 
 
-@pytest.mark.parametrize("first_seed", [0, 100, 200])
+@pytest.mark.parametrize("first_seed", [0, *(pytest.param(seed, marks=pytest.mark.slow) for seed in (100, 200))])
 def test_the_figures_of_seeded_scripts_are_the_true_ones(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + 100):
         check(drawn(seed))

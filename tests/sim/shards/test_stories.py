@@ -102,6 +102,7 @@ async def test_a_hold_that_fails_half_way_frees_its_keys_at_once(world: World, n
     world.leader(3).loop.resume()
 
 
+@pytest.mark.slow
 @story
 async def test_a_page_is_read_while_its_keys_expire_steadily(world: World, node: str) -> None:
     sessions = [Command(Op.SET, f"s/{number}", "x", ttl_ms=10 * number) for number in range(1, 300)]
@@ -161,6 +162,7 @@ async def test_a_request_that_runs_out_of_time_leaves_no_keys_locked(world: Worl
     assert late
 
 
+@pytest.mark.slow
 @story
 async def test_requests_for_the_same_keys_never_wait_for_each_other_in_a_circle(world: World, node: str) -> None:
     """In a storm a deadline would end such a wait, and no invariant would tell."""

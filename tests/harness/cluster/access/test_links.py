@@ -81,6 +81,7 @@ shapes = st.builds(
 
 
 @given(cuts=st.sets(st.sampled_from(PAIRS)), shaped=st.dictionaries(st.sampled_from(PAIRS), shapes))
+@pytest.mark.slow
 def test_what_was_told_can_be_read_back(cuts: set[Link], shaped: dict[Link, Shape]) -> None:
     whole = {link: shape for link, shape in shaped.items() if shape != Shape()}
     assert links.understood(links.documents(NODES, cuts, shaped)) == Broken(frozenset(cuts), whole)

@@ -84,6 +84,7 @@ def laid_out(directory: Path) -> Path:
 
 
 @pytest.mark.parametrize("kind", DamageKind)
+@pytest.mark.slow
 def test_exactly_one_file_changes_and_as_it_is_told(tmp_path: Path, kind: DamageKind) -> None:
     for seed in range(40):
         damage = data_files.corrupt(laid_out(tmp_path), Aim(kind), random.Random(seed), data_files.SET_ASIDE)

@@ -182,6 +182,7 @@ def test_a_minute_may_have_every_family(seed: int) -> None:
 
 
 @pytest.mark.parametrize("family", [family for family in Family if family is not Family.SHARDS])
+@pytest.mark.slow
 def test_a_family_alone_makes_a_plan(family: Family) -> None:
     faults = [fault for seed in range(5) for fault in drawn(seed, words=family, duration_s=30.0)[0].faults]
     assert faults
