@@ -37,8 +37,8 @@ class Options:
     backoff_min_s: float = 0.02
     backoff_max_s: float = 0.25
     """The upper bounds of the random wait between two dials: ``backoff_min_s`` at first, doubling up to
-    ``backoff_max_s``. The maximum is less than a process takes to start, so a node that comes back without its data is
-    dialled before it could found a cluster of its own.
+    ``backoff_max_s``. A node that comes back without its data listens for longer than that, so it is dialled before it
+    could found a cluster of its own (``dkv.node.founding``).
     """
 
     ping_interval_s: float = 0.5

@@ -23,9 +23,15 @@ from dkv.cluster.membership import Call
 from dkv.cluster.precedence import Judgement, Nodes, Ours, Step, judge
 from dkv.errors import DkvError
 from dkv.net.handshake import HandshakeRefused
+from dkv.net.options import Options
 from dkv.protocol.addresses import Address
 from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
+
+LISTENING_S = Options().backoff_max_s + 0.15
+"""How long a node listens at its Raft address before it may found a cluster: the longest wait between two dials of a
+member, and some time for a busy or distant one. The imports count towards it, but a fast machine ends them sooner.
+"""
 
 CALL_S = 3.0
 """The timeout for one request to the other cluster. A healthy cluster answers in milliseconds."""

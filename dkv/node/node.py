@@ -55,7 +55,7 @@ from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
 from dkv.node import announcements
 from dkv.node.credentials import Credentials
-from dkv.node.founding import OlderClusterFinder
+from dkv.node.founding import LISTENING_S, OlderClusterFinder
 from dkv.node.group_flags import apply_flags
 from dkv.node.join import REMOVED, Joiner
 from dkv.node.listeners import Listeners, listen
@@ -113,17 +113,24 @@ class Node:
     """One run of a node, from start to stop. To mend itself or change clusters, a process runs another ``Node``."""
 
     def __init__(
-        self, config: Config, manager: ServiceManager, raft: socket.socket | None = None, before: Node | None = None
+        self,
+        config: Config,
+        manager: ServiceManager,
+        raft: socket.socket | None = None,
+        before: Node | None = None,
+        *,
+        listened_s: float = 0.0,
     ) -> None:
         """Create the parts that need no storage.
 
-        ``raft``: the Raft socket, if ``dkv.node.process`` has already bound it.
+        ``raft``: the Raft socket, if ``dkv.node.process`` has already bound it. It has listened for ``listened_s``.
         ``before``: this process's previous ``Node``, which passes on the damage that it found and its lock on the data
         directory.
         """
         self._config = config
         self._manager = manager
         self._raft_socket = raft
+        self._listened_s = listened_s
         self.damage: Damaged | None = None if before is None else before.damage
         self.lock: DirectoryLock | None = None if before is None else before.lock
         self._files: Files
@@ -325,6 +332,8 @@ class Node:
         It may not if a running cluster lists it as a member. ``config.join`` is then set to that cluster's addresses.
         """
         listener.listen(LISTEN_BACKLOG)
+        if self._config.raft.port:  # No member knows a port that the system has just chosen.
+            await asyncio.sleep(max(0.0, LISTENING_S - self._listened_s))
         older = await finder.before_founding(Ours(me), partial(callers, listener, me.identity, self._certificates))
         if older is not None:
             log.warning("this node lost its data: it joins cluster %s again, and founds nothing", older.cluster)

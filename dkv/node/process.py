@@ -10,6 +10,7 @@ import os
 import resource
 import socket
 import sys
+import time
 from contextlib import closing, suppress
 
 import uvloop
@@ -61,7 +62,7 @@ def _listen_early(config: Config) -> socket.socket | None:
 
     If the node has lost its data and its cluster still runs, the members keep dialling this address, and ``founding``
     detects them by those connections. They queue up during the imports, which take most of the start-up time, so the
-    check adds no wait. Returns the socket, or None if it is not needed or the bind fails (the node reports that later).
+    check seldom waits. Returns the socket, or None if it is not needed or the bind fails (the node reports that later).
     """
     places = ("log.db", "journal", "members.json", "join.json", set_aside.PLAN)
     if config.join or not config.raft.port or any(os.path.exists(config.data_dir / name) for name in places):
@@ -89,6 +90,7 @@ def allow_open_files() -> None:
 
 
 async def _node(config: Config, raft: socket.socket | None, manager: ServiceManager) -> None:
+    began_at = time.monotonic()
     # Importing aiohttp creates a TLS context with all of the system's certificates, which takes an eighth of a start. A
     # node does not need them, as it trusts only the authorities of --tls-ca.
     authorities = os.environ.get("SSL_CERT_FILE", os.devnull)
@@ -99,7 +101,8 @@ async def _node(config: Config, raft: socket.socket | None, manager: ServiceMana
     gc.freeze()
     gc.enable()
     loop = asyncio.get_running_loop()
-    node = Node(config, manager, raft)
+    listened_s = 0.0 if raft is None else time.monotonic() - began_at
+    node = Node(config, manager, raft, listened_s=listened_s)
     following = loop.create_task(manager.follow(lambda: node.describe()))
     try:
         with reload_signals.handled_by(lambda name: loop.call_soon_threadsafe(lambda: node.reload(name))):

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from dkv.net.options import Options
 from tests.free_ports import free_pair
 from tests.system.processes import Process, Start, eventually
 
@@ -80,12 +81,21 @@ def said(process: Process, *words: str) -> Callable[[], bool]:
 def test_while_the_others_live_it_founds_nothing(hand: Hand) -> None:
     first, *_ = hand.cluster()
     hand.lose("n1")
+    time.sleep(1)  # The others' waits between two dials grow to their longest.
     again = hand.start("n1")
     assert again.ready["cluster"] == first.ready["cluster"]
     assert again.ready["identity"] != first.ready["identity"]
     hand.together(first.ready["cluster"])
     assert again.output().count("founding cluster") == 1
     assert "set_aside" not in word(again)
+
+
+def test_however_quick_its_start_it_listens_until_a_member_would_have_dialled(hand: Hand) -> None:
+    hand.start("n1")  # The first start may also be that of the fork server.
+    hand.lose("n1")
+    began_at = time.monotonic()
+    hand.start("n1")
+    assert time.monotonic() - began_at > Options().backoff_max_s
 
 
 def test_when_the_others_come_later_its_own_cluster_gives_way(hand: Hand, start: Start) -> None:
