@@ -9,7 +9,7 @@ timeouts cover the handshake too. What it writes meanwhile is held back, and is 
 was refused.
 
 For a short TLS record, CPU cache misses cost more than the cipher does. So the connections of a port share their
-buffers, and what they receive in one pass of the loop is decrypted in one batch.
+buffers, and what they receive in one pass of the loop is decrypted in batches.
 """
 
 from __future__ import annotations
@@ -49,6 +49,11 @@ STEPS_S: Final = 0.002
 10 ms, so hundreds at once would stall Raft long enough to cause elections.
 """
 
+READERS_MAX: Final = 256
+"""A batch of short reads ends at this many connections. Their protocols then learn of a burst while most of it is still
+in the kernel, where it can be held (``dkv.api.admission.intake``).
+"""
+
 REST_GROWTH: Final = 1.5
 """A pacer rests at most this many times as long as other work took since its last pass. So its rests grow while other
 work fills them, and vanish at a node with time to spare.
@@ -81,7 +86,7 @@ class Buffers:
 
 
 class Pacer:
-    """Schedules the TLS work of one port: a few handshake steps per pass of the loop, and all short reads together.
+    """Schedules the TLS work of one port: a few handshake steps per pass of the loop, and short reads in batches.
 
     Hosts take turns, so that a storm of connections from one does not delay the handshakes of another. A connection is
     queued here at most once, so the limit on connections bounds the queues.
@@ -101,6 +106,8 @@ class Pacer:
         if not self._readers:
             asyncio.get_running_loop().call_soon(self._read)
         self._readers.append(layer)
+        if len(self._readers) >= READERS_MAX:
+            self._read()
 
     def _read(self) -> None:
         readers, self._readers = self._readers, []

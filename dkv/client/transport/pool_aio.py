@@ -55,6 +55,11 @@ ANNOUNCEMENT_S = 0.1
 that, each opens its own.
 """
 
+DIALS_PER_ANNOUNCEMENT = 32
+"""Each further so many calls wait for one more ``ANNOUNCEMENT_S``, up to half of their timeout. A burst keeps the loop
+too busy to read the first reply in time, and a thousand TLS handshakes at once would stall the loop for seconds.
+"""
+
 UNSHARED_S = 0.5
 """How long the calls of one group and queue use separate connections after the node has refused one on a shared
 connection (421). The node then relays or redirects that group's keys, or they are moving or locked, so the next
@@ -147,7 +152,9 @@ class Pool:
         node.calls += 1
         if node.calls > UNSHARED_CALLS_MAX and send.group and len(send.request.body) <= SHARED_BODY_BYTES_MAX:
             if not node.in_flight_max and not node.heard.is_set():
-                self._connect_in_task(exchange, node)
+                turns = 1 + node.calls // DIALS_PER_ANNOUNCEMENT
+                wait_s = turns * min(ANNOUNCEMENT_S, send.timeout_s / 4)
+                self._connect_in_task(exchange, min(wait_s, send.timeout_s / 2))
                 return exchange
             if self._begin_shared(exchange, node):
                 return exchange
@@ -246,8 +253,8 @@ class Pool:
         request = send.request_within(exchange.deadline - self._loop.time()) if send.is_long else send.request
         connection.begin(exchange, encoded(connection.target, request, _QUESTION if send.queue else ""))
 
-    def _connect_in_task(self, exchange: Exchange, unheard: _Node | None) -> None:
-        task = exchange.connecting = self._loop.create_task(self._connect(exchange, unheard))
+    def _connect_in_task(self, exchange: Exchange, announcement_s: float | None) -> None:
+        task = exchange.connecting = self._loop.create_task(self._connect(exchange, announcement_s))
         self._connecting.add(task)
         task.add_done_callback(partial(self._on_connect_ended, exchange))
 
@@ -263,15 +270,16 @@ class Pool:
             else:
                 exchange.end(Failed(Failure.NOT_SENT, repr(error)))
 
-    async def _connect(self, exchange: Exchange, unheard: _Node | None) -> None:
+    async def _connect(self, exchange: Exchange, announcement_s: float | None) -> None:
         """Send a request once it has what it needs: room under ``CONNECTIONS_MAX``, and a connection.
 
-        If ``unheard`` is given, first wait for that node's first reply, which may allow a shared connection.
+        First wait up to ``announcement_s``, if given, for the node's first reply, which may allow a shared connection.
         """
         send = exchange.send
-        if unheard is not None:
-            await _wait(unheard.heard, min(ANNOUNCEMENT_S, send.timeout_s / 4))
-            if self._begin_shared(exchange, unheard):
+        node = self._nodes[send.node]
+        if announcement_s is not None:
+            await _wait(node.heard, announcement_s)
+            if self._begin_shared(exchange, node):
                 return
         if not self._take_place(exchange) and not await self._wait_for_place(exchange):
             exchange.end(Failed(Failure.NOT_SENT, f"all its {CONNECTIONS_MAX} connections are in use", True))
@@ -281,9 +289,9 @@ class Pool:
         if (connection := self._take_idle(send)) is not None:
             self._begin_on(connection, exchange)
         elif send.is_long:
-            await self._dial_with_permit(exchange, self._nodes[send.node])
+            await self._dial_with_permit(exchange, node)
         else:
-            await self._dial_for(exchange, self._nodes[send.node])
+            await self._dial_for(exchange, node)
 
     async def _dial_with_permit(self, exchange: Exchange, node: _Node) -> None:
         """Wait for a permit, and then dial unless a connection has become free meanwhile."""

@@ -174,3 +174,18 @@ async def test_what_came_before_the_end_of_the_stream_is_heard_before_it(visit):
     assert (visitor.echo.heard, visitor.echo.has_ended) == (b"last", True)
     await passes()
     assert visitor.answers() == b"last"
+
+
+@pytest.mark.slow
+async def test_a_full_batch_is_delivered_before_further_connections_are_read(visit):
+    visitors = await visit(5)
+    for _ in range(tls.READERS_MAX // 5):
+        visitors += await visit(5)
+    for visitor in visitors:
+        visitor.pass_on()
+        await passes()
+    for visitor in visitors:
+        visitor.send(b"hello")
+    assert sum(visitor.answers() == b"hello" for visitor in visitors) == tls.READERS_MAX
+    await passes()
+    assert {visitor.answers() for visitor in visitors[tls.READERS_MAX :]} == {b"hello"}

@@ -84,6 +84,18 @@ async def test_a_burst_shares_a_connection_only_where_that_is_announced(monkeypa
         assert not announces or len(node.tasks) == 5
 
 
+async def test_few_calls_of_a_burst_dial_when_the_first_reply_is_a_little_late(monkeypatch):
+    async def wait(heard, timeout_s):
+        if timeout_s > pool_aio.ANNOUNCEMENT_S:
+            await heard.wait()
+
+    monkeypatch.setattr(pool_aio, "_wait", wait)
+    paths = [f"/{number}" for number in range(100)]
+    async with serving(monkeypatch, unshared=4) as node:
+        assert ends(await asyncio.gather(*map(node.ask, paths))) == paths
+        assert 4 < sum(group is None for _, group in node.seen) <= pool_aio.DIALS_PER_ANNOUNCEMENT
+
+
 async def test_a_group_that_stalls_delays_no_other_and_each_call_has_its_own_end(monkeypatch):
     async with serving(monkeypatch) as node:
         stalled, cancelled, hasty, patient = node.ask("/stall"), node.ask("/b"), node.ask("/c", 1, 0.05), node.ask("/d")
