@@ -49,7 +49,7 @@ STEPS_S: Final = 0.002
 10 ms, so hundreds at once would stall Raft long enough to cause elections.
 """
 
-READERS_MAX: Final = 256
+READERS_MAX: Final = 128
 """A batch of short reads ends at this many connections. Their protocols then learn of a burst while most of it is still
 in the kernel, where it can be held (``dkv.api.admission.intake``).
 """

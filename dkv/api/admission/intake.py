@@ -16,7 +16,7 @@ import fcntl
 import sys
 import termios
 from collections.abc import Callable, Iterable
-from itertools import islice
+from itertools import accumulate, islice
 from typing import Final, Protocol, cast
 
 from dkv.runtime.clock import Clock
@@ -34,14 +34,15 @@ RELEASES_PER_PASS: Final = 8
 """For each of the two queues of large requests. Few enough that their reads seldom cause the next holding."""
 
 SMALL_READING_S: Final = 0.05
-SMALL_READS_MIN: Final = 1024
-"""Small requests are held once a pass has read for half a heartbeat, and as many of them as may be in flight."""
+SMALL_READS_MIN: Final = 256
+"""Small requests are held once a pass has read for half a heartbeat, and has made so many small reads."""
 
 SMALL_READS_UNTIMED: Final = 64
 """The timing of a pass begins at this many small reads, so that most reads pay for no clock and no callback."""
 
 SMALL_RELEASES_PER_PASS: Final = 512
-"""Half of ``SMALL_READS_MIN``, so that these alone never cause the next holding."""
+SMALL_BYTES_PER_PASS: Final = 2 * 1024 * 1024
+"""A pass releases small requests up to both limits. Serving or refusing so many takes about ``SMALL_READING_S``."""
 
 
 class Reader(Protocol):
@@ -69,9 +70,10 @@ class Intake:
     def __init__(self, clock: Clock, transports: Callable[[], Iterable[asyncio.Transport]]) -> None:
         self._clock = clock
         self._transports = transports
-        self._begun: dict[asyncio.Transport, None] = {}
-        self._new: dict[asyncio.Transport, None] = {}
-        self._small: dict[asyncio.Transport, None] = {}
+        self._begun: dict[asyncio.Transport, int] = {}
+        self._new: dict[asyncio.Transport, int] = {}
+        self._small: dict[asyncio.Transport, int] = {}
+        """Each queue has its connections, oldest first, with the bytes that waited when they were held."""
         self._released: set[asyncio.Transport] = set()
         """The small ones that this pass has released. They are not held again, or busier ones could starve them."""
         self._large_reads = 0
@@ -117,7 +119,7 @@ class Intake:
             else:
                 continue
             transport.pause_reading()
-            queue[transport] = None
+            queue[transport] = waiting_bytes
 
     def _schedule(self) -> None:
         if not self._is_scheduled:
@@ -130,14 +132,16 @@ class Intake:
         self._small_reads = 0
         if self._begun or self._new or self._small:
             self._schedule()
-        self._released = set(islice(self._small, SMALL_RELEASES_PER_PASS))
+        totals_bytes = accumulate(islice(self._small.values(), SMALL_RELEASES_PER_PASS))
+        fitting = sum(total_bytes <= SMALL_BYTES_PER_PASS for total_bytes in totals_bytes)
+        self._released = set(islice(self._small, fitting))
         _release(self._small, self._released)
         _release(self._begun, islice(self._begun, RELEASES_PER_PASS))
         _release(self._new, islice(self._new, 1 if self._begun else RELEASES_PER_PASS))
         _release(self._new, islice(reversed(self._new), 1))
 
 
-def _release(queue: dict[asyncio.Transport, None], chosen: Iterable[asyncio.Transport]) -> None:
+def _release(queue: dict[asyncio.Transport, int], chosen: Iterable[asyncio.Transport]) -> None:
     for transport in list(chosen):
         del queue[transport]
         # A connection may have become a watch meanwhile, whose protocol is no ``Reader``.

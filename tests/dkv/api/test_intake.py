@@ -95,6 +95,18 @@ async def test_a_small_request_is_not_held_again_in_the_pass_of_its_release(few_
         await asyncio.sleep(0)
 
 
+@pytest.mark.parametrize(("size_bytes", "released"), [(100, 2), (15_000, 1)])
+async def test_small_requests_are_released_by_count_and_size(size_bytes, released, few_small_reads, monkeypatch):
+    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: size_bytes)
+    monkeypatch.setattr(intake, "SMALL_BYTES_PER_PASS", intake.LARGE_BYTES)
+    transports = [mock.Mock(is_closing=lambda: False) for _ in range(6)]
+    gate = intake.Intake(MonotonicClock(), lambda: transports)
+    for _ in range(4):
+        gate.note_read(size_bytes)
+    await asyncio.sleep(0)
+    assert sum(not gate.holds(transport) for transport in transports) == released
+
+
 async def test_held_uploads_over_tls_arrive_whole(start_edge, tmp_path, monkeypatch):
     waiting = mock.Mock(side_effect=intake._waiting_bytes)
     monkeypatch.setattr(intake, "_waiting_bytes", waiting)
