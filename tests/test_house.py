@@ -97,7 +97,7 @@ RUNS_TESTS = {
 
 
 def imports_tests(name: str, text: str) -> Iterator[str]:
-    if name in RUNS_TESTS:
+    if name in RUNS_TESTS or not re.search(r"(?<!def )\btest_", text):  # Parsing is slow, and few files need it.
         return
     for node in statements(ast.parse(text)):
         if isinstance(node, ast.Import | ast.ImportFrom) and re.search(r"\btest_", ast.unparse(node)):

@@ -232,8 +232,10 @@ class FakeSystem:
         return not self.members[name].damaged and sum(not other.damaged for other in heard) > len(self.voters) // 2
 
     def _hear(self, one: str, other: str) -> bool:
-        links = ((one, other), (other, one))
-        return not any(link in self.cuts or self.shapes.get(link, Shape()).loss == 1.0 for link in links)
+        return not self._loses_all((one, other)) and not self._loses_all((other, one))
+
+    def _loses_all(self, link: tuple[str, str]) -> bool:
+        return link in self.cuts or (link in self.shapes and self.shapes[link].loss == 1.0)
 
     def served_by(self, node: FakeNode) -> FakeNode | None:
         """The leader that this node can ask, None if there is none."""
@@ -299,9 +301,6 @@ class FakeSystem:
             return NodeSample(time_s=0.0, node=node.name, process=node.process, damage="a checksum is wrong")
         hears = self.leader is not None and self._hear(node.name, self.leader)
         role = "leader" if node.leads else "follower" if hears else "candidate"
-        text = repr(self.log[max(0, node.applied - 50) : node.applied])
-        if "diverge" in self.bugs and node.name == "n2" and node.applied > 100:
-            text += "!"
         return NodeSample(
             time_s=0.0,
             node=node.name,
@@ -314,8 +313,14 @@ class FakeSystem:
             last=node.applied,
             voters=self.voters,
             identity=f"{node.name}.{node.incarnation}",
-            digest=hashlib.sha256(text.encode()).hexdigest()[:8] if digests else "",
+            digest=self._digest(node) if digests else "",
         )
+
+    def _digest(self, node: FakeNode) -> str:
+        text = repr(self.log[max(0, node.applied - 50) : node.applied])
+        if "diverge" in self.bugs and node.name == "n2" and node.applied > 100:
+            text += "!"
+        return hashlib.sha256(text.encode()).hexdigest()[:8]
 
 
 class FakeClient:

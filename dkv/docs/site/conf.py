@@ -5,6 +5,7 @@ The pages stay plain Markdown. The navigation is made from the README's table of
 
 from __future__ import annotations
 
+import gc
 import re
 import shutil
 import time
@@ -45,6 +46,7 @@ REFERENCE = [f"dkv/docs/site/{name}" for name in ("client", "errors", "fixture",
 
 
 def setup(app: Any) -> None:
+    gc.set_threshold(100_000)  # At Python's own threshold, collections take a sixth of the build.
     app.connect("source-read", add_navigation)
     app.connect("autodoc-process-docstring", add_error_code)
     app.connect("autodoc-process-signature", tidy_signature)
