@@ -132,7 +132,8 @@ def pytest_runtest_protocol(item: pytest.Item) -> None:
 
 
 def pytest_unconfigure() -> None:
-    fork_server.SERVER.close()
+    for server in fork_server.SERVERS:
+        server.close()
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -5,12 +5,16 @@ import resource
 import signal
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
+from pathlib import Path
 
 import psutil
 import pytest
+from dkv_harness.faults.injectors.network_kernel import obstacle
 
-from tests.fork_server import SERVER, ForkingPopen, RealPopen
+from tests.fork_server import ARGUMENTS_BYTES_MAX, SERVER, ForkingPopen, RealPopen
+from tests.system.locust_command import LOCUST, started, wait
 from tests.system.processes import eventually
 from tests.system.testbed import Testbed
 
@@ -30,10 +34,10 @@ def node(popen, directory, **options):
             child.kill()
 
 
-@pytest.mark.parametrize("has_own_session", [False, True])
-def test_a_forked_node_has_the_surroundings_of_a_real_one(tmp_path, has_own_session):
+@pytest.mark.parametrize("place", [{}, {"start_new_session": True}, {"process_group": 0}], ids=str)
+def test_a_forked_node_has_the_surroundings_of_a_real_one(tmp_path, place):
     seen = []
-    options = {"env": os.environ | {"COLOUR": "green"}, "start_new_session": has_own_session}
+    options = {"env": os.environ | {"COLOUR": "green"}, **place}
     for popen in (RealPopen, ForkingPopen):
         with (tmp_path / "kept").open("w") as kept, node(popen, tmp_path, pass_fds=[kept.fileno()], **options) as run:
             child, _ = run
@@ -41,11 +45,59 @@ def test_a_forked_node_has_the_surroundings_of_a_real_one(tmp_path, has_own_sess
             facts = process.as_dict(["ppid", "cwd", "environ"])
             facts["command"] = " ".join(process.cmdline()).strip()
             facts["is in our group"] = os.getpgid(child.pid) == os.getpgid(0)
+            facts["is in our session"] = os.getsid(child.pid) == os.getsid(0)
             facts["links"] = [os.readlink(f"/proc/{child.pid}/{name}") for name in ("ns/net", f"fd/{kept.fileno()}")]
             child.terminate()
             seen.append(facts | {"exit code": child.wait(60)})
     assert child.is_forked
     assert seen[0] == seen[1]
+
+
+LOCUSTFILE = """
+import atexit, os, subprocess, sys, gevent
+
+atexit.register(print, "exit handler", end="")
+print(subprocess.Popen.__module__, subprocess.call(["sh", "-c", "exit 7"]))
+if (pid := os.fork()) == 0:
+    os._exit(5)
+print(os.waitpid(pid, 0)[1], end=" ")
+%s
+"""
+
+
+@pytest.mark.parametrize(("end", "code"), [("sys.exit(3)", 3), ("raise ValueError", 1)])
+def test_a_forked_locust_has_children_and_ends_as_a_real_one(tmp_path, end, code):
+    (tmp_path / "locustfile.py").write_text(LOCUSTFILE % end)
+    for popen in (RealPopen, ForkingPopen):
+        with popen(LOCUST, cwd=tmp_path, stdout=subprocess.PIPE, text=True) as child:
+            out, _ = child.communicate(timeout=60)
+        assert (child.returncode, out) == (code, "gevent.subprocess 7\n1280 exit handler")
+    assert child.is_forked
+
+
+def test_the_timers_of_a_forked_locust_count_from_its_own_start(tmp_path):
+    (tmp_path / "locustfile.py").write_text("import gevent\nprint(gevent.get_hub().loop.now())\nraise SystemExit(0)")
+    for _ in range(2):  # The first may start the server.
+        before_s = time.time()
+        assert float(subprocess.check_output(LOCUST, cwd=tmp_path, timeout=60)) >= before_s
+
+
+def test_the_nodes_of_a_chaos_run_are_forked_into_networks_of_their_own(tmp_path):
+    if reason := obstacle():
+        pytest.skip(reason)
+    flags = ("--nodes", "2", "--time", "60", "--faults", "none", "--network", "kernel")
+    with started(tmp_path, sys.executable, "-m", "dkv_harness", "chaos", *flags) as run:
+        wait(lambda: len(nodes_below(run.pid)) == 2)
+        nodes = nodes_below(run.pid)
+        assert len({os.readlink(f"/proc/{pid}/ns/net") for pid in (os.getpid(), run.pid, *nodes)}) == 4
+        for pid in nodes:
+            assert len(Path(f"/proc/{pid}/cmdline").read_bytes()) > ARGUMENTS_BYTES_MAX, "it lacks a server's room"
+
+
+def nodes_below(pid):
+    below = {child.pid for child in psutil.Process(pid).children(recursive=True)}
+    processes = (each for each in psutil.process_iter(["cmdline"]) if each.pid in below)
+    return [each.pid for each in processes if "serve" in (each.info["cmdline"] or ())]
 
 
 def test_a_changed_limit_reaches_the_next_process(tmp_path):

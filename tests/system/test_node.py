@@ -18,9 +18,10 @@ import pytest
 
 from tests.system.processes import PATIENCE_S, Process, Start, cluster, eventually, leading
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.real_starts
 def test_one_node_keeps_its_data_and_its_identity(start: Start, tmp_path: Path) -> None:
     node = start("n1")
     assert set(node.ready) == {"event", "id", "identity", "cluster", "rest", "gossip", "raft", "pid", "leader"}
@@ -43,6 +44,7 @@ def test_a_node_alone_refuses_to_leave(start: Start) -> None:
     node.put("a", "1")
 
 
+@pytest.mark.real_starts
 def test_refusals_are_one_line_and_exit_code_2(start: Start, tmp_path: Path) -> None:
     start("n1")
     (tmp_path / "file").write_text("")
@@ -70,6 +72,7 @@ def test_refusals_are_one_line_and_exit_code_2(start: Start, tmp_path: Path) -> 
             assert cases[case][1].lower() in refusal[0].lower()
 
 
+@pytest.mark.real_starts
 def test_a_file_that_may_not_be_written_is_named_before_the_node_meets_anybody(start: Start, tmp_path: Path) -> None:
     node = start("n1")
     node.put("a", "1")
@@ -93,6 +96,7 @@ def test_a_file_that_may_not_be_written_is_named_before_the_node_meets_anybody(s
         assert said.count("\n") == 1, said
 
 
+@pytest.mark.real_starts
 def test_a_node_that_cannot_say_that_it_is_ready_serves_all_the_same(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "dkv", "serve", "--id", "n1", "--data-dir", str(tmp_path / "n1")]
     command += [word for port in ("rest", "raft", "gossip") for word in (f"--{port}", "127.0.0.1:0")]
@@ -106,6 +110,7 @@ def test_a_node_that_cannot_say_that_it_is_ready_serves_all_the_same(tmp_path: P
     assert node.returncode == 0
 
 
+@pytest.mark.real_starts
 def test_somebody_elses_directory_is_refused(start: Start, tmp_path: Path) -> None:
     assert start("n1").end() == 0
     thief = start("n2", "--data-dir", str(tmp_path / "n1"), wait=False)
@@ -114,6 +119,7 @@ def test_somebody_elses_directory_is_refused(start: Start, tmp_path: Path) -> No
     assert "Never start a copy of this directory as n1" in thief.output()
 
 
+@pytest.mark.real_starts
 def test_optimised_python_is_refused() -> None:
     command = [sys.executable, "-O", "-m", "dkv", "serve", "--id", "n1", "--data-dir", "/nowhere"]
     refusal = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
@@ -136,6 +142,7 @@ main()
 """
 
 
+@pytest.mark.real_starts
 def test_a_disk_that_fails_while_a_node_starts_ends_it_as_a_broken_one(tmp_path: Path) -> None:
     """A traceback and exit code 1 would look like a bug to whoever restarts nodes by their exit code."""
     ports = [flag for door in ("rest", "raft", "gossip") for flag in (f"--{door}", "127.0.0.1:0")]
@@ -145,6 +152,7 @@ def test_a_disk_that_fails_while_a_node_starts_ends_it_as_a_broken_one(tmp_path:
     assert "dkv: this node is broken and stops: a commit failed" in ended.stderr
 
 
+@pytest.mark.real_starts
 def test_three_nodes_serve_at_each_and_survive_kill_9_of_all(start: Start) -> None:
     nodes = cluster(start, 3)
     nodes[0].put("a", "1")
@@ -235,6 +243,7 @@ def test_a_node_that_moved_is_found_again(start: Start) -> None:
     assert moved.get("a") == "1"
 
 
+@pytest.mark.real_starts
 def test_garbage_on_the_raft_port_hurts_nobody(start: Start) -> None:
     node = start("n1")
     host, _, port = node.ready["raft"].rpartition(":")

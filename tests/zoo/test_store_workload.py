@@ -40,6 +40,6 @@ async def history(path, mutant):
 @pytest.mark.slow
 @pytest.mark.parametrize("mutant", [None, "txn-wrong-branch", "txn-compares-stale-state", "txn-else-without-delete"])
 def test_only_mutants_are_refuted(mutant, tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONPATH", str(ROOT), prepend=":")
+    monkeypatch.chdir(ROOT)
     events = asyncio.run(history(tmp_path / "run", mutant))
     assert check(events, "store").validity is (Validity.INVALID if mutant else Validity.VALID)

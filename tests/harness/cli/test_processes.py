@@ -19,9 +19,10 @@ from dkv.errors import VerbExit
 from tests.harness.command import VERB_S, Harness
 from tests.harness.foreground import foreground, until_gone, until_serving
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
+pytestmark = pytest.mark.slow
 
 
+@pytest.mark.real_starts
 def test_up_down_and_up_again_from_the_data(harness: Harness) -> None:
     begun = harness.up("3").last
     assert (begun["health"], begun["can_lose"], begun["resumed"]) == ("healthy", 1, False)
@@ -40,6 +41,7 @@ def test_up_down_and_up_again_from_the_data(harness: Harness) -> None:
     assert not harness.directory.exists()
 
 
+@pytest.mark.real_starts
 def test_kill_start_pause_resume_restart(harness: Harness) -> None:
     leader = harness.up("3").last["leader"]
     killed = harness.run("-o", "json", "kill", "leader").last
@@ -57,6 +59,7 @@ def test_kill_start_pause_resume_restart(harness: Harness) -> None:
     assert harness.run("kill", "n1", "--signal", "LOUD").code == VerbExit.USAGE
 
 
+@pytest.mark.real_starts
 def test_a_paused_node_can_be_stopped(harness: Harness) -> None:
     harness.up("2")
     harness.run("pause", "n2")
@@ -82,6 +85,7 @@ def test_a_node_that_refuses_to_leave(harness: Harness) -> None:
     assert "the last voter stays (MEMBERSHIP_REFUSED)" in done.err
 
 
+@pytest.mark.real_starts
 def test_a_node_that_dies_at_start_shows_its_last_words(harness: Harness) -> None:
     harness.environ["FAKE_DIE_AT_START"] = "n2"
     done = harness.up("3")
@@ -149,6 +153,7 @@ def test_logs(harness: Harness) -> None:
     assert harness.run("logs", "n9").code == VerbExit.USAGE
 
 
+@pytest.mark.real_starts
 def test_following_a_log(harness: Harness) -> None:
     harness.up("2")
     follower = subprocess.Popen(harness.command("logs", "-f", "-n", "1", "n2"), stdout=subprocess.PIPE, text=True)
@@ -162,6 +167,7 @@ def test_following_a_log(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+@pytest.mark.real_starts
 def test_the_foreground_stops_everything_in_order(harness: Harness, number: int) -> None:
     up = foreground(harness)
     until_serving(harness, up)
@@ -172,6 +178,7 @@ def test_the_foreground_stops_everything_in_order(harness: Harness, number: int)
     assert until_gone(harness) == []
 
 
+@pytest.mark.real_starts
 def test_no_orphan_when_the_foreground_is_killed(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
@@ -183,6 +190,7 @@ def test_no_orphan_when_the_foreground_is_killed(harness: Harness) -> None:
     assert harness.up().last["resumed"] is True
 
 
+@pytest.mark.real_starts
 def test_no_orphan_when_the_supervisor_is_killed(harness: Harness) -> None:
     harness.up("2")
     supervisor = next(
@@ -208,6 +216,7 @@ def test_the_foreground_tells_what_other_commands_do(harness: Harness) -> None:
     assert up.returncode == 0
 
 
+@pytest.mark.real_starts
 def test_nodes_get_this_machines_names_and_none_of_the_users_settings(harness: Harness) -> None:
     harness.environ = {"DKV_REST": "127.0.0.1:1", "DKV_CONFIG": "theirs.toml", "DKV_ALLOWED_HOSTS": "x", "OURS": "1"}
     harness.up("1")
@@ -234,6 +243,7 @@ def test_the_names_of_a_machine(host_name: str, names: str) -> None:
 
 
 @pytest.mark.parametrize("is_replaced", [False, True], ids=["deleted", "replaced"])
+@pytest.mark.real_starts
 def test_a_cluster_ends_with_its_run_directory(harness: Harness, is_replaced: bool) -> None:
     url = harness.up("1").last["nodes"][0]["url"]
     (supervisor,) = (
