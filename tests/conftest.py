@@ -35,15 +35,16 @@ settings.register_profile("dev", TIMELESS)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 
-def workers_for(cores: int) -> int:
-    """Tests wait for timers a third of the time, so two cores have room for three workers."""
-    return max(2, min(WORKERS_MAX, cores * 3 // 2))
+def workers_for(cores: int, has_slow_tests: bool) -> int:
+    """Tests wait for timers, so there are more workers than cores. Quick tests wait less than real clusters do."""
+    workers = cores * 2 if has_slow_tests else cores * 3 // 2
+    return max(2, min(WORKERS_MAX, workers))
 
 
 @pytest.hookimpl(optionalhook=True)
-def pytest_xdist_auto_num_workers() -> int:
+def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """The number for ``-n auto``."""
-    return workers_for(processors())
+    return workers_for(processors(), has_slow_tests="not slow" not in config.getoption("markexpr"))
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -21,9 +21,10 @@ CONFTEST = "from tests.conftest import *\nloopback.way = lambda: None\n"
 TESTS = "import pytest\n@pytest.mark.slow\ndef test_slow(): pass\ndef test_quick(): pass\n"
 
 
-@pytest.mark.parametrize(("cores", "workers"), [(1, 2), (2, 3), (4, 6), (64, 8)])
-def test_there_are_more_workers_than_cores_up_to_a_limit(cores: int, workers: int) -> None:
-    assert workers_for(cores) == workers
+@pytest.mark.parametrize(("cores", "for_quick", "for_all"), [(1, 2, 2), (2, 3, 4), (4, 6, 8), (64, 8, 8)])
+def test_there_are_more_workers_than_cores_up_to_a_limit(cores: int, for_quick: int, for_all: int) -> None:
+    assert workers_for(cores, has_slow_tests=False) == for_quick
+    assert workers_for(cores, has_slow_tests=True) == for_all
 
 
 def test_slow_tests_of_all_files_go_to_one_worker(tmp_path: Path) -> None:
