@@ -8,8 +8,9 @@ Invariant: a forked process is its caller's child, and has the command line, env
 session, limits and namespaces that a real start would give it. So signals, exit codes and the parent-death signal
 are the kernel's own. For that the server forks twice, and the caller adopts the orphan as a subreaper (prctl(2)).
 
-Three things differ from a real start: all modules are imported, the processes of one server share their hash seed, and
-objects that are left after the exit handlers are not finalised.
+Three things differ from a real start. The modules were imported beforehand, outside the test's directory and
+environment. The processes of one server share their hash seed. A program that returns, or exits with a number, ends
+right after its exit handlers, without Python's teardown.
 """
 
 from __future__ import annotations

@@ -82,12 +82,14 @@ def test_the_timers_of_a_forked_locust_count_from_its_own_start(tmp_path):
         assert float(subprocess.check_output(LOCUST, cwd=tmp_path, timeout=60)) >= before_s
 
 
+@pytest.mark.root
 def test_the_nodes_of_a_chaos_run_are_forked_into_networks_of_their_own(tmp_path):
     if reason := obstacle():
         pytest.skip(reason)
     flags = ("--nodes", "2", "--time", "60", "--faults", "none", "--network", "kernel")
     with started(tmp_path, sys.executable, "-m", "dkv_harness", "chaos", *flags) as run:
-        wait(lambda: len(nodes_below(run.pid)) == 2)
+        wait(lambda: run.poll() is not None or len(nodes_below(run.pid)) == 2)
+        assert run.poll() is None, (tmp_path / "told").read_text()
         nodes = nodes_below(run.pid)
         assert len({os.readlink(f"/proc/{pid}/ns/net") for pid in (os.getpid(), run.pid, *nodes)}) == 4
         for pid in nodes:

@@ -61,6 +61,7 @@ def locust(
 
 
 @pytest.mark.parametrize("processes", [(), ("--processes", "2")], ids=["one process", "two"])
+@pytest.mark.real_starts
 def test_a_quiet_run_has_no_failures_and_with_json_its_table_stands_beside_one_value(
     cluster: Path, processes: tuple[str, ...]
 ) -> None:
@@ -74,6 +75,7 @@ def test_a_quiet_run_has_no_failures_and_with_json_its_table_stands_beside_one_v
     assert all(name in out for name in ("kv:get", "kv:set", "load generator: "))
 
 
+@pytest.mark.real_starts
 def test_the_users_come_with_the_package(cluster: Path, tmp_path: Path) -> None:
     """In a project that has a folder of load tests of its own, and nothing of this checkout."""
     project = tmp_path / "project"

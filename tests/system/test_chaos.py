@@ -49,6 +49,7 @@ def test_a_broken_node_is_found_while_the_run_goes_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.real_starts
 def test_whoever_ends_it_gets_no_verdict_and_no_processes(tmp_path: Path, number: signal.Signals) -> None:
     """SIGTERM comes as to a shell's background job, which ignores SIGINT and is not on a processor just then."""
     command = [sys.executable, "-m", "dkv_harness", "chaos", "--nodes", "3", "--time", "60", "--network", "hook"]

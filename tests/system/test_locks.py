@@ -165,6 +165,7 @@ class Command:
         return child.returncode, out, err
 
 
+@pytest.mark.real_starts
 def test_a_command_runs_under_the_lock_and_its_exit_code_is_told(start: Start) -> None:
     node = start("n1")
     command = Command(node)
@@ -189,6 +190,7 @@ def test_a_command_runs_under_the_lock_and_its_exit_code_is_told(start: Start) -
     assert node.ask("GET", "/v1/locks/jobs").json["holder"] is None
 
 
+@pytest.mark.real_starts
 def test_signals_reach_the_command_and_a_lost_lock_ends_it(start: Start) -> None:
     node = start("n1")
     command = Command(node)
@@ -214,6 +216,7 @@ STUBBORN = "trap '' TERM; setsid -f sh -c 'echo $$; exec sleep 100'; sleep 100"
 
 
 @pytest.mark.parametrize("fate", ["cut off", "killed", "stopped", "its watchdog is killed"])
+@pytest.mark.real_starts
 def test_a_job_and_its_children_are_dead_before_the_lock_passes_on(start: Start, fate: str) -> None:
     node = start("n1")
     runner = Command(node).begin("jobs", "--ttl", "4", "--", "sh", "-c", STUBBORN)
@@ -235,6 +238,7 @@ def test_a_job_and_its_children_are_dead_before_the_lock_passes_on(start: Start,
     assert (runner.returncode, "LOCK_LOST" in err) == ((-signal.SIGKILL, False) if fate == "killed" else (1, True))
 
 
+@pytest.mark.real_starts
 def test_neither_a_resized_window_nor_a_hangup_under_nohup_ends_anything(start: Start) -> None:
     node = start("n1")
     holding = Command(node).begin("jobs")

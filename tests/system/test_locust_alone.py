@@ -84,6 +84,7 @@ if HOW == "defect":
     dkv_harness.load.roles.coordinating.judge = None
 """
 ONE, WORKERS = (), ("--processes", "1")
+REAL = pytest.mark.real_starts
 WITH_AN_END = ("-t", "1h", "--dkv-require", "ping.failures=0")
 """A planned end, before which the locustfile quits by itself. Its user needs neither a host nor a cluster."""
 
@@ -106,10 +107,10 @@ WITH_AN_END = ("-t", "1h", "--dkv-require", "ping.failures=0")
         ("request listener", ONE, 2, "a listener or a greenlet raised"),
         ("quitting listener", WORKERS, 2, "a listener or a greenlet raised"),
         ("message listener", WORKERS, 2, "a listener or a greenlet raised an exception: ValueError: message"),
-        ("exit", ONE, 1, "sys.exit() ended the test before its verdict"),
-        ("exit", WORKERS, 1, "a user raised an exception: SystemExit: 0"),
-        ("exit at the end", ONE, 0, "verdict: PASSED"),
-        ("exit at the end", ("--dkv-require", "max<1us"), 1, "requirement MISSED"),
+        pytest.param("exit", ONE, 1, "sys.exit() ended the test before its verdict", marks=REAL),
+        pytest.param("exit", WORKERS, 1, "a user raised an exception: SystemExit: 0", marks=REAL),
+        pytest.param("exit at the end", ONE, 0, "verdict: PASSED", marks=REAL),
+        pytest.param("exit at the end", ("--dkv-require", "max<1us"), 1, "requirement MISSED", marks=REAL),
         ("quit listener", ONE, 2, "a listener or a greenlet raised"),
         ("defect", ONE, 1, "dkv: a defect in dkv's own code"),
     ],

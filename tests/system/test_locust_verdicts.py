@@ -61,6 +61,7 @@ def test_the_manuals_shop_gets_rows_and_an_earlier_fault_stays(testbed: Testbed,
     assert partitions.current_faults(testbed.run_dir).flush_delays_s == {"n1": 0.001}
 
 
+@pytest.mark.real_starts
 def test_events_go_on_while_locust_stands_still_and_a_crash_fails_the_test(testbed: Testbed, tmp_path: Path) -> None:
     def has_done(verb: str) -> bool:
         return any(act.verb == verb for act in acts.read(testbed.run_dir, 0))
@@ -105,6 +106,7 @@ def test_a_rate_that_is_not_held_ends_the_test_before_any_event(testbed: Testbed
         assert client.get("colour") == "green"
 
 
+@pytest.mark.real_starts
 def test_a_master_ends_when_its_last_worker_hangs_and_takes_it_along(testbed: Testbed, tmp_path: Path) -> None:
     with started(tmp_path, *locust(testbed, "at 1s heal; at 600s heal", "--dkv-rate 5 --processes 1")) as process:
         wait(lambda: acts.read(testbed.run_dir, 0))

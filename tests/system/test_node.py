@@ -194,6 +194,7 @@ def digest(node: Process) -> Any:
     return node.ask("GET", "/hashkv").json
 
 
+@pytest.mark.real_starts
 def test_leaving_and_being_removed(start: Start) -> None:
     nodes = cluster(start, 3)
     nodes[0].put("a", "1")

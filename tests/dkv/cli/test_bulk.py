@@ -163,6 +163,7 @@ def test_an_unknown_end_says_what_is_certain(node: Any, monkeypatch: pytest.Monk
 
 
 @pytest.mark.slow
+@pytest.mark.real_starts
 def test_ctrl_c_cuts_no_line_in_two(node: Any, tmp_path: Path) -> None:
     items = [{"key": f"k{number}", "val": "v" * 1000, "revision": 1} for number in range(100)]
     node.script = [page(node, items, "t")]  # for ever

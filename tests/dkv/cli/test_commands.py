@@ -328,6 +328,7 @@ def test_closed_and_unreadable_streams(node: Any) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.real_starts
 def test_an_interrupted_change_may_have_happened(node: Any) -> None:
     node.script = [type(node.script[0])(silent=True)]
     command = [sys.executable, "-m", "dkv", "set", "k", "v", "--timeout", "60", "-n", node.address]
@@ -339,6 +340,7 @@ def test_an_interrupted_change_may_have_happened(node: Any) -> None:
     assert told.startswith("dkv: Interrupted. The change may have taken effect")
 
 
+@pytest.mark.real_starts
 def test_an_interrupted_read_ends_as_shells_expect(node: Any) -> None:
     node.script = [type(node.script[0])(silent=True)]
     command = [sys.executable, "-m", "dkv", "get", "k", "--timeout", "60", "-n", node.address]

@@ -95,6 +95,7 @@ def test_a_node_that_dies_at_start_shows_its_last_words(harness: Harness) -> Non
     assert until_gone(harness) == []
 
 
+@pytest.mark.real_starts
 def test_a_disk_that_is_full_is_told_and_not_waited_for(harness: Harness) -> None:
     harness.environ["FAKE_FULL_DISK"] = "1"
     done = harness.up("2")
@@ -103,6 +104,7 @@ def test_a_disk_that_is_full_is_told_and_not_waited_for(harness: Harness) -> Non
     assert until_gone(harness) == []
 
 
+@pytest.mark.real_starts
 def test_a_node_whose_files_cannot_be_written(harness: Harness) -> None:
     (harness.directory / "nodes").mkdir(parents=True)
     (harness.directory / "nodes" / "n1").touch()
@@ -131,6 +133,7 @@ def test_two_clusters_do_not_meet_even_while_one_stands_still(harness: Harness, 
     assert not {node["url"] for node in first["nodes"]} & {node["url"] for node in second["nodes"]}
 
 
+@pytest.mark.real_starts
 def test_a_stranger_on_a_nodes_port_is_never_taken_for_it(harness: Harness) -> None:
     url: str = harness.up("1").last["nodes"][0]["url"]
     harness.run("down")
@@ -201,6 +204,7 @@ def test_no_orphan_when_the_supervisor_is_killed(harness: Harness) -> None:
     assert harness.run("status").code == 1
 
 
+@pytest.mark.real_starts
 def test_the_foreground_tells_what_other_commands_do(harness: Harness) -> None:
     up = foreground(harness)
     until_serving(harness, up)
