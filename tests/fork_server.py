@@ -263,7 +263,8 @@ def _execve_with_server(path: str, command: list[str], environment: Mapping[str,
         start = Start(command[first:], dict(environment), os.getcwd(), numbers=[0, 1, 2])
         if SERVER.can_start(start):
             server, environment = SERVER.invocation()
-            command = [*command[:first], *server, json.dumps(start)]
+            command = [*command[:first], *server]
+            environment["RESUMED"] = json.dumps(start)  # It has the caller's variables, and a command line is public.
     execve(path, command, environment)
 
 
@@ -401,9 +402,10 @@ def _run(start: Start) -> None:
     runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
 
 
-def _main(kind: str, _room: str, resumed: str | None = None) -> None:
+def _main(kind: str, _room: str) -> None:
     gc.disable()
     os.chdir("/")  # In the checkout, the testbed would settle on commands without -P.
+    resumed = os.environ.get("RESUMED")
     link = None if resumed else socket.socket(fileno=os.dup(0))
     code = None
     atexit.register(lambda: isinstance(code, int) and _exit_without_teardown(code))

@@ -21,7 +21,7 @@ main()
 
 
 def chaos(path: Path, *options: str) -> tuple[int, dict[str, Any]]:
-    """Exit code and what it told. A run that breaks no link needs no namespaces, in which nodes cannot be forked."""
+    """Exit code and what it told. A run that breaks no link needs no namespaces, which cost a second start."""
     if "--faults" in options and options[options.index("--faults") + 1] in ("none", "rough"):
         options = ("--network", "hook", *options)
     command = [sys.executable, "-m", "dkv_harness", "chaos", "--out", str(path), "--output", "json", *options]
