@@ -121,3 +121,31 @@ def test_nothing_gets_around_the_verdict(how: str, flags: tuple, code: int, told
     with started(tmp_path, *LOCUST, "--headless", "--only-summary", *flags, HOW=how) as process:
         found, out = process.wait(2 * PATIENCE_S), (tmp_path / "told").read_text()
     assert (found, told in out) == (code, True), out
+
+
+BACKLOG = """
+import signal, subprocess
+
+@events.init.add_listener
+def hear_backlog(environment, **_):
+    environment.runner.register_message("backlog", lambda **_: environment.runner.send_message("hello"))
+
+@events.quitting.add_listener
+def leave_backlog(environment, **_):
+    if environment.parsed_options.worker:
+        subprocess.Popen(["sh", "-c", f"sleep 2; kill -CONT {os.getppid()}"])
+        os.kill(os.getppid(), signal.SIGSTOP)
+        for _ in range(32):
+            environment.runner.send_message("backlog", bytes(2**20))
+"""
+"""A worker ends with more to send than the kernel buffers, as over a slow link. Its master answers while it reads."""
+
+
+@REAL
+def test_a_worker_ends_only_when_its_master_has_its_last_report(tmp_path: Path) -> None:
+    (tmp_path / "locustfile.py").write_text(AFTER % "os.path.exists('done')" + LOCUSTFILE + BACKLOG + IMPORT)
+    with started(tmp_path, *LOCUST, "--headless", "--only-summary", *WORKERS, HOW="quitting listener") as process:
+        code = process.wait(2 * PATIENCE_S)
+    out = (tmp_path / "told").read_text()
+    assert "a listener or a greenlet raised" in out
+    assert code == 2, out

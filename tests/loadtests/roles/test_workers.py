@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from types import SimpleNamespace
 from typing import Any
 
@@ -129,3 +130,67 @@ def test_a_master_that_quits_upon_a_message_still_hears_its_workers(monkeypatch:
     master = workers.Workers(runner, lambda _: None)
     runner.greenlet.spawn(runner.client_listener).get()
     assert unheard == [set()]
+
+
+def test_a_master_acknowledges_numbered_reports_and_releases_its_workers_when_it_quits(monkeypatch) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.roles import workers
+    from locust.runners import WorkerNodes
+
+    sent, listeners = [], {}
+    runner = SimpleNamespace(clients=WorkerNodes(), register_message=listeners.__setitem__, client_listener=object())
+    runner.environment = SimpleNamespace(stop_timeout=0)
+    runner.stop = lambda **_: None
+    runner.send_message = lambda *message: sent.append(message)
+    master = workers.Workers(runner, lambda _: None)
+    for number in (None, 1):
+        listeners[workers.REPORT](SimpleNamespace(node_id="a", data={"number": number}))
+    master.quit(lambda: None)
+    assert sent == [(workers.ACK, 1, "a"), ("quit",), (workers.ACK, math.inf, "a")]
+
+
+@pytest.mark.parametrize(
+    ("case", "acks_by_second", "waited_s"),
+    [
+        ("slow master", {2: 1, 4: 2}, 4),
+        ("master that has quit", {3: math.inf}, 3),
+        ("master that hangs", {2: 1}, 10),
+        ("dead master", {}, 1),
+        ("master without dkv", {}, 0),
+        ("acknowledged before", {}, 0),
+        ("fork", {}, 0),
+    ],
+)
+def test_a_workers_exit_waits_only_for_an_ack_that_can_come(monkeypatch, case, acks_by_second, waited_s) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.roles import workers
+
+    class Runner:
+        master_port = 5557
+
+        def __init__(self) -> None:
+            self.custom_messages = {}
+            self.register_message = self.custom_messages.__setitem__
+            self.send_message = lambda *_: None
+
+    def wait_a_second(*_: object) -> SimpleNamespace | None:
+        clock.now_s += 1
+        number = acks_by_second.get(clock.now_s)
+        return number and SimpleNamespace(type=workers.ACK, data=number)
+
+    runner, clock, at_exit = Runner(), SimpleNamespace(now_s=0), []
+    monkeypatch.setattr(workers, "monotonic", lambda: clock.now_s)
+    monkeypatch.setattr(workers, "atexit", SimpleNamespace(register=lambda *call: at_exit.extend(call)))
+    monkeypatch.setattr(workers, "_is_connected_to", lambda _: case != "dead master")
+    monkeypatch.setattr(workers.runners, "next_message", wait_a_second)
+    workers.hear_briefings(runner)
+    if case != "master without dkv":
+        runner.custom_messages[workers.BRIEFING](SimpleNamespace(data=()))
+    master = workers.Master(runner, lambda _: None, lambda *_: None)
+    master.report_ending(is_over=False)
+    master.report_ending(is_over=True)
+    if case == "acknowledged before":
+        runner.custom_messages[workers.ACK](SimpleNamespace(data=2))
+    handler, pid = at_exit
+    handler(pid + 1 if case == "fork" else pid)
+    assert clock.now_s == waited_s

@@ -7,7 +7,7 @@ import traceback
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from gevent import getcurrent, sleep
+from gevent import getcurrent, monkey, sleep
 from locust.runners import STATE_INIT, Runner, WorkerRunner
 
 from dkv_harness.load.patches.parts import wrap
@@ -17,7 +17,7 @@ Method = Callable[..., Any]
 TICK_S = 1.0
 """How often Locust asks a shape."""
 POLL_S = 0.01
-"""How often a shape that is held looks whether its test has begun."""
+"""How often a shape that is held looks whether its test has begun, and a worker that exits looks for a message."""
 
 
 def install(before_connecting: Callable[[Any], None]) -> None:
@@ -79,6 +79,17 @@ def around_quit(runner: Any, quit_by: Callable[[Callable[[], None]], None]) -> N
 def is_hearing_workers(runner: Any) -> bool:
     """Whether the current greenlet is the one in which a master receives its messages."""
     return bool(getattr(getcurrent(), "_run", None) == runner.client_listener)
+
+
+def next_message(runner: Any, timeout_s: float) -> Any:
+    """Return a worker's next message, or None. For an exit handler: Locust no longer listens, and no user may run."""
+    socket = runner.client.socket
+    sleep_without_yielding = monkey.get_original("time", "sleep")
+    for _ in range(round(timeout_s / POLL_S)):
+        if not socket.closed and socket.poll(0):
+            return runner.client.recv()
+        sleep_without_yielding(POLL_S)
+    return None
 
 
 def is_stopped_by_locustfile() -> bool:

@@ -6,6 +6,8 @@
 from __future__ import annotations
 
 import atexit
+import math
+import os
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -26,6 +28,8 @@ ASK = "dkv_ask"
 REPORT = "dkv_report"
 RESET = "dkv_reset"
 PROVIDE = "dkv_provide"
+ACK = "dkv_ack"
+"""Has the number of a report that the master has received. Infinity says that the master will read no more."""
 LEDGER = "dkv_ledger"
 """The field of a report that has the worker's measurements."""
 EXCEPTIONS = "dkv_exceptions"
@@ -34,6 +38,8 @@ ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
 ENDING_S_MAX = 30.0
 """How long a master waits for its workers' ``on_stop`` and listeners, besides ``--stop-timeout``."""
+ACK_S_MAX = 10.0
+"""How long a worker's exit waits for a slow master. In that time a link of 1 Mbit/s carries over a megabyte."""
 QUIT_S = 5.0
 """How long a forked worker may take to end after its master, besides ``--stop-timeout``. It needs a tenth of that."""
 POLL_S = 0.01
@@ -179,6 +185,9 @@ class Workers:
             quit_runner()
         finally:
             self._quits_under_way -= 1
+            if not self._quits_under_way:
+                for worker in [*self._reported_s]:
+                    runner.send_message(ACK, math.inf, worker)
 
     def dismiss(self, stop_timeout_s: float) -> None:
         """Stop the test, tell the workers to quit, and wait until they have.
@@ -207,6 +216,8 @@ class Workers:
             self._ready[msg.node_id] = (monotonic(), test)
         if (question := msg.data.get("question")) is not None:
             self._answered[msg.node_id] = question
+        if number := msg.data.get("number"):
+            self._runner.send_message(ACK, number, msg.node_id)
 
 
 def end_forked_workers_at_exit(stop_timeout_s: float) -> None:
@@ -235,6 +246,15 @@ def _runs(process: psutil.Process, command: list[str]) -> bool:
         return False
 
 
+def _is_connected_to(port: int) -> bool:
+    """Whether this process has a connection to this port. ZeroMQ does not tell, and dials a dead peer forever."""
+    try:
+        connections = psutil.Process().net_connections("tcp")
+    except (OSError, psutil.Error):
+        return True
+    return any(each.status == psutil.CONN_ESTABLISHED and each.raddr[1:] == (port,) for each in connections)
+
+
 class Master:
     """A worker's side of the messages.
 
@@ -249,23 +269,49 @@ class Master:
         self._delayed: Any = None
         self._order: Mapping[str, Any] = {}
         self._is_ending = False
+        self._last_number = 0
+        """The number of the last report of an ending. Only those reports are numbered and acknowledged."""
+        self._acknowledged = 0.0
+        runner.register_message(ACK, self._take_ack)
         runner.register_message(ASK, lambda msg, **_: self.report(msg.data))
         runner.register_message(RATE, self._take_rate)
         runner.register_message(RESET, lambda **_: runner.stats.reset_all())
+        atexit.register(self._wait_for_ack, os.getpid())
 
     @property
     def briefing(self) -> Briefing:
         return _briefings.get(self._runner, Briefing())
 
-    def report(self, question: int | None = None, ready: str = "") -> None:
-        data = {"question": question, "ready": ready, "is_ending": self._is_ending}
+    def report(self, question: int | None = None, ready: str = "", number: int | None = None) -> None:
+        data = {"question": question, "ready": ready, "number": number, "is_ending": self._is_ending}
         self._fill_report(data)
         self._runner.send_message(REPORT, data)
 
     def report_ending(self, *, is_over: bool) -> None:
         """Report before and after the locustfile's last steps, so that the master knows if it has missed them."""
         self._is_ending = not is_over
-        self.report()
+        self._last_number += 1
+        self.report(number=self._last_number)
+
+    def _take_ack(self, msg: Any, **_: Any) -> None:
+        self._acknowledged = max(self._acknowledged, msg.data)
+
+    def _wait_for_ack(self, worker_pid: int) -> None:
+        """Hold up the worker's exit until the master has the last report, or is gone.
+
+        ZeroMQ sends from a thread of its own, for which neither Locust nor Python waits. A locustfile's fork inherits
+        this handler but not that thread. A master that has sent no briefing may lack dkv's import.
+        """
+        if os.getpid() != worker_pid or self._runner not in _briefings:
+            return
+        until_s = monotonic() + ACK_S_MAX
+        while self._acknowledged < self._last_number and monotonic() < until_s:
+            message = runners.next_message(self._runner, REPORT_S)
+            if message is None:
+                if not _is_connected_to(self._runner.master_port):
+                    return
+            elif message.type == ACK:
+                self._take_ack(message)
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
         """Report every REPORT_S until killed.
