@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import os
+import signal
 from pathlib import Path
 
+import psutil
 import pytest
 
-from tests.system.locust_command import AFTER, LOCUST, started
+from tests.system.locust_command import AFTER, LOCUST, started, wait
 from tests.system.testbed import PATIENCE_S
 
 pytestmark = pytest.mark.slow
@@ -64,6 +67,8 @@ if HOW == "own run":  # As Locust's users of a pytest file have.
 events.request.add_listener(lambda **_: raise_if("request listener"))
 events.quitting.add_listener(lambda **_: raise_if("quitting listener"))
 events.quit.add_listener(lambda **_: raise_if("quit listener"))
+if HOW == "slow master":
+    events.test_stop.add_listener(lambda **_: env.parsed_options.worker or gevent.sleep(4))
 if HOW == "exit at the end":
     events.quitting.add_listener(lambda **_: sys.exit(0))
     events.quit.add_listener(lambda **_: sys.exit(0))
@@ -149,3 +154,26 @@ def test_a_worker_ends_only_when_its_master_has_its_last_report(tmp_path: Path) 
     out = (tmp_path / "told").read_text()
     assert "a listener or a greenlet raised" in out
     assert code == 2, out
+
+
+@REAL
+@pytest.mark.parametrize(
+    ("receiver", "flags", "how", "code", "told"),
+    [
+        ("all", "--headless", "healthy", 0, "verdict: PASSED"),
+        ("all", "--headless", "slow on_stop", 1, "a user raised an exception"),
+        ("all", "--autostart --web-host 127.0.0.1 --web-port 0", "slow on_stop", 1, "a user raised an exception"),
+        ("all", "--headless", "slow master", 0, "Got quit message from master"),
+        ("worker", "--headless", "healthy", 1, "the last worker was lost"),
+    ],
+    ids=["at a terminal", "with a failing on_stop", "with the page", "with a slow master", "to the worker alone"],
+)
+def test_ctrl_c_with_forked_workers(receiver: str, flags: str, how: str, code: int, told: str, tmp_path: Path) -> None:
+    (tmp_path / "locustfile.py").write_text(AFTER % "False" + LOCUSTFILE + IMPORT)
+    with started(tmp_path, *LOCUST, *flags.split(), "--only-summary", *WORKERS, HOW=how) as process:
+        wait((tmp_path / "done").exists)
+        (worker,) = psutil.Process(process.pid).children()
+        os.kill(-process.pid if receiver == "all" else worker.pid, signal.SIGINT)
+        found = process.wait(2 * PATIENCE_S)
+    out = (tmp_path / "told").read_text()
+    assert (found, told in out, out.count("verdict: ")) == (code, True, 1), out

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import signal
 from types import SimpleNamespace
 from typing import Any
 
@@ -146,7 +147,7 @@ def test_a_master_acknowledges_numbered_reports_and_releases_its_workers_when_it
     for number in (None, 1):
         listeners[workers.REPORT](SimpleNamespace(node_id="a", data={"number": number}))
     master.quit(lambda: None)
-    assert sent == [(workers.ACK, 1, "a"), ("quit",), (workers.ACK, math.inf, "a")]
+    assert sent == [(workers.ACK, 1, "a"), (workers.QUITTING, None, "a"), ("quit",), (workers.ACK, math.inf, "a")]
 
 
 @pytest.mark.parametrize(
@@ -159,6 +160,9 @@ def test_a_master_acknowledges_numbered_reports_and_releases_its_workers_when_it
         ("master without dkv", {}, 0),
         ("acknowledged before", {}, 0),
         ("fork", {}, 0),
+        ("master in this process", {}, 1),
+        ("SIGINT", {}, 1),
+        ("SIGTERM", {}, 1),
     ],
 )
 def test_a_workers_exit_waits_only_for_an_ack_that_can_come(monkeypatch, case, acks_by_second, waited_s) -> None:
@@ -175,13 +179,16 @@ def test_a_workers_exit_waits_only_for_an_ack_that_can_come(monkeypatch, case, a
 
     def wait_a_second(*_: object) -> SimpleNamespace | None:
         clock.now_s += 1
+        if case.startswith("SIG"):
+            signal.raise_signal(signal.Signals[case])
         number = acks_by_second.get(clock.now_s)
         return number and SimpleNamespace(type=workers.ACK, data=number)
 
     runner, clock, at_exit = Runner(), SimpleNamespace(now_s=0), []
     monkeypatch.setattr(workers, "monotonic", lambda: clock.now_s)
     monkeypatch.setattr(workers, "atexit", SimpleNamespace(register=lambda *call: at_exit.extend(call)))
-    monkeypatch.setattr(workers, "_is_connected_to", lambda _: case != "dead master")
+    states = {"dead master": {"SYN_SENT"}, "master in this process": {"LISTEN", "ESTABLISHED"}}
+    monkeypatch.setattr(workers, "_tcp_states", lambda *_: states.get(case, {"ESTABLISHED"}))
     monkeypatch.setattr(workers.runners, "next_message", wait_a_second)
     workers.hear_briefings(runner)
     if case != "master without dkv":

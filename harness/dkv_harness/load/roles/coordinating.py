@@ -90,6 +90,8 @@ class CoordinatingRun(Run):
         self._ending = RLock()
         """Held while a test is cleaned up, so that a signal does not get it judged before that is done."""
         self._phase = Phase.IDLE
+        self._is_dismissing = False
+        """Whether a master quits during a test. Its workers then end after it, and the verdict must wait for them."""
         self._failures_judged = 0
         self._started_s = time.monotonic()
 
@@ -355,7 +357,7 @@ class CoordinatingRun(Run):
         with self._ending:
             super().end()
             self._events.finish()
-            if self.environment.web_ui is not None and self._phase is Phase.MEASURING:
+            if self.environment.web_ui is not None and self._phase is Phase.MEASURING and not self._is_dismissing:
                 self.report()
         # Locust only stops a test that has lost its last worker or raised StopTest, and would then wait for ever.
         if self._has_no_sequel() and self.environment.web_ui is None and hasattr(self.options, "locustfile"):
@@ -618,8 +620,13 @@ class MasterRun(CoordinatingRun):
 
     def quitting(self, **_: Any) -> None:
         if self.is_running:
+            self._is_dismissing = True
             self.environment.runner.quit()
         super().quitting()
+
+    def breaking_off(self, error: SystemExit) -> None:
+        super().breaking_off(error)
+        self._workers.release()
 
     def _happened(self) -> Happened:
         return replace(super()._happened(), lost_users_s=self._workers.lost_users_s)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import math
 import os
+import signal
 import time
 import uuid
 from collections.abc import Mapping
@@ -12,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 from weakref import WeakValueDictionary
 
-from gevent import get_hub, sleep, spawn
+from gevent import get_hub, kill, sleep, spawn, spawn_later
 from gevent.event import Event
 
 from dkv_harness.load.clients.pool import Pool
@@ -32,6 +33,8 @@ from dkv_harness.workloads import ycsb
 
 PARENT_S = 1.0
 """How often a worker of ``--processes`` checks that its master lives. Locust by itself takes a minute to notice."""
+DISMISSAL_S = 3.0
+"""How long such a worker waits after Ctrl-C to hear that its master quits. ``--html`` is written before that."""
 
 
 class SendingRun(Run):
@@ -157,6 +160,8 @@ class WorkerRun(SendingRun):
         environment.runner.register_message(PROVIDE, lambda msg, **_: self.provide(msg.data))
         if getattr(self.options, "processes", None):
             spawn(self._quit_with_parent, os.getppid())
+            if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
+                signal.signal(signal.SIGINT, self._defer_interrupt)
 
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
@@ -210,6 +215,17 @@ class WorkerRun(SendingRun):
         """Tell the master, which would otherwise just give this worker's users to the others."""
         RAISED.note(LISTENER, error)
         self._master.report_ending(is_over=True)
+
+    def _defer_interrupt(self, *_: object) -> None:
+        """Leave the first Ctrl-C to the master, which gets it too. A worker that quit first would count as lost."""
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        if not self.is_running or not self._master.is_parent():
+            raise KeyboardInterrupt
+        spawn_later(DISMISSAL_S, self._interrupt_unless_dismissed)
+
+    def _interrupt_unless_dismissed(self) -> None:
+        if not self._master.is_quitting:
+            kill(get_hub().parent, KeyboardInterrupt)
 
     def _quit_with_parent(self, parent: int) -> None:
         while os.getppid() == parent:

@@ -8,9 +8,10 @@ from __future__ import annotations
 import atexit
 import math
 import os
+import signal
 import uuid
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from itertools import count
 from time import monotonic
 from typing import Any, NamedTuple
@@ -28,6 +29,8 @@ ASK = "dkv_ask"
 REPORT = "dkv_report"
 RESET = "dkv_reset"
 PROVIDE = "dkv_provide"
+QUITTING = "dkv_quitting"
+"""Says that Locust's own ``quit`` will follow, after the master's ``test_stop`` listeners."""
 ACK = "dkv_ack"
 """Has the number of a report that the master has received. Infinity says that the master will read no more."""
 LEDGER = "dkv_ledger"
@@ -186,14 +189,23 @@ class Workers:
         finally:
             self._quits_under_way -= 1
             if not self._quits_under_way:
-                for worker in [*self._reported_s]:
-                    runner.send_message(ACK, math.inf, worker)
+                self.release()
+
+    def release(self) -> None:
+        """Tell the workers that no more reports will be read, so that none waits for an ACK."""
+        self._tell_reporting(ACK, math.inf)
+
+    def _tell_reporting(self, kind: str, data: object = None) -> None:
+        """Send to each worker that has reported, also if Locust has dropped it. The others may lack dkv's import."""
+        for worker in [*self._reported_s]:
+            self._runner.send_message(kind, data, worker)
 
     def dismiss(self, stop_timeout_s: float) -> None:
         """Stop the test, tell the workers to quit, and wait until they have.
 
         Locust itself listens for only half a second more, and would miss what fails or raises in a slower ending.
         """
+        self._tell_reporting(QUITTING)
         self._runner.stop(send_stop_to_client=False)
         if self._quit_by_s is None:
             self._quit_by_s, self._dismissed = monotonic() + ENDING_S_MAX + stop_timeout_s, self._alive()
@@ -246,13 +258,24 @@ def _runs(process: psutil.Process, command: list[str]) -> bool:
         return False
 
 
-def _is_connected_to(port: int) -> bool:
-    """Whether this process has a connection to this port. ZeroMQ does not tell, and dials a dead peer forever."""
+def _tcp_states(pid: int, port: int) -> set[str]:
+    """Return the states of a process's sockets at or to a port. ZeroMQ tells neither where a peer is nor if it died."""
     try:
-        connections = psutil.Process().net_connections("tcp")
+        connections = psutil.Process(pid).net_connections("tcp")
     except (OSError, psutil.Error):
-        return True
-    return any(each.status == psutil.CONN_ESTABLISHED and each.raddr[1:] == (port,) for each in connections)
+        return set()
+    return {each.status for each in connections if port in (*each.laddr, *each.raddr)}
+
+
+@contextmanager
+def _until_signal() -> Iterator[None]:
+    """End the block quietly at Ctrl-C or SIGTERM. Locust's own handler of SIGTERM would need greenlets to run."""
+    before = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        with suppress(KeyboardInterrupt):
+            yield
+    finally:
+        signal.signal(signal.SIGTERM, before or signal.SIG_DFL)
 
 
 class Master:
@@ -272,6 +295,8 @@ class Master:
         self._last_number = 0
         """The number of the last report of an ending. Only those reports are numbered and acknowledged."""
         self._acknowledged = 0.0
+        self.is_quitting = False
+        runner.register_message(QUITTING, self._take_quitting)
         runner.register_message(ACK, self._take_ack)
         runner.register_message(ASK, lambda msg, **_: self.report(msg.data))
         runner.register_message(RATE, self._take_rate)
@@ -293,6 +318,9 @@ class Master:
         self._last_number += 1
         self.report(number=self._last_number)
 
+    def _take_quitting(self, **_: Any) -> None:
+        self.is_quitting = True
+
     def _take_ack(self, msg: Any, **_: Any) -> None:
         self._acknowledged = max(self._acknowledged, msg.data)
 
@@ -305,13 +333,23 @@ class Master:
         if os.getpid() != worker_pid or self._runner not in _briefings:
             return
         until_s = monotonic() + ACK_S_MAX
-        while self._acknowledged < self._last_number and monotonic() < until_s:
-            message = runners.next_message(self._runner, REPORT_S)
-            if message is None:
-                if not _is_connected_to(self._runner.master_port):
-                    return
-            elif message.type == ACK:
-                self._take_ack(message)
+        with _until_signal():
+            while self._acknowledged < self._last_number and monotonic() < until_s:
+                message = runners.next_message(self._runner, REPORT_S)
+                if message is None:
+                    if not self._can_answer():
+                        return
+                elif message.type == ACK:
+                    self._take_ack(message)
+
+    def _can_answer(self) -> bool:
+        """Whether the master is connected, and in another process: a script may run both in one."""
+        states = _tcp_states(os.getpid(), self._runner.master_port)
+        return psutil.CONN_ESTABLISHED in states and psutil.CONN_LISTEN not in states
+
+    def is_parent(self) -> bool:
+        """Whether the master has forked this worker. With ``--worker --processes`` the parent is no master."""
+        return psutil.CONN_LISTEN in _tcp_states(os.getppid(), self._runner.master_port)
 
     def keep_reporting(self, is_ready: Callable[[], bool]) -> None:
         """Report every REPORT_S until killed.
