@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Any
 from weakref import WeakValueDictionary
 
-from gevent import get_hub, kill, sleep, spawn, spawn_later
+from gevent import get_hub, getcurrent, kill, sleep, spawn, spawn_later
 from gevent.event import Event
 
 from dkv_harness.load.clients.pool import Pool
@@ -219,15 +219,24 @@ class WorkerRun(SendingRun):
     def _defer_interrupt(self, *_: object) -> None:
         """Leave the first Ctrl-C to the master, which gets it too. A worker that quit first would count as lost."""
         signal.signal(signal.SIGINT, signal.default_int_handler)
-        if not self.is_running or not self._master.is_parent():
-            raise KeyboardInterrupt
-        spawn_later(DISMISSAL_S, self._interrupt_unless_dismissed)
+        if self.is_running and self._master.is_parent():
+            spawn_later(DISMISSAL_S, self._interrupt_unless_dismissed)
+        else:
+            _interrupt_main_greenlet()
 
     def _interrupt_unless_dismissed(self) -> None:
         if not self._master.is_quitting:
-            kill(get_hub().parent, KeyboardInterrupt)
+            _interrupt_main_greenlet()
 
     def _quit_with_parent(self, parent: int) -> None:
         while os.getppid() == parent:
             sleep(PARENT_S)
         self.environment.runner.quit()
+
+
+def _interrupt_main_greenlet() -> None:
+    """Begin Locust's shutdown. Any other greenlet would die of the exception, with a traceback."""
+    main = get_hub().parent
+    if getcurrent() is main:
+        raise KeyboardInterrupt
+    kill(main, KeyboardInterrupt)
