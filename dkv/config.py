@@ -69,6 +69,9 @@ SECONDS_MAX = 100.0 * 365 * 86_400
 SHUTDOWN_DELAY_S_MAX: Final = 600
 """Longer than load balancers take to notice a failed check. A greater number is probably meant as milliseconds."""
 
+BASE_DELAY_S_MAX: Final = 1
+"""The longest ``link_delay`` and ``flush_delay``. With more, no election would end within the default timeout."""
+
 COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
@@ -189,11 +192,9 @@ def _replicas(where: str, value: Any) -> int:
     return int(text)
 
 
-def _shutdown_delay(where: str, value: Any) -> float:
-    if not 0 <= (delay_s := seconds_in(str(value))) <= SHUTDOWN_DELAY_S_MAX:
-        raise StartupError(
-            f"{where} {quoted(value)}: expected 0 to {SHUTDOWN_DELAY_S_MAX} seconds, written as {TIMES}."
-        )
+def _delay(most_s: int, where: str, value: Any) -> float:
+    if not 0 <= (delay_s := seconds_in(str(value))) <= most_s:
+        raise StartupError(f"{where} {quoted(value)}: expected 0 to {most_s} seconds, written as {TIMES}.")
     return delay_s
 
 
@@ -367,7 +368,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "gossip_rpc_auth": _path,
     "secret_file": _path,
     "on_follower": _one_of("redirect", "forward"),
-    "shutdown_delay": _shutdown_delay,
+    "shutdown_delay": partial(_delay, SHUTDOWN_DELAY_S_MAX),
     "connections_max": _connections_max,
     "on_damage": _one_of("mend", "stop"),
     "on_slow_leader": _one_of("transfer", "stay"),
@@ -388,6 +389,8 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "zone": _zone,
     "log_level": _one_of("debug", "info", "warning", "error"),
     "fault_port": _port,
+    "link_delay": partial(_delay, BASE_DELAY_S_MAX),
+    "flush_delay": partial(_delay, BASE_DELAY_S_MAX),
     "raft_options": _raft_options,
     "autopilot": _autopilot,
     "integrity": _table(IntegrityOptions),

@@ -153,6 +153,10 @@ class Config:
     log_level: str = "info"
     fault_port: int | None = None
     """The port at which tests inject faults into this node. None disables it."""
+    link_delay: float = 0.0
+    """For tests: the seconds that every message takes from another node to this one."""
+    flush_delay: float = 0.0
+    """For tests: the seconds that are added to every flush."""
     raft_options: Options = field(default_factory=Options)
     autopilot: AutopilotOptions = field(default_factory=AutopilotOptions)
     integrity: IntegrityOptions = field(default_factory=IntegrityOptions)
@@ -314,6 +318,8 @@ class Config:
             "zone": self.zone,
             "log_level": self.log_level,
             "fault_port": self.fault_port,
+            "link_delay": self.link_delay,
+            "flush_delay": self.flush_delay,
             "raft_options": dataclasses.asdict(self.raft_options),
             "integrity": dataclasses.asdict(self.integrity),
             "autopilot": {

@@ -173,6 +173,8 @@ def program() -> None:
 @click.option("--zone", metavar="NAME", help="This node's host or rack: a group's replicas go to different ones.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
 @click.option("--fault-port", metavar="PORT", help="For tests only: a port on 127.0.0.1 that injects faults.")
+@click.option("--link-delay", metavar="TIME", help="For tests only: added to each message from another node.")
+@click.option("--flush-delay", metavar="TIME", help="For tests only: added to each flush of the disk.")
 @click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* override it.")
 def serve(**flags: Any) -> None:
     """Run a node until SIGTERM. SIGHUP reloads its certificate and root token.

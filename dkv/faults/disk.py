@@ -373,7 +373,7 @@ class _WrittenFile:
 
     def sync(self) -> None:
         if self._disk.is_sound:
-            self._disk.points.hit("fsync")
+            self._disk.before_sync()
             sync_data(self._fd)
         else:
             self.file.sync()
@@ -449,7 +449,10 @@ class DiskFaults:
         *,
         rng: random.Random | None = None,
         sleep: Callable[[float], None] = time.sleep,
+        base_delay_s: float = 0.0,
     ) -> None:
+        """``base_delay_s`` is added to each fsync of the sound disk too. It counts as no effect."""
+        self._base_delay_s = base_delay_s
         self.lock = threading.RLock()
         """Held while bytes move between memory and disk, never during an fsync."""
         self.state = DiskState()
@@ -516,9 +519,10 @@ class DiskFaults:
 
     def before_sync(self) -> None:
         """Apply the faults of an fsync: its delay, its crash point, and its I/O error."""
-        delay_s = self.state.fsync_delay_s
-        if delay_s:
+        fault_s = self.state.fsync_delay_s
+        if fault_s:
             self.effects += 1
+        if delay_s := self._base_delay_s + fault_s:
             self._sleep(delay_s)
         self.points.hit("fsync")
         self.check_io()

@@ -7,6 +7,9 @@ that goes that way: messages, keep-alives and handshakes. ``messages`` adds rule
 A *cut* acts like dropped packets: nothing arrives, no error is raised, new connections are not established, and a close
 does not reach the other side (``close_when_healed``).
 
+The *base delay* is that of sound links, which rules add to. It is applied on receipt: a leader sends an entry and then
+blocks in its flush, so a delay at the sender would last as long as that flush.
+
 Invariant: rules act on this node only. A cut that is set at both ends (``send`` here, ``receive`` there) holds even if
 a process dies. With a cut at one end only, the operating system still reports that death to the other side.
 """
@@ -26,7 +29,8 @@ import msgspec
 from dkv.errors import BadRequest
 from dkv.faults.bodies import understood
 from dkv.faults.pipe import STRAIGHT, Kind, Pipe, Shape
-from dkv.runtime.clock import Clock, MonotonicClock
+from dkv.faults.timers import Handle, Timers
+from dkv.runtime.clock import NEVER, Clock, MonotonicClock
 
 if TYPE_CHECKING:
     import random
@@ -54,10 +58,10 @@ class Sorter(Generic[T]):
     traffic is lost or reordered only by the common pipe's faults.
     """
 
-    def __init__(self, rng: random.Random, course: Course) -> None:
+    def __init__(self, rng: random.Random, course: Course, base_delay_s: float = 0.0) -> None:
         self._rng = rng
         self.course = course
-        self._common: Pipe[T] = Pipe(rng, course.common)
+        self._common: Pipe[T] = Pipe(rng, course.common, base_delay_s)
         self._own: dict[str, Pipe[tuple[T, int, Kind]]] = {
             name: Pipe(rng, shape) for name, shape in course.messages.items()
         }
@@ -94,7 +98,10 @@ class Sorter(Generic[T]):
 
     def next_due(self) -> float:
         """Return when an item next leaves any of the pipes, or infinity if none will."""
-        return min(self._common.next_due(), *(pipe.next_due() for pipe in self._own.values()), float("inf"))
+        due = self._common.next_due()
+        for pipe in self._own.values():
+            due = min(due, pipe.next_due())
+        return due
 
     def reshape(self, course: Course, now: float) -> None:
         """Change the faults, also for items in transit. Items held by a rule that was removed move on at once."""
@@ -116,9 +123,6 @@ HELD_OPEN_MAX = 256
 close. Each such peer adds at most one every few seconds. Beyond this limit the oldest is really closed, to save file
 descriptors.
 """
-
-SLACK_S = 0.001
-"""How early an item may be delivered. uvloop's timers count in milliseconds, and may fire a millisecond early."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
@@ -147,11 +151,13 @@ class Transport(Protocol):
 class Shaper:
     """Applies the faults to one direction of one link. Its items are callbacks, which a timer calls when due."""
 
-    def __init__(self, rng: random.Random, clock: Clock, course: Course) -> None:
+    def __init__(self, pipe: Sorter[Callable[[], object]], clock: Clock, timers: Timers) -> None:
         """``clock`` must be the real clock, without injected faults, because the event loop does the waiting."""
         self._clock = clock
-        self._pipe: Sorter[Callable[[], object]] = Sorter(rng, course)
-        self._timer: asyncio.TimerHandle | None = None
+        self._pipe = pipe
+        self._timers = timers
+        self._timer: Handle | None = None
+        self._timer_due = NEVER
         self.is_straight = self._pipe.is_straight
         """Whether the shaper has no effect now, so that callers may bypass it. It is stored, as each message asks."""
 
@@ -186,15 +192,24 @@ class Shaper:
 
     def _deliver_due(self) -> None:
         self.is_straight = self._pipe.is_straight
-        for call in self._pipe.take_due(self._clock.now() + SLACK_S):
+        for call in self._pipe.take_due(self._clock.now() + self._timers.slack_s):
             call()
         self.is_straight = self._pipe.is_straight
+        self._set_timer(self._pipe.next_due())
+
+    def _set_timer(self, due: float) -> None:
+        if due == self._timer_due:
+            return
         if self._timer is not None:
             self._timer.cancel()
-            self._timer = None
-        due = self._pipe.next_due()
-        if due != float("inf"):
-            self._timer = asyncio.get_running_loop().call_later(max(0.0, due - self._clock.now()), self._deliver_due)
+        self._timer = None
+        self._timer_due = due
+        if due != NEVER:
+            self._timer = self._timers.call_later(max(0.0, due - self._clock.now()), self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._set_timer(NEVER)
+        self._deliver_due()
 
 
 class LinkFaults:
@@ -207,9 +222,13 @@ class LinkFaults:
         *,
         names: Collection[str] = (),
         name_of: Callable[[bytes], str] = lambda body: "",
+        base_delay_s: float = 0.0,
+        timers: Timers | None = None,
     ) -> None:
         """``name_of`` returns the message type of a frame's body: one of ``names``, or "" if it has none."""
         self.name_of = name_of
+        self.timers = timers if timers is not None else Timers()
+        self._base_delays_s = {Direction.SEND: 0.0, Direction.RECEIVE: base_delay_s}
         self._names = names
         self._rng = rng
         self._clock = clock if clock is not None else MonotonicClock()
@@ -266,9 +285,12 @@ class LinkFaults:
         rules = self._rules.get(name, _NONE)
         return rules.send if direction is Direction.SEND else rules.receive
 
+    def base_delay_s(self, direction: Direction) -> float:
+        return self._base_delays_s[direction]
+
     @property
-    def has_cuts(self) -> bool:
-        return any(map(self.is_cut, self._rules))
+    def has_rules(self) -> bool:
+        return bool(self._rules)
 
     def is_cut(self, name: str) -> bool:
         """Return whether either direction is cut. No connection can be established then."""
@@ -279,9 +301,22 @@ class LinkFaults:
         while self.is_cut(name):
             await self._changed.wait()
 
+    async def cross(self, name: str) -> None:
+        """Wait as long as an HTTP request of this node to ``name``, or the reply, takes to cross the link.
+
+        The other node applies no rules to HTTP, so the longer delay of this node's two directions stands for both.
+        """
+        rules = self._rules.get(name, _NONE)
+        delay_s = self.base_delay_s(Direction.RECEIVE) + max(rules.send.delay_s, rules.receive.delay_s)
+        if delay_s:
+            await self.timers.sleep(delay_s)
+        if rules is not _NONE:
+            await self.passage(name)
+
     def shaper(self, name: str, direction: Direction) -> Shaper:
         """Create a shaper. Release it with ``close_shaper``."""
-        shaper = Shaper(self._rng, self._clock, self.shape(name, direction))
+        course = self.shape(name, direction)
+        shaper = Shaper(Sorter(self._rng, course, self.base_delay_s(direction)), self._clock, self.timers)
         self._shapers[shaper] = (name, direction)
         return shaper
 

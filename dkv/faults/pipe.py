@@ -61,8 +61,10 @@ class Kind(Enum):
 class Pipe(Generic[T]):
     """The items in transit on one direction of a link."""
 
-    def __init__(self, rng: random.Random, shape: Shape = STRAIGHT) -> None:
+    def __init__(self, rng: random.Random, shape: Shape = STRAIGHT, base_delay_s: float = 0.0) -> None:
+        """``base_delay_s`` is the delay of the sound link. Faults add to it, and it counts as no effect."""
         self.shape = shape
+        self._base_delay_s = base_delay_s
         self._has_faults = shape != STRAIGHT
         self.waiting_bytes = 0
         self.effects: dict[str, int] = {}
@@ -78,11 +80,14 @@ class Pipe(Generic[T]):
 
     @property
     def is_straight(self) -> bool:
-        """Whether the pipe is empty and has no faults, so that callers may bypass it."""
-        return not self._has_faults and not self._under_way
+        """Whether the pipe is empty and has neither faults nor a base delay, so that callers may bypass it."""
+        return not self._has_faults and not self._base_delay_s and not self._under_way
 
     def put(self, thing: T, size_bytes: int, now: float, kind: Kind = Kind.MESSAGE) -> None:
         """Put an item on the link."""
+        if not self._has_faults:
+            self._plan(thing, size_bytes, now, overtaken=False)
+            return
         for _ in range(self._copies(kind)):
             overtaken = kind is Kind.MESSAGE and self._draw("overtaken", self.shape.reorder)
             due = self._plan(thing, size_bytes, now, overtaken=overtaken)
@@ -146,5 +151,5 @@ class Pipe(Generic[T]):
             due = self._last_due = max(due, self._last_due)
         self._sequence += 1
         self.waiting_bytes += size_bytes
-        heapq.heappush(self._under_way, (due, self._sequence, size_bytes, thing))
+        heapq.heappush(self._under_way, (due + self._base_delay_s, self._sequence, size_bytes, thing))
         return due

@@ -20,12 +20,12 @@ from dkv.runtime.files import OS_FILES, Files
 class Faults:
     """A node's injected link, clock and disk faults, and its crash points. It is created before the components."""
 
-    def __init__(self, rng: random.Random, links: LinkFaults | None = None) -> None:
+    def __init__(self, rng: random.Random, links: LinkFaults | None = None, flush_delay_s: float = 0.0) -> None:
         """Pass ``links`` to allow faults for single message types; the default ``LinkFaults`` knows no types."""
         self.links = links if links is not None else LinkFaults(rng)
         self.clock = ClockFaults()
         self.points = Points()
-        self.disk = DiskFaults(self.points, rng=rng)
+        self.disk = DiskFaults(self.points, rng=rng, base_delay_s=flush_delay_s)
         self._parts: dict[str, Callable[[dict[str, Any]], None]] = {
             "links": self.links.set,
             "clock": self.clock.set,

@@ -50,6 +50,7 @@ from dkv.directory import Directory, MemberInfo, load_hints, name_in
 from dkv.errors import DkvError, FatalError, ForeignFiles, NodeExit, StartupError, die
 from dkv.faults.links import LinkFaults
 from dkv.faults.state import Faults, files_of
+from dkv.faults.timers import finest_timers
 from dkv.net.door import LISTEN_BACKLOG
 from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
@@ -137,10 +138,15 @@ class Node:
         self._hints = config.data_dir / "members.json"
         self._rng = random.Random()
         self._faults: Faults | None = None
-        if config.fault_port is not None:
-            self._faults = Faults(
-                self._rng, LinkFaults(self._rng, names=messages.NAMES.values(), name_of=messages.name_of)
+        if config.fault_port is not None or config.link_delay or config.flush_delay:
+            links = LinkFaults(
+                self._rng,
+                names=messages.NAMES.values(),
+                name_of=messages.name_of,
+                base_delay_s=config.link_delay,
+                timers=finest_timers(),
             )
+            self._faults = Faults(self._rng, links, config.flush_delay)
         self._clock: Clock = MonotonicClock() if self._faults is None else self._faults.clock.monotonic
         self._metrics = Metrics(dkv.__version__)
         self._store = Store(NotReadyStore(config.id))
@@ -150,7 +156,7 @@ class Node:
         self._certificates = self._credentials.certificates
         egress = Egress(
             loopback_source(config.rest.host),
-            None if self._faults is None else self._wait_until_uncut,
+            None if self._faults is None else self._cross_link,
             certificates=self._certificates,
             root_tokens=self._credentials.policy.root_tokens,
         )
@@ -174,7 +180,7 @@ class Node:
             certificates=self._certificates,
             policy=self._credentials.policy,
         )
-        self._fault_port = None if self._faults is None else FaultPort(self._faults)
+        self._fault_port = None if self._faults is None or config.fault_port is None else FaultPort(self._faults)
         self._stopped: asyncio.Future[str]
         self._faults_at: int | None = None
         self._gossip_agent: GossipAgent | None = None
@@ -221,6 +227,8 @@ class Node:
         finally:
             if self._fault_port is not None:
                 await self._fault_port.stop()
+            if self._faults is not None:
+                self._faults.links.timers.close()
         log.info("stopped")
         return self._starts_anew and not self._is_signalled
 
@@ -483,20 +491,24 @@ class Node:
                     sampled.add(name_in(node))
                     self._metrics.peer_round_trip(name_in(node)).observe(peer.rtt_s)
 
-    async def _wait_until_uncut(self, rest: str) -> None:
-        """Wait while an injected fault cuts off the node at ``rest``. An address of no known node is never delayed."""
-        assert self._faults is not None, "a cut link is awaited without fault injection"
-        if not self._faults.links.has_cuts:  # Finding the node costs as much as forwarding a request.
-            return
+    async def _cross_link(self, rest: str) -> None:
+        """Wait while injected faults delay or cut the link to the node at ``rest``."""
+        assert self._faults is not None, "a faulty link is awaited without fault injection"
+        links = self._faults.links
+        await links.cross(self._name_at(rest) if links.has_rules else "")
+
+    def _name_at(self, rest: str) -> str:
+        """Return the name of the node with this REST address, or "" if none is known."""
         components = self._components
-        gossip_agent = self._gossip_agent
-        known = components.directory.members() if components is not None else load_hints(self._hints)
-        known = [
-            *known,
-            *(seen.member for seen in sightings(gossip_agent.members() if gossip_agent is not None else ())),
-        ]
-        for name in {member.name for member in known if member.rest == rest}:
-            await self._faults.links.passage(name)
+        members = components.directory.members() if components is not None else load_hints(self._hints)
+        for member in members:
+            if member.rest == rest:
+                return member.name
+        if self._gossip_agent is not None:
+            for seen in sightings(self._gossip_agent.members()):
+                if seen.member.rest == rest:
+                    return seen.member.name
+        return ""
 
     # ---- Damage
 

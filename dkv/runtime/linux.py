@@ -10,8 +10,10 @@ import _socket
 import errno
 import fcntl
 import functools
+import math
 import os
 import socket
+import struct
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -125,6 +127,31 @@ def boot_time() -> float:
     On macOS CLOCK_MONOTONIC is such a clock, whereas ``time.monotonic`` is not.
     """
     return time.clock_gettime(_BOOT_CLOCK)
+
+
+# ---- Timers
+
+_TFD_TIMER_ABSTIME: Final = 1
+
+
+def has_timers() -> bool:
+    """Whether ``create_timer`` works here."""
+    return libc_function("timerfd_create") is not None
+
+
+def create_timer() -> int:
+    """Return a timerfd that is not set yet. Raises OSError."""
+    return call_libc("timerfd_create", time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
+
+
+def set_timer(descriptor: int, due: float, period_ns: int = 0) -> None:
+    """Make a timerfd unreadable until the ``time.monotonic()`` of ``due``, which may be infinite.
+
+    With ``period_ns``, it expires at that interval from then on.
+    """
+    due_ns = 0 if due == math.inf else math.ceil(due * 10**9)
+    itimerspec = struct.pack("llll", *divmod(period_ns, 10**9), *divmod(due_ns, 10**9))
+    call_libc("timerfd_settime", descriptor, _TFD_TIMER_ABSTIME, itimerspec, None)
 
 
 # ---- Memory

@@ -61,7 +61,8 @@ def python(*arguments: str, cwd: Path = ROOT) -> str:
 
 def test_linux_is_hidden() -> None:
     asked = "has_networks(), has_timers(), shares_bound_ports(), parent_death_signal(), open_process(os.getpid())"
-    told = python("-c", f"import os; from dkv_harness.runtime.linux import *; print({asked}, *source_port_settings())")
+    imports = "import os; from dkv.runtime.linux import *; from dkv_harness.runtime.linux import *"
+    told = python("-c", f"{imports}; print({asked}, *source_port_settings())")
     assert told.split() == ["False", "False", "False", "None", "None"]
 
 

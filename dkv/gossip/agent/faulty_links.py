@@ -10,7 +10,6 @@ their deadline passes.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -106,9 +105,9 @@ class FaultyLinks:
         if name is None:
             return
         shape = self._faults.shape(name, direction)
-        delay_s = shape.delay_s + shape.jitter_s * self._rng.random()
+        delay_s = self._faults.base_delay_s(direction) + shape.delay_s + shape.jitter_s * self._rng.random()
         if shape.rate_bytes_s is not None:
             delay_s += size_bytes / shape.rate_bytes_s
         if delay_s:
-            await asyncio.sleep(delay_s)
+            await self._faults.timers.sleep(delay_s)
         await self._faults.passage(name)

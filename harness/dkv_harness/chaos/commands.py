@@ -26,7 +26,8 @@ from dkv_harness.chaos.coverage import Coverage, Scope
 from dkv_harness.chaos.execution import REFUSED_SETTING, Setting, Trials, execute, recorded, run_or_keep
 from dkv_harness.chaos.seeds import Attempt
 from dkv_harness.chaos.shrink import Candidate, Shrinker
-from dkv_harness.cluster.configuration.spec import OF_DKV, ClusterSpec
+from dkv_harness.cluster.configuration.conditions import inexact
+from dkv_harness.cluster.configuration.spec import OF_DKV, ClusterSpec, flag_of
 from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.processes.process import module_command
 from dkv_harness.errors import NodeDied, Refused, UsageError
@@ -73,6 +74,12 @@ def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
     given = options["replay"] or options["shrink"]
     former = load_manifest(given) if given else None
     setting = _setting(options, former, as_json)
+    cluster = setting.cluster
+    options |= {"tls": cluster.tls, "tokens": cluster.tokens}  # --production includes both.
+    if cluster.conditions and not as_json:
+        print(f"conditions: {cluster.conditions}", file=sys.stderr)
+    for warning in inexact(link_s=cluster.round_trip_s, flush_s=cluster.flush_s):
+        print(warning, file=sys.stderr)
     out = options["out"] or Path("runs") / datetime.now(UTC).strftime("%Y%m%d-%H%M%S")
     undo = ExitStack()
     try:
@@ -139,7 +146,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     """
     system = former.system if former else options["system"]
     for_dkv = (*OF_DKV, "backups", "flood")
-    if system != "dkv" and (flags := [f"--{name}" for name in for_dkv if options.get(name)]):
+    if system != "dkv" and (flags := [flag_of(name) for name in for_dkv if options.get(name)]):
         raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
     if options.get("flood") is not None:
         flood.parse(options["flood"])
@@ -147,6 +154,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         raise UsageError("the run has not kept the secret of its command: give --node-command once more")
     chosen = recorded(former) if former else {}
     chosen |= {name: value for name, value in options.items() if value and name not in ("system", "nodes")}
+    chosen |= {name: 0.0 for name in ("round_trip_s", "flush_s") if options.get(name) == 0 and name in chosen}
     chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse"))) or math.inf
     usual_backups = former.backups if former else backups_for(options["duration_s"] or 0) if system == "dkv" else 0
     chosen["backups"] = usual_backups if options["backups"] is None else options["backups"]

@@ -11,11 +11,11 @@ import click
 from click.core import ParameterSource
 
 from dkv.errors import exit_codes
+from dkv.runtime import linux
 from dkv.runtime.command_line import Time, output_option
 from dkv_harness.cli.options import port_offset_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
-from dkv_harness.runtime import linux
 
 MATRICES = ("quick", "ycsb", "full", "shards", "events", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"

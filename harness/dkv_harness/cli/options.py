@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import click
 
+from dkv.notation import quoted, seconds_in
+from dkv_harness.cluster.configuration.conditions import DELAY_S_MAX
 from dkv_harness.cluster.configuration.ports import OFFSET_MAX
 
 Command = TypeVar("Command", bound=Callable[..., None])
@@ -15,9 +17,37 @@ port_offset_option = click.option(
     "--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`."
 )
 
+
+class Delay(click.types.FloatParamType):
+    """A round trip or a flush, in seconds. It needs a unit, since a bare 0.2 may as well mean milliseconds."""
+
+    name = "time"
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
+        delay_s = seconds_in(str(value), needs_unit=value != "0")
+        if not 0 <= delay_s <= DELAY_S_MAX:
+            wanted = f"a time from 0 to {DELAY_S_MAX * 1000:g}ms, written with its unit, as in 0.5ms"
+            self.fail(f"{quoted(value)} is not {wanted}.", parameter, context)
+        return delay_s
+
+
+production_option = click.option(
+    "--production",
+    is_flag=True,
+    help="The settings of the Kubernetes example: TLS, tokens, secret, gossip key, forwarding at followers, and the "
+    "quota of a node of 1 GiB.",
+)
+round_trip_option = click.option(
+    "--round-trip", "round_trip_s", type=Delay(), help="Added to every round trip between two nodes, such as 1ms."
+)
+flush_option = click.option("--flush", "flush_s", type=Delay(), help="Added to every flush of a disk, such as 2ms.")
+
 _NODE_OPTIONS = (
     click.option("--tls", is_flag=True, help="Make certificates: HTTPS only, and mutual TLS between nodes."),
     click.option("--tokens", is_flag=True, help="Make a root token: nodes refuse callers without a token."),
+    production_option,
+    round_trip_option,
+    flush_option,
 )
 """An option for each of ``cluster.configuration.spec.SWITCHES``."""
 

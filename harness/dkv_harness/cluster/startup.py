@@ -19,7 +19,7 @@ from dkv.notation import counted
 from dkv_harness.cluster.access import observe, security
 from dkv_harness.cluster.access.exchange import Credentials, Reply, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.configuration import ports, roster
+from dkv_harness.cluster.configuration import conditions, ports, roster
 from dkv_harness.cluster.configuration.ports import Held
 from dkv_harness.cluster.configuration.roster import Places, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -133,8 +133,8 @@ def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bo
         )
     if encrypted and not known.encrypted:
         raise Refused(
-            f"{run_dir.path} holds a cluster that gossips without a key: `dkv-harness up` starts it again as it "
-            "was, `clean` deletes it"
+            f"{run_dir.path} holds a cluster that gossips without a key, which --gossip-key and --production give "
+            "only to a new one: `dkv-harness up` starts it again as it was, `clean` deletes it"
         )
 
 
@@ -179,7 +179,7 @@ def passed_over(plan: PreparedCluster, port_offset: int, fault_ports: bool | Non
     if plan.is_known and fault_ports not in (None, known.fault_ports):
         flag = "--fault-port" if fault_ports else "--no-fault-port"
         warnings.append(f"WARNING: the cluster stays as it is: {flag} is for new ones")
-    return warnings
+    return warnings + conditions.inexact(link_s=known.round_trip_s, flush_s=known.flush_s)
 
 
 def _startable(known: Roster) -> Roster:

@@ -16,6 +16,7 @@ from dkv_harness.report.operations import answered, mismatched
 from dkv_harness.report.recording import Recording
 from dkv_harness.report.statistics import Band
 from dkv_harness.runtime import node_names
+from dkv_harness.runtime.conditions_text import conditions_in
 from dkv_harness.runtime.terminal import duration
 
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
@@ -44,6 +45,7 @@ def facts(recording: Recording) -> tuple[tuple[str, str], ...]:
         ("seed", manifest.get("seed", header.seed)),
         ("network", manifest.get("network")),
         ("security", " and ".join(word for word in ("TLS", "tokens") if manifest.get(word.lower()))),
+        ("conditions", conditions_in(manifest)),
         ("backups", manifest.get("backups") or None),
         *((DISK_MODEL, each.sentence) for each in recording.verdict.assumptions if each.name == DISK_MODEL),
         ("time", f"{recording.duration_s:.1f} s"),

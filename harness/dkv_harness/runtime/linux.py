@@ -10,13 +10,12 @@ import functools
 import os
 import signal
 import socket
-import struct
 import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from dkv.runtime.linux import boot_time, call_libc, libc_function, read_text
+from dkv.runtime.linux import boot_time, call_libc, create_timer, libc_function, read_text, set_timer
 
 # ---- Files
 
@@ -74,16 +73,10 @@ def source_port_settings() -> tuple[str, str]:
 # ---- Timers
 
 
-def has_timers() -> bool:
-    """Whether ``open_timer`` works here."""
-    return libc_function("timerfd_create") is not None
-
-
 def open_timer(period_ns: int) -> int:
     """Return a timerfd that becomes readable at once and then every ``period_ns``. Raises OSError."""
-    descriptor = call_libc("timerfd_create", time.CLOCK_MONOTONIC, os.O_NONBLOCK | os.O_CLOEXEC)
-    # struct itimerspec: the interval, then the first expiration, each as seconds and nanoseconds
-    call_libc("timerfd_settime", descriptor, 0, struct.pack("qqqq", *divmod(period_ns, 10**9), 0, 1), None)
+    descriptor = create_timer()
+    set_timer(descriptor, time.monotonic(), period_ns)
     return descriptor
 
 

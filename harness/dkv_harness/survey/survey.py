@@ -133,6 +133,8 @@ class Survey:
     strangers: tuple[Stranger, ...] = ()
     autopilot: tuple[Mapping[str, Any], ...] = ()
     table: Table | None = None
+    conditions: str = field(default="", kw_only=True)
+    """The cluster's conditions in words, such as "production, flush 2 ms"."""
     is_adapted: bool = False
     declares_majority: bool = False
     answers: Mapping[str, Answers] = field(default_factory=dict, compare=False, repr=False)

@@ -47,6 +47,8 @@ def headline(survey: Survey, *figures: str) -> str:
         parts.append(f"{-survey.can_lose} of {voters} voters must {back} before it can serve")
     else:
         parts.append(f"can lose {survey.can_lose} more of {voters}")
+    if survey.conditions:
+        parts.append(survey.conditions)
     return " · ".join([*parts, *figures, *causes(survey)])
 
 
@@ -158,6 +160,7 @@ def document(survey: Survey) -> dict[str, Any]:
         "term": survey.term,
         "voters": list(survey.voters),
         "can_lose": survey.can_lose,
+        "conditions": survey.conditions,
         "troubles": [
             {"node": name, "code": its.code, "message": its.message, "serves": its.serves}
             for name, its in survey.troubles

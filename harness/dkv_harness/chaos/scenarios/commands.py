@@ -20,7 +20,7 @@ from dkv_harness.chaos.scenarios.steps import Scenario, Script
 from dkv_harness.chaos.scenarios.upgrade import upgrade
 from dkv_harness.cluster.configuration.layout import ONE_GROUP
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import SWITCHES, ClusterSpec
+from dkv_harness.cluster.configuration.spec import SWITCHES, ClusterSpec, flag_of
 from dkv_harness.cluster.processes.builds import Build, builds
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.command import present, run_to_end
@@ -88,7 +88,12 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
 def _rerun_command(options: dict[str, Any]) -> str:
     words = ["dkv-harness", "scenario", options["name"]]
     for name in ("older", "nodes", "groups", "replicas", "node_command", *SWITCHES):
-        flag = "--from" if name == "older" else f"--{name.replace('_', '-')}"
-        if value := options[name]:
-            words += [flag] if value is True else [flag, str(value)]
+        flag = "--from" if name == "older" else flag_of(name)
+        value = options[name]
+        if value is True:
+            words.append(flag)
+        elif isinstance(value, float):
+            words += [flag, f"{value * 1000:g}ms"]
+        elif value:
+            words += [flag, str(value)]
     return shlex.join(words)

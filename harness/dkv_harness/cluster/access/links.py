@@ -3,7 +3,7 @@
 The fault port is the HTTP port through which faults are injected into a node. This module does no I/O.
 
 A cut is sent to both ends of a link, so that it holds when one of them restarts and forgets it. A *shape*, such as a
-delay or a loss rate, is sent only to the sender, because at both ends it would apply twice.
+delay or a loss rate, is sent to one end only, because at both ends it would apply twice.
 """
 
 from __future__ import annotations
@@ -19,6 +19,10 @@ from dkv_harness.runtime.node_names import sides
 
 SPELLED_LINKS_MAX = 20
 """The most directed links that are named one by one: all those of five nodes."""
+SHORT_DELAY_S = 0.005
+"""A shorter delay is applied by the receiver, and every other shape by the sender. A leader flushes right after it has
+sent an entry, and would hold a delayed message back until that flush ends.
+"""
 Document = dict[str, dict[str, dict[str, Any]]]
 """The body of one node's ``PUT /faults/links``: ``{peer: {"send" or "receive": {"cut" or a Shape field: value}}}``."""
 
@@ -80,7 +84,10 @@ def documents(nodes: Iterable[str], cuts: Iterable[Link], shapes: Mapping[Link, 
         tell(source, target, "send", {"cut": True})
         tell(target, source, "receive", {"cut": True})
     for (source, target), shape in shapes.items():
-        if fields := _fields(shape):
+        fields = _fields(shape)
+        if fields.keys() == {"delay_s"} and shape.delay_s < SHORT_DELAY_S:
+            tell(target, source, "receive", fields)
+        elif fields:
             tell(source, target, "send", fields)
     return by_node
 

@@ -42,16 +42,18 @@ def survey(run_dir: RunDir, *, detailed: bool = False, kept: KeptConnections | N
     """
     credentials = security.credentials(run_dir)
     kept = kept if credentials.ca else None
-    members = processes(run_dir, credentials.scheme).members
-    found = survey_nodes(members, credentials, [GOSSIP] if detailed else [], kept)
+    started = processes(run_dir, credentials.scheme)
+    found = survey_nodes(started.members, credentials, [GOSSIP] if detailed else [], kept)
     if detailed:
         found = with_usage(found)
-    return replace(found, table=_table(found, credentials, kept))
+    return replace(found, table=_table(found, credentials, kept), conditions=started.conditions)
 
 
 def processes(run_dir: RunDir, scheme: str = "http") -> Survey:
     """Return a survey of the processes alone. No node is asked, so none can delay it."""
-    return Survey(tuple(process_of(node, scheme) for node in ask(run_dir, "state")["nodes"]))
+    state = ask(run_dir, "state")
+    members = tuple(process_of(node, scheme) for node in state["nodes"])
+    return Survey(members, conditions=state.get("conditions", ""))  # An older version's supervisor names none.
 
 
 def survey_nodes(

@@ -12,6 +12,7 @@ import ssl
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
+from pathlib import Path
 
 from dkv.protocol.auth import first_token_in
 from dkv_harness.cluster.access.exchange import Credentials
@@ -24,7 +25,7 @@ HANDSHAKE_S = 2.0
 
 
 def prepare(run_dir: RunDir, roster: Roster) -> None:
-    """Create the certificates and the root token that the nodes need to start.
+    """Create the certificates, the root token and the secret that the nodes need to start.
 
     Certificates are always issued anew, because those of a stopped cluster may have expired.
     """
@@ -36,9 +37,16 @@ def prepare(run_dir: RunDir, roster: Roster) -> None:
         run_dir.root_token.unlink(missing_ok=True)
     if roster.tls:
         renew(run_dir, roster)
-    if roster.tokens and not run_dir.root_token.exists():
-        run_dir.root_token.touch(mode=0o600)
-        run_dir.root_token.write_text(secrets.token_urlsafe(TOKEN_BYTES) + "\n")
+    if roster.tokens:
+        _make_secret(run_dir.root_token)
+    if roster.production:
+        _make_secret(run_dir.secret)
+
+
+def _make_secret(path: Path) -> None:
+    if not path.exists():
+        path.touch(mode=0o600)
+        path.write_text(secrets.token_urlsafe(TOKEN_BYTES) + "\n")
 
 
 def credentials(run_dir: RunDir) -> Credentials:

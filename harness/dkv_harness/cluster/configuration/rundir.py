@@ -7,7 +7,7 @@
     acts.jsonl          what was done to the nodes, and when
     flood-ID.jsonl      what a running flood has got done
     gossip.key          made by `up --gossip-key`
-    cluster.secrets/    made by `up --tls` and `up --tokens`
+    cluster.secrets/    made by `up --tls`, `--tokens` and `--production`
     nodes/n1/           data/, stderr.log and stdout.log
 
 The lock tells whether the cluster is running. The kernel releases it when its holder ends, in whatever way. So a
@@ -88,6 +88,11 @@ class RunDir:
     def root_token(self) -> Path:
         """The token that may do everything. A cluster without tokens has no such file."""
         return self.secrets / "root.token"
+
+    @property
+    def secret(self) -> Path:
+        """The secret by which the nodes know each other. Only a cluster with ``--production`` has one."""
+        return self.secrets / "secret"
 
     def flood(self, name: str) -> Path:
         """The file to which a running flood appends."""

@@ -11,8 +11,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
+from dkv_harness.cluster.configuration.conditions import check_delay
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, UNSAID, Layout
 from dkv_harness.errors import UsageError
+from dkv_harness.runtime.conditions_text import conditions_in
 
 DKV = "dkv"
 NODES_DEFAULT = 3
@@ -28,7 +30,24 @@ class NodeOptions:
     """Whether gossip is encrypted, with the key in the run directory."""
     tls: bool = False
     tokens: bool = False
+    production: bool = False
+    """Whether the nodes have the settings of the Kubernetes example, which include the three above."""
+    round_trip_s: float | None = None
+    flush_s: float | None = None
+    """What is added to a round trip between two nodes, and to a flush. With None, a stopped cluster keeps its own."""
     layout: Layout = UNSAID
+
+    def __post_init__(self) -> None:
+        check_delay("round_trip_s", self.round_trip_s)
+        check_delay("flush_s", self.flush_s)
+        if self.production:
+            for included in ("encrypted", "tls", "tokens"):
+                object.__setattr__(self, included, True)
+
+    @property
+    def conditions(self) -> str:
+        """The conditions in words, as in "production, round trip 1 ms"; "" if there are none."""
+        return conditions_in(self.node_options())
 
     def node_options(self) -> dict[str, Any]:
         """Return these options alone, by name."""
@@ -44,6 +63,11 @@ SWITCHES = tuple(each.name for each in fields(NodeOptions) if each.name not in (
 _OF_LAYOUT = tuple(each.name for each in fields(Layout))
 OF_DKV = (*SWITCHES, "encrypted", *_OF_LAYOUT)
 """The names of the options that mean nothing to another system."""
+
+
+def flag_of(name: str) -> str:
+    """Return the flag of the option ``name``: ``--round-trip`` for ``round_trip_s``."""
+    return "--" + name.removesuffix("_s").replace("_", "-")
 
 
 @dataclass(frozen=True, kw_only=True)

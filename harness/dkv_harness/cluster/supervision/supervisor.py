@@ -21,6 +21,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from dkv_harness.cluster.configuration import ports, roster
+from dkv_harness.cluster.configuration.conditions import PRODUCTION_QUOTA_BYTES
 from dkv_harness.cluster.configuration.roster import Node, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.cluster.processes.node_process import Child
@@ -42,6 +43,7 @@ class Home:
     key: str = ""
     authority: str = ""
     root_token: str = ""
+    secret: str = ""
 
 
 def command_line(roster: Roster, name: str, home: Home) -> list[str]:
@@ -65,6 +67,13 @@ def _dkv(roster: Roster, node: Node, home: Home) -> list[str]:
         flags += ["--plain-http", "refuse"]
     if roster.tokens:
         flags += ["--token-file", home.root_token]
+    if roster.production:
+        flags += ["--secret-file", home.secret, "--on-follower", "forward"]
+        flags += ["--state-bytes-max", str(PRODUCTION_QUOTA_BYTES)]
+    if roster.round_trip_s:
+        flags += ["--link-delay", str(roster.round_trip_s / 2)]
+    if roster.flush_s:
+        flags += ["--flush-delay", str(roster.flush_s)]
     if contacts := () if home.settled else _contacts(roster, node):
         flags += ["--join", ",".join(contact.gossip for contact in contacts)]
     if node.fault:
@@ -210,6 +219,7 @@ class Supervisor:
         return {
             "pid": os.getpid(),
             "founded": self._roster.founded,
+            "conditions": self._roster.conditions,
             "nodes": [self._facts(name) for name in self._roster.names],
         }
 
@@ -330,6 +340,7 @@ class Supervisor:
             key=str(run_dir.key(name)),
             authority=str(run_dir.authority),
             root_token=str(run_dir.root_token),
+            secret=str(run_dir.secret),
         )
         node = self._roster.node(name)
         if node.commands:

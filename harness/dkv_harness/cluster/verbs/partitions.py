@@ -13,6 +13,7 @@ from dkv_harness.cluster.access import links
 from dkv_harness.cluster.access.exchange import KeptConnections
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.configuration.conditions import inexact
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.errors import Refused, UsageError
@@ -66,7 +67,7 @@ def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
     now = cluster.operator.links.current()
     wanted = Broken(now.cuts, {**now.shapes, **dict.fromkeys(slowed, Shape(delay_s=delay_s))})
     warnings = cluster.operator.set_links("slow", chain(*chosen), wanted)
-    return [f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way", *warnings]
+    return [f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way", *warnings, *inexact(link_s=delay_s)]
 
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
@@ -91,7 +92,7 @@ def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
     delay_s = parse_duration(delay)
     names = _running(cluster, selector)
     failures = cluster.operator.set_disks(names, {"fsync_delay_s": delay_s})
-    return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures]
+    return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures, *inexact(flush_s=delay_s)]
 
 
 def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
