@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import subprocess
@@ -87,3 +88,21 @@ def test_a_ramp_of_one_tag_with_faults_in_its_report(testbed: Testbed, tmp_path:
     table, report = run_until("kv:delete", tmp_path, flags, DKV_RUN_DIR=testbed.run_dir.path)
     assert set(re.findall(r"kv:\w+", table)) == {"kv:delete"}
     assert "<title>n3 killed: " in report
+
+
+def test_gets_read_values_of_the_named_size_or_a_warning_says_why_not(testbed: Testbed, tmp_path: Path) -> None:
+    testbed.up(1)
+    run_dir = testbed.run_dir.path
+    table, _ = run_until("kv:set", tmp_path, "--dkv-read-share 0 --dkv-keys 1100", DKV_RUN_DIR=run_dir)
+    assert set(re.findall(r"kv:\w+", table)) == {"kv:set"}
+
+    flags = "--dkv-read-share 100% --dkv-value-size 10000"
+    table, _ = run_until("kv:get", tmp_path, f"{flags} --dkv-keys 20000", DKV_RUN_DIR=run_dir)
+    assert "WARNING: values read may not have 10,000 bytes" in table
+
+    table, _ = run_until(
+        "kv:get", tmp_path, f"{flags} --dkv-keys 1100 --json-file {tmp_path}/large", DKV_RUN_DIR=run_dir
+    )
+    (gets,) = json.loads((tmp_path / "large.json").read_text())
+    assert gets["total_content_length"] / gets["num_requests"] > 10_000
+    assert "WARNING: values" not in table

@@ -164,6 +164,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-ramp STAGES     users over time, in place of -u: 30s:100,10s:0
       --dkv-think-time T    a user's pause, without a rate (20ms)
       --dkv-workload W      a workload of YCSB, a to f, in place of the tasks
+      --dkv-read-share S    only gets and sets, with this share of gets: 0.9
       --dkv-keys N          the number of keys (10000)
       --dkv-zipf S          the skew of the keys; 0 draws all alike (0.99)
       --dkv-value-size N    the bytes of a value (100; with YCSB 1000)

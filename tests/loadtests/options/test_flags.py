@@ -57,6 +57,9 @@ def test_a_search_has_a_first_rate_and_something_that_can_fail(flags: str, rate:
         "--dkv-require=stall<1s --dkv-find-limit",
         "--dkv-ramp=1s:1 --dkv-rate=5",
         "--dkv-workload=a --tags=get",
+        *(f"--dkv-read-share={share}" for share in ("90", "101%", "-0.1", "nan", "%", "most")),
+        "--dkv-read-share=1 --tags=get",
+        "--dkv-read-share=1 --dkv-workload=a",
     ],
 )
 def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
@@ -111,3 +114,8 @@ def test_a_page_that_others_can_reach_without_a_login_says_so(host: str) -> None
 def test_the_help_of_loadtests_explains_each_flag() -> None:
     explained = re.findall(r"^ +--(dkv[a-z-]+)(?: [A-Z]+)?  +\w+ \w+", loadtests.help, re.MULTILINE)
     assert sorted(explained) == sorted(name.replace("_", "-") for name in vars(completed(None)))
+
+
+@pytest.mark.parametrize(("text", "share"), [("0", 0), ("0.9", 0.9), ("90%", 0.9), ("1", 1), ("1%", 0.01), ("", None)])
+def test_a_read_share_is_a_fraction_or_per_cent(text: str, share: float | None) -> None:
+    assert plan(f"--dkv-read-share={text}").read_share == share

@@ -19,13 +19,23 @@ PREFIX = "load:"
 BATCH_COMMANDS_MAX = 500
 BATCH_BYTES_MAX = 512 * 1024
 """The limits of one batch when records are preloaded. They are well within what a node accepts."""
-FEW_KEYS_MAX = 10_000
-FEW_BYTES_MAX = 10_000_000
-"""The most that is preloaded without ``--dkv-workload``: what dkv writes in about a second."""
+QUICK_FILL_BYTES = 10_000_000
+FILL_BYTES_MAX = 100_000_000
+"""What dkv writes in about a second, and the most that is preloaded without ``--dkv-workload``."""
+FILL_QUOTA_SHARE_MAX = 0.5
+"""The most of a store's quota that is preloaded unasked. A full store would refuse the test's writes."""
+RECORD_COST_BYTES_MIN = 1_000
+"""A smaller record takes about as long to write as one of this size."""
 
 
-def are_few(keys: int, value_bytes: int) -> bool:
-    return keys <= FEW_KEYS_MAX and keys * value_bytes <= FEW_BYTES_MAX
+def fillable_keys(value_bytes: int, room_bytes: float = QUICK_FILL_BYTES) -> int:
+    """Return how many keys of this size fit ``room_bytes``. By default, those that are written in about a second."""
+    return int(room_bytes // max(value_bytes, RECORD_COST_BYTES_MIN))
+
+
+def fill_room_bytes(quota_bytes: float) -> float:
+    """Return how much may be preloaded unasked, in a store with this quota."""
+    return min(FILL_BYTES_MAX, FILL_QUOTA_SHARE_MAX * quota_bytes)
 
 
 def key(number: int) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import atexit
+import math
 import os
 import random
 import sys
@@ -198,11 +199,22 @@ class DkvCluster(UnderLoad):
         return {address: count for address, count in counts.items() if count is not None}
 
     def version(self) -> str:
-        for address in self.addresses:
-            with suppress(Unanswered, KeyError):
-                status = self.access.get(address, "/status", conditions.STATUS_S)
-                return f"dkv {status['version']} ({status.get('form', 'plain')})"
+        if status := self._status():
+            return f"dkv {status['version']} ({status.get('form', 'plain')})"
         return ""
+
+    def quota_bytes(self) -> float:
+        memory = self._status().get("memory") or {}
+        return float(memory.get("limit_bytes") or math.inf)
+
+    def _status(self) -> dict[str, Any]:
+        """Return the ``/status`` of the first node that tells it, or {}."""
+        for address in sorted(self.addresses, key=self._is_avoided):
+            with suppress(Unanswered):
+                status = self.access.get(address, "/status", conditions.STATUS_S)
+                if "version" in status:
+                    return status
+        return {}
 
     def _exits(self) -> Exits:
         return Exits(usual=frozenset({0}))  # A node that has left exits with 0.

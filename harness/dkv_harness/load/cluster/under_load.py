@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -211,6 +212,10 @@ class UnderLoad(ABC):
     @abstractmethod
     def follow_members(self) -> None:
         """Run until killed, giving users the nodes that join and not those that have left. Return if none can."""
+
+    def quota_bytes(self) -> float:
+        """Return how much the store may hold; infinite if it has no limit, or tells none."""
+        return math.inf
 
     def fill(self, value: str) -> None:
         """Write each record once, as YCSB does before it measures. Raises NoCluster."""

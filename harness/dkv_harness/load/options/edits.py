@@ -15,7 +15,7 @@ RAMP_STEP_S = 0.25
 """A ramp changes the rate in steps of this length, because each change is a message to every worker."""
 FIXED = (
     *("workload", "keys", "zipf", "value_size", "timeout", "require", "find_limit", "step_time"),
-    *("events", "event_time", "client", "reads", "out"),
+    *("events", "event_time", "client", "reads", "read_share", "out"),
 )
 """The flags that are read only when a test starts. The read level and the think time are read for each request."""
 

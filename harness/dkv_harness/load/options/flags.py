@@ -90,6 +90,7 @@ def add_flags(parser: Any) -> None:
     add("--dkv-client", client, default=AUTO, choices=CLIENTS)
     workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
     add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
+    add("--dkv-read-share", "of gets, from 0 to 1; the rest are sets", default="", metavar="SHARE")
     add("--dkv-keys", "how many there are", type=int, default=10_000)
     add("--dkv-zipf", "skew of the keys; 0 draws all alike", type=float, default=ycsb.THETA)
     add("--dkv-value-size", f"bytes (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})", default="", metavar="N")
@@ -144,6 +145,8 @@ class Plan:
     value_bytes: int = VALUE_BYTES
     events: tuple[Event, ...] = ()
     client: str = RAW
+    read_share: float | None = None
+    """The share of gets in a mix of gets and sets, which replaces the users' tasks; None if they keep those."""
 
     @property
     def listed(self) -> str:
@@ -184,7 +187,40 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
         )
     workload = _chosen_workload(options)
     value_bytes = _value_bytes(str(options.dkv_value_size).strip() or str(RECORD_BYTES if workload else VALUE_BYTES))
-    return Plan(rate_per_s, terms, options.dkv_find_limit, workload, value_bytes, events, _client(options, events))
+    return Plan(
+        rate_per_s=rate_per_s,
+        terms=terms,
+        finds_limit=options.dkv_find_limit,
+        workload=workload,
+        value_bytes=value_bytes,
+        events=events,
+        client=_client(options, events),
+        read_share=_read_share(options),
+    )
+
+
+def parse_read_share(text: str) -> float:
+    """Parse a share such as ``0.9`` or ``90%``. Raises ValueError."""
+    with suppress(ValueError):
+        share = float(text.removesuffix("%"))
+        if text.endswith("%"):
+            share /= 100
+        if 0 <= share <= 1:
+            return share
+    raise ValueError(f"--dkv-read-share {text}: expected a fraction from 0 to 1, such as 0.9 or 90%")
+
+
+def _read_share(options: Any) -> float | None:
+    text = str(options.dkv_read_share).strip()
+    if not text:
+        return None
+    if options.dkv_workload != NO_WORKLOAD or _has_tags(options):
+        raise ValueError("--dkv-read-share chooses the mix, as --dkv-workload and tags do: give only one of them")
+    return parse_read_share(text)
+
+
+def _has_tags(options: Any) -> bool:
+    return bool(getattr(options, "tags", None) or getattr(options, "exclude_tags", None))
 
 
 def _client(options: Any, events: tuple[Event, ...]) -> str:
@@ -245,6 +281,6 @@ def _chosen_workload(options: Any) -> ycsb.Workload | None:
         return None
     if options.dkv_workload not in ycsb.WORKLOADS:
         raise ValueError(f"--dkv-workload {options.dkv_workload}: expected one of {', '.join(ycsb.WORKLOADS)}")
-    if getattr(options, "tags", None) or getattr(options, "exclude_tags", None):
+    if _has_tags(options):
         raise ValueError("--dkv-workload has a mix of its own, in which tags choose nothing: leave out one of the two")
     return ycsb.WORKLOADS[options.dkv_workload]

@@ -10,7 +10,10 @@ from dkv_harness.experiment.event_list import parse_events
 from dkv_harness.load.measurements.requirement import parse_requirement
 from dkv_harness.load.options import flags
 
-OF_OUR_USERS = ("client", "workload", "keys", "zipf", "value_size", "level", "reads", "think_time", "timeout")
+OF_OUR_USERS = (
+    *("client", "workload", "read_share", "keys", "zipf", "value_size"),
+    *("level", "reads", "think_time", "timeout"),
+)
 _SETTING = re.compile(r"^[ \t-]*dkv-(events|require)[ \t=:]+(.*?)(?:[ \t]+;(.*?))?(?:[ \t]#.*)?\s*?$", re.MULTILINE)
 
 

@@ -64,8 +64,13 @@ class Outcome:
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
     """Describe the test's workload as a ``Cell``, by which ``compare`` pairs tests. Users count as its connections."""
+    operation = "+".join(sorted(user_names))
+    if plan.workload:
+        operation = options.dkv_workload
+    elif plan.read_share is not None:
+        operation = f"{100 * plan.read_share:g}% gets+{100 - 100 * plan.read_share:g}% sets"
     return Cell(
-        operation=options.dkv_workload if plan.workload else "+".join(sorted(user_names)), target="by Locust",
+        operation=operation, target="by Locust",
         level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
         keys=options.dkv_keys, loop=Loop.OPEN if plan.rate_per_s else Loop.CLOSED,
         offered_per_s=math.ceil(plan.rate_per_s or 0),

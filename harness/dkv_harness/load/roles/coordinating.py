@@ -79,7 +79,8 @@ class CoordinatingRun(Run):
         self._out: Path | None = None
         self._preloaded: object = None
         """What the keys were written for, or were tried to be."""
-        self._has_preload_failed = False
+        self._unfilled = ""
+        """Why the keys were not written first, if a user would expect that."""
         self._manifest: dict[str, Any] = {}
         self._unprinted: list[screen.Line] = []
         self._concluded: list[str] = []
@@ -172,11 +173,27 @@ class CoordinatingRun(Run):
         if plan.events:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
-        # Else most gets would find nothing. A cluster that the testbed does not run is written to only by the load.
-        is_testbeds = plan.events or (may_start and self.cluster.run_dir)
-        is_cheap = self._has_only_packaged_users and records.are_few(options.dkv_keys, plan.value_bytes)
-        if plan.workload or (is_testbeds and is_cheap):
+        if plan.workload:
             self._preload()
+        elif plan.events or may_start:
+            self._preload_if_harmless()
+
+    def _preload_if_harmless(self) -> None:
+        """Write the keys, or else gets would find nothing, or an earlier test's values.
+
+        A cluster that the testbed does not run is written to only by the load. A locustfile's users may have own keys.
+        """
+        if self.cluster.run_dir and self._has_only_packaged_users:
+            room_bytes = records.fill_room_bytes(self.cluster.quota_bytes())
+            keys_max = records.fillable_keys(self.plan.value_bytes, room_bytes)
+            if self.options.dkv_keys <= keys_max:
+                self._preload()
+            else:
+                self._unfilled = f"that needs --dkv-keys {keys_max} or fewer"
+        elif self._has_our_users and str(self.options.dkv_value_size).strip():
+            self._unfilled = "here only --dkv-workload does that"
+        else:
+            self._unfilled = ""
 
     def _preload(self) -> None:
         """Write each key once. Only a workload depends on that, so any other test begins even if it fails."""
@@ -186,13 +203,13 @@ class CoordinatingRun(Run):
             return
         who = f"{options.dkv_workload} ({workload.title})" if workload else options.dkv_system
         self.say(f"{who}: writing {options.dkv_keys:,} records first")
-        self._has_preload_failed = False
+        self._unfilled = ""
         try:
             self.cluster.fill(self.value)
         except NoCluster as error:
             if workload:
                 raise
-            self._has_preload_failed = True
+            self._unfilled = "the cluster did not take them"
             self.say(masked(f"{who}: {error}"))
         self._preloaded = wanted
 
@@ -225,7 +242,7 @@ class CoordinatingRun(Run):
         plan = self.plan
         options = self.options
         self._nodes_at_start = len(self.cluster.addresses)
-        self._began_preloaded = self._preloaded is not None and not self._has_preload_failed
+        self._began_preloaded = self._preloaded is not None and not self._unfilled
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
         is_shown = bool(getattr(options, "html_file", None) or self.environment.web_ui)
         self.ledger.keeps_seconds = may_be_kept or is_shown or any(term.event is not None for term in plan.terms)
@@ -438,6 +455,7 @@ class CoordinatingRun(Run):
             troubles=[*self._all_troubles()],
             wanted_users=self._wanted_users,
             own_exit_code=self.environment.process_exit_code,
+            unfilled=self._unfilled,
         )
 
     def _judge(self) -> None:

@@ -51,7 +51,7 @@ class KvUser(FastHttpUser):
     abstract = True
     max_redirects = 0  # ``_send_raw`` follows redirects, so that it can track the leader.
     takes_workload = True
-    """Whether ``--dkv-workload`` replaces this class's tasks."""
+    """Whether ``--dkv-workload`` and ``--dkv-read-share`` replace this class's tasks."""
 
     def __init_subclass__(cls, **options: Any) -> None:
         """Let a class of ``loadtests/`` stand for its namesake in ``dkv_users``, so that one test may have both files.
@@ -86,6 +86,8 @@ class KvUser(FastHttpUser):
             self._store = run.foreign.client(self.rng, self.network_timeout)
         if run.records and self.takes_workload:
             self.tasks = [KvUser.ycsb]
+        if run.plan.read_share is not None and self.takes_workload:
+            self.tasks = [KvUser._get_or_set]
         super().__init__(environment)
         self._unpaced_request = self.client.request
         if run.pacer:
@@ -170,6 +172,14 @@ class KvUser(FastHttpUser):
             self._do_by_client({"cmd": "txn", **document})
         else:
             self._send_raw("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
+
+    def _get_or_set(self) -> None:
+        read_share = self.run_of.plan.read_share
+        assert read_share is not None, "the task of --dkv-read-share runs without that flag"
+        if self.rng.random() < read_share:
+            self._get(self._key())
+        else:
+            self._set(self._key())
 
     def ycsb(self) -> None:
         """Run one operation of ``--dkv-workload``."""

@@ -53,6 +53,8 @@ class Happened:
     """Whether users should have run until the end: the test had a planned time, and the locustfile did not end it."""
     unused_cluster: str = ""
     """When the cluster is known to have had no request of the application, in words; "" if it had one or may have."""
+    unfilled: str = ""
+    """Why the keys were not written before the test; "" if they were, or if nobody expects that."""
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
@@ -77,6 +79,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons += _of_failures(ledger, costs, happened, plan)
     reasons += _of_load(ledger, happened, plan)
     warnings = [*doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster)]
+    warnings += _of_values(window, happened, plan)
     if early := _stopped_early(measured, happened, plan):
         if plan.terms:
             reasons.append(Reason(Cause.USERS_STOPPED, early))
@@ -90,6 +93,14 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     return replace(
         verdict, warnings=warnings, code_on_error=code_on_error, overtime_s=ledger.window.ended_s - window.ended_s
     )
+
+
+def _of_values(window: Window, happened: Happened, plan: Plan) -> Iterator[str]:
+    """Yield a warning if keys were read that this test has not filled."""
+    if happened.steps:
+        window = happened.steps[0].window
+    if happened.unfilled and (window.latencies.successes("kv:get") or window.latencies.successes("kv:scan")):
+        yield f"values read may not have {plan.value_bytes:,} bytes, as the keys were not filled: {happened.unfilled}"
 
 
 def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
