@@ -536,6 +536,16 @@ class BenchExit(ExitCode):
     INTERRUPTED = 130, "interrupted"
 
 
+class MeasureExit(ExitCode):
+    """The exit codes of ``dkv-harness measure``. What was measured before a failure or Ctrl-C is kept."""
+
+    DONE = 0, "every value was measured"
+    FAILED = 1, "a value failed"
+    TROUBLE = 3, "trouble"
+    USAGE = 64, "wrong usage"
+    INTERRUPTED = 130, "interrupted"
+
+
 class CompareExit(ExitCode):
     """The exit codes of ``dkv-harness compare``, which compares two benchmark runs."""
 
@@ -558,6 +568,7 @@ EXIT_CODES: Mapping[str, type[ExitCode]] = {
     "dkv-harness doctor": DoctorExit,
     "dkv-harness bench": BenchExit,
     "dkv-harness loadtests": BenchExit,
+    "dkv-harness measure": MeasureExit,
     "dkv-harness compare": CompareExit,
 }
 """Command → its exit codes. ``dkv`` and ``dkv-harness`` also stand for their subcommands that are not listed."""

@@ -17,7 +17,7 @@ from typing import Final, Protocol
 from dkv.runtime import linux
 from dkv.runtime.clock import NEVER
 
-WAKE_S: Final = 0.00006
+WAKE_S: Final = 0.0001
 """A timerfd is set this much early. It is about what an idle node needs to wake up and pass a delayed message on."""
 
 

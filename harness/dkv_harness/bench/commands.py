@@ -31,12 +31,14 @@ from dkv.notation import counted
 from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.events import rounds as event_rounds
+from dkv_harness.bench.hosts import RELAY_COST, hosts_with
 from dkv_harness.bench.progress import Progress, showing_progress
 from dkv_harness.bench.run import MatrixRun, MatrixStage
 from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.systems.sharded_nodes import ShardedNodes
+from dkv_harness.cluster.configuration.conditions import inexact
 from dkv_harness.cluster.configuration.layout import ONE_GROUP
 from dkv_harness.cluster.processes.builds import builds, part, this_build
 from dkv_harness.cluster.processes.process import module_command
@@ -46,6 +48,7 @@ from dkv_harness.measures import recording, wording
 from dkv_harness.measures.measurements import Cell
 from dkv_harness.measures.recording import RunFiles
 from dkv_harness.runtime import signals
+from dkv_harness.runtime.conditions_text import conditions_in
 
 PACKAGES = ("dkv", "dkv_harness")
 
@@ -141,10 +144,24 @@ class Plan:
     """The manifest's fields that depend on the kind of run."""
 
 
+def _programs(options: Mapping[str, Any]) -> Programs:
+    return Programs(
+        node_command=options["node_command"],
+        etcd=options["etcd"],
+        port_offset=options["port_offset"],
+        builds=builds(options["build"]),
+        hosts=options["hosts"],
+    )
+
+
+def _own_command() -> list[str]:
+    return [*module_command("dkv_harness"), *sys.argv[1:]]
+
+
 def _comparison_plan(options: Mapping[str, Any]) -> Plan:
     if find_spec("hdrh") is None:
         raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
-    programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
+    programs = _programs(options)
     systems, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
     cells = matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"])
     groups = {name: GROUPS[name] for name in chosen_figures(options["figures"])}
@@ -173,7 +190,8 @@ def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 
     def make(system: str, path: Path, count: int) -> Contender:
         layout = sharding.PER_NODE_LAYOUT if system == wording.PER_NODE else ONE_GROUP
-        return ShardedNodes(path, count, replace(systems[system], name=system), options["port_offset"], layout)
+        build = replace(systems[system], name=system)
+        return ShardedNodes(path, count, build, options["port_offset"], layout, options["hosts"])
 
     manifest = {"question": sharding.QUESTION, "versions": {"dkv": ours.version}, "seconds": block_s}
     return Plan([*systems], (), (), groups, make, manifest)
@@ -184,12 +202,12 @@ def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
         raise UsageError(f"--matrix events takes --events, --clients, --rounds and --seconds: leave out --{useless[0]}")
     events = event_rounds.parse(options["events"])
     title = " ".join(options["events"].split())
-    programs = Programs(options["node_command"], options["etcd"], options["port_offset"], builds(options["build"]))
+    programs = _programs(options)
     present, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
     systems = event_rounds.chosen(options["clients"], present)
     rounds = options["rounds"] if "rounds" in given else event_rounds.ROUNDS
     window_s = options["seconds"] if "seconds" in given else event_rounds.WINDOW_S
-    has_kernel = prepare_network(events, [*module_command("dkv_harness"), *sys.argv[1:]])
+    has_kernel = programs.hosts.kernel is not None or prepare_network(events, _own_command())
     run = event_rounds.EventRounds(title, events, window_s, programs, has_kernel)
     minutes = event_rounds.minutes(events, window_s, len(systems), rounds)
     groups = {"events": FigureGroup(run.measure, rounds, minutes, f"{title}, {counted(rounds, 'round')}")}
@@ -213,7 +231,11 @@ OTHERS_PER_PROCESSOR = 0.5
 
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     """Run the benchmark and return the exit code. ``given`` names the options that were typed. Raises HarnessError."""
-    plan = _plan(options, given)
+    with hosts_with(options["round_trip_s"], options["flush_s"], _own_command()) as hosts:
+        return _bench(_plan({**options, "hosts": hosts}, given), options, as_json)
+
+
+def _bench(plan: Plan, options: Mapping[str, Any], as_json: bool) -> int:
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     # A cell may need a thousand connections, and a sharded cluster more.
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
@@ -221,6 +243,8 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     files, seed = _files(options, plan)
     if uncompiled := compile_bytecode():
         files.add("remarks", uncompiled)
+    if options["round_trip_s"]:
+        files.add("remarks", RELAY_COST)
     stages = run.remaining(wanted, files.taken)
 
     def make(system: str, nodes: int, folder: str) -> Contender:
@@ -237,6 +261,7 @@ def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
             notes = (
                 *plan.missing,
                 *_load_warning(),
+                *inexact(link_s=options["round_trip_s"], flush_s=options["flush_s"]),
                 *_unsupported_cells(plan.cells, plan.systems),
                 *_already_measured(wanted, stages),
             )
@@ -338,6 +363,7 @@ def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, An
         "kind": "bench",
         **part(["dkv-harness"]),
         "seed": seed,
+        "conditions": conditions_in(options),
         "systems": list(plan.systems),
         "missing": list(plan.missing),
         "matrix": options["matrix"],

@@ -31,11 +31,14 @@ COLUMNS = 4
 """The columns in a socket's first line from ``ss`` with a state filter: Recv-Q, Send-Q, local address, peer address."""
 
 
-def sockets(ports: Collection[int]) -> dict[Socket, int]:
-    """Return the bytes sent by each established socket with one of these ports at either end. Raises Refused."""
+def sockets(ports: Collection[int], entry: Sequence[str] = ()) -> dict[Socket, int]:
+    """Return the bytes sent by each established socket with one of these ports at either end. Raises Refused.
+
+    ``entry`` is the command prefix of the place whose sockets are meant.
+    """
     if shutil.which("ss") is None:
         raise Refused("no program ss, which tells what the nodes send to each other: Debian has it in iproute2")
-    command = ["ss", "-tinH", "state", "established"]
+    command = [*entry, "ss", "-tinH", "state", "established"]
     listing = subprocess.run(command, capture_output=True, text=True, timeout=10.0, check=True).stdout
     return {ends: sent for ends, sent in parse(listing).items() if any(_port(end) in ports for end in ends)}
 
@@ -82,7 +85,9 @@ async def costs(runner: Runner, systems: Sequence[str], rounds: int) -> None:
                     await contender.fill(KEYS, values)
                 load = partial(_block, contender, random.Random(f"{runner.seed} {number}"))
                 found = await runner.retry_after_stalls(f"costs of {system}, round {number}", load)
-                for name, (amount, unit) in found.items() if number > 0 else ():
+                if number == 0:
+                    continue  # The warm-up.
+                for name, (amount, unit) in found.items():
                     runner.figure(system, name, number, amount, unit, nodes=NODES, keys=KEYS)
 
 
@@ -104,7 +109,10 @@ async def _block(contender: Contender, rng: random.Random) -> Mapping[str, tuple
 def _counters(contender: Contender) -> tuple[int, Mapping[Socket, int]]:
     """Return the bytes that all nodes have written to disk so far, and those sent by each socket between nodes."""
     written = sum(map(machine.written_bytes, contender.pids().values()))
-    return written, sockets(contender.peer_ports())
+    sent: dict[Socket, int] = {}
+    for entry in {tuple(contender.system.facts(name)["entry"]) for name in contender.system.nodes}:
+        sent |= sockets(contender.peer_ports(), entry)
+    return written, sent
 
 
 SIZES = (100_000, 1_000_000)

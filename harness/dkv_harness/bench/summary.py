@@ -257,7 +257,8 @@ def abstract(run: Recording) -> str:
     counts["event"] = sum(len(table.listed.commands) for table in lists)
     measured = " and ".join(counted(count, what) for what, count in counts.items() if count) or "no measurement"
     rounds = f", {_rounds(run)}" if run.samples else ""
-    opening = f"{_systems(run)} in turn{rounds}: {_beside_builds(run) or measured}."
+    conditions = f" ({run.manifest['conditions']})" if run.manifest.get("conditions") else ""
+    opening = f"{_systems(run)} in turn{conditions}{rounds}: {_beside_builds(run) or measured}."
     if cells:
         cell = wording.USUAL if wording.USUAL in cells else next(iter(cells))
         rates = {system: spread(map(statistics.rate, samples)) for system, samples in cells[cell].items()}
@@ -314,6 +315,7 @@ def setup(run: Recording) -> Iterator[str]:
     host = manifest.get("host")
     facts = {
         "host": _host(host) if isinstance(host, Mapping) else host,
+        "conditions": manifest.get("conditions"),
         "versions": _versions(manifest),
         "missing": manifest.get("missing"),
         "command": f"`{manifest['command']}`" if manifest.get("command") else None,

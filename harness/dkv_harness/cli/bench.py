@@ -13,7 +13,7 @@ from click.core import ParameterSource
 from dkv.errors import exit_codes
 from dkv.runtime import linux
 from dkv.runtime.command_line import Time, output_option
-from dkv_harness.cli.options import port_offset_option
+from dkv_harness.cli.options import flush_option, port_offset_option, round_trip_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
@@ -67,6 +67,8 @@ LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
 @click.option("--seed", type=int, help="The random seed (default: a new one; the manifest has it).")
 @click.option("--etcd", metavar="PATH", help="The etcd to measure (default: the one on PATH).")
 @click.option("--node-command", help="The command that starts a node of dkv.")
+@round_trip_option
+@flush_option
 @port_offset_option
 @output_option
 @click.pass_context
@@ -106,6 +108,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     \b
     Examples:
       dkv-harness bench
+      dkv-harness bench --round-trip 1ms --flush 2ms
       dkv-harness bench --matrix events --events slow --against etcd,nats,zookeeper
       dkv-harness bench --matrix shards --only moves --only hot
       dkv-harness bench --against etcd,nats,zookeeper --matrix full --out results/evening

@@ -19,6 +19,7 @@ from dkv_harness.cli import lifecycle, operating, viewing
 from dkv_harness.cli.bench import bench, compare, loadtests
 from dkv_harness.cli.chaos import chaos, doctor
 from dkv_harness.cli.check import check
+from dkv_harness.cli.measure import measure
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
@@ -30,7 +31,7 @@ TASKS = {
     "Stop and start nodes": "kill start stop restart roll pause resume",
     "Break links, disks and processors": "partition isolate heal one-way slow-link slow-disk slow-cpu corrupt",
     "Change the cluster": "add remove leave transfer move",
-    "Measure": "loadtests bench compare",
+    "Measure": "measure loadtests bench compare",
 }
 
 
@@ -80,5 +81,5 @@ for _command in (*lifecycle.VERBS, *viewing.VERBS, *operating.VERBS):
     verbs.add_command(_command)
 for _fault, _verb in commands.FAULT_NAMES.items():
     verbs.add_command(verbs.commands[_fault], _verb)
-for _own in (bench, chaos, check, compare, doctor, loadtests, report, scenario, sweep):
+for _own in (bench, chaos, check, compare, doctor, loadtests, measure, report, scenario, sweep):
     verbs.add_command(_own)

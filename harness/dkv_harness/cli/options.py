@@ -7,8 +7,8 @@ from typing import Any, TypeVar
 
 import click
 
-from dkv.notation import quoted, seconds_in
-from dkv_harness.cluster.configuration.conditions import DELAY_S_MAX
+from dkv.notation import quoted
+from dkv_harness.cluster.configuration.conditions import parse_delay
 from dkv_harness.cluster.configuration.ports import OFFSET_MAX
 
 Command = TypeVar("Command", bound=Callable[..., None])
@@ -19,16 +19,15 @@ port_offset_option = click.option(
 
 
 class Delay(click.types.FloatParamType):
-    """A round trip or a flush, in seconds. It needs a unit, since a bare 0.2 may as well mean milliseconds."""
+    """A round trip or a flush, in seconds."""
 
     name = "time"
 
     def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
-        delay_s = seconds_in(str(value), needs_unit=value != "0")
-        if not 0 <= delay_s <= DELAY_S_MAX:
-            wanted = f"a time from 0 to {DELAY_S_MAX * 1000:g}ms, written with its unit, as in 0.5ms"
-            self.fail(f"{quoted(value)} is not {wanted}.", parameter, context)
-        return delay_s
+        try:
+            return parse_delay(str(value))
+        except ValueError as error:
+            self.fail(f"{quoted(value)}: {error}.", parameter, context)
 
 
 production_option = click.option(

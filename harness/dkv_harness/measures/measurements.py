@@ -17,6 +17,8 @@ import msgspec
 
 HIGHEST_RATE = "highest-rate"
 """The name of the figure that ``--dkv-find-limit`` records. It has a ``note`` if the search was cut short."""
+LIMITED_BY = "limited_by"
+"""The field of a load test's manifest that says what limited its search; "" if that is unknown."""
 DEFINITIONS = "definitions"
 """The field of a manifest or an event's row that numbers the definitions of its figures; one that is not named has the
 number 1. Raise a figure's number when its meaning changes, since ``compare`` judges only figures of equal numbers.

@@ -24,10 +24,11 @@ CONTINUED = "continued"
 
 
 def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
-    """Raise Refused unless the manifests ``first`` and ``later`` name the same commit and the same machine."""
+    """Raise Refused unless the manifests ``first`` and ``later`` name the same commit, machine and conditions."""
     for what, one, other in (
         ("of another commit", first.get("git"), later["git"]),
         ("of another machine", _machine(first), _machine(later)),
+        ("under other conditions", first.get("conditions") or "none", later.get("conditions") or "none"),
     ):
         if one != other:
             raise Refused(

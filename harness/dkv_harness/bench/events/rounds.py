@@ -120,8 +120,9 @@ class EventRounds:
                 f"the run has {len(planned) - len(left)} of {len(planned)} rounds: they are not taken again"
             )
         with ExitStack() as stack:
-            kernel = KernelNetwork() if self.has_kernel else None
-            if kernel is not None:
+            kernel = self.programs.hosts.kernel
+            if kernel is None and self.has_kernel:
+                kernel = KernelNetwork()
                 stack.callback(kernel.close)
             for place, (system, number) in enumerate(left):
                 what = f"{system}: events, round {number}"
@@ -158,7 +159,9 @@ class EventRounds:
         self, name: str, run_dir: RunDir, kernel: KernelNetwork | None, has_fuse: bool
     ) -> tuple[Target, dict[str, str]]:
         """Create the cluster without starting it. Return it, and its version and durability for the manifest."""
-        spec = ClusterSpec(nodes=NODES, fuse=has_fuse, port_offset=self.programs.port_offset)
+        spec = ClusterSpec(
+            nodes=NODES, fuse=has_fuse, port_offset=self.programs.port_offset, entry=self.programs.hosts.entry
+        )
         if (build := self._build(name)) is None:
             adapter = lineup.adapter_of(name, self.programs)
             target = adapted_target(AdaptedSystem(adapter, run_dir, replace(spec, system=name), kernel=kernel), kernel)

@@ -15,6 +15,7 @@ from typing import Any, ClassVar, TypeVar
 from dkv_harness.bench import closed_loop, matrix
 from dkv_harness.bench.contenders import POLL_S, STATUS_S, Contender, Unmeasurable
 from dkv_harness.bench.generator_process import LoadResult
+from dkv_harness.bench.hosts import LOOPBACK, Hosts
 from dkv_harness.bench.http_contender import BATCH_BYTES_MAX
 from dkv_harness.bench.systems import adapted_load
 from dkv_harness.bench.traffic import Traffic, Values, key
@@ -44,13 +45,14 @@ class AdaptedNodes(Contender):
     wire: ClassVar[type[Wire[Any]] | None] = None
     """The system's protocol, if ``wires`` implements it. The faster ``closed_loop`` then generates the load."""
 
-    def __init__(self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0) -> None:
+    def __init__(
+        self, name: str, adapter: Adapter, path: Path, count: int, port_offset: int = 0, hosts: Hosts = LOOPBACK
+    ) -> None:
         self.name = name
         self.durability = adapter.durability
         self._adapter = adapter
-        self.system = AdaptedSystem(
-            adapter, RunDir(path), ClusterSpec(system=name, nodes=count, port_offset=port_offset)
-        )
+        spec = ClusterSpec(system=name, nodes=count, port_offset=port_offset, entry=hosts.entry)
+        self.system = AdaptedSystem(adapter, RunDir(path), spec, kernel=hosts.kernel)
 
     async def start(self) -> None:
         async def stopwatch(launched_s: float) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from dkv_harness.bench.contenders import ONE_EACH, counted_at
+from dkv_harness.bench.hosts import LOOPBACK, Hosts
 from dkv_harness.bench.http_contender import HttpContender
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, Layout
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -25,13 +26,26 @@ class DkvNodes(HttpContender):
     dialect = DkvDialect()
     connection_counts = (1, 4, 16, ONE_EACH)
 
-    def __init__(self, path: Path, count: int, build: Build, port_offset: int = 0, layout: Layout = ONE_GROUP) -> None:
+    def __init__(
+        self,
+        path: Path,
+        count: int,
+        build: Build,
+        port_offset: int = 0,
+        layout: Layout = ONE_GROUP,
+        hosts: Hosts = LOOPBACK,
+    ) -> None:
         self.name = build.name
         self.build = build
         spec = ClusterSpec(
-            nodes=count, node_command=build.command, port_offset=port_offset, layout=layout, fault_ports=False
+            nodes=count,
+            node_command=build.command,
+            port_offset=port_offset,
+            layout=layout,
+            fault_ports=False,
+            entry=hosts.entry,
         )
-        self.system = DkvSystem(RunDir(path), spec)
+        self.system = DkvSystem(RunDir(path), spec, kernel=hosts.kernel)
 
     async def served(self, addresses: Sequence[str]) -> int | None:
         return await counted_at(addresses, "dkv_http_requests_total", ['code="200"'], OBSERVED)

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import ClassVar
 
 from dkv_harness.bench.contenders import METRICS_S, ONE_EACH, Contender, counted_at
+from dkv_harness.bench.hosts import LOOPBACK, Hosts
 from dkv_harness.bench.http_contender import HttpContender, ask
 from dkv_harness.bench.systems.adapted_nodes import AdaptedNodes
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
@@ -81,6 +82,7 @@ class Programs:
     etcd: str | None = None
     port_offset: int = 0
     builds: tuple[Build, ...] = ()
+    hosts: Hosts = LOOPBACK
 
 
 TUNED: Mapping[str, type[AdaptedNodes]] = {
@@ -118,10 +120,11 @@ def make(system: str, path: Path, count: int, programs: Programs) -> Contender:
     """Create the contender for a system, with ``count`` nodes, without starting it. Raises Refused."""
     for build in programs.builds:
         if build.name == system:
-            return DkvNodes(path, count, build, programs.port_offset)
+            return DkvNodes(path, count, build, programs.port_offset, hosts=programs.hosts)
     if system == OURS:
-        return DkvNodes(path, count, this_build(programs.node_command), programs.port_offset)
-    return TUNED.get(system, AdaptedNodes)(system, adapter_of(system, programs), path, count, programs.port_offset)
+        return DkvNodes(path, count, this_build(programs.node_command), programs.port_offset, hosts=programs.hosts)
+    kind = TUNED.get(system, AdaptedNodes)
+    return kind(system, adapter_of(system, programs), path, count, programs.port_offset, programs.hosts)
 
 
 def chosen(against: str, builds: Iterable[Build] = ()) -> tuple[str, ...]:

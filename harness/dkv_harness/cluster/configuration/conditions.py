@@ -5,7 +5,7 @@ Unlike faults, they last as long as the cluster: every node starts with them, an
 
 from __future__ import annotations
 
-from dkv.notation import quoted
+from dkv.notation import quoted, seconds_in
 from dkv.runtime import linux
 from dkv_harness.errors import UsageError
 
@@ -17,6 +17,14 @@ DELAY_S_MAX = 0.3
 
 TRUE_FROM_S = 0.00025
 """A shorter delay is mostly the time that a process needs to wake up."""
+
+
+def parse_delay(text: str) -> float:
+    """Parse a round trip or a flush. Raises ValueError, also for a bare 0.2, which may as well mean milliseconds."""
+    delay_s = seconds_in(text, needs_unit=text != "0")
+    if not 0 <= delay_s <= DELAY_S_MAX:
+        raise ValueError(f"expected a time from 0 to {DELAY_S_MAX * 1000:g}ms, written with its unit, as in 0.5ms")
+    return delay_s
 
 
 def check_delay(name: str, delay_s: object) -> None:

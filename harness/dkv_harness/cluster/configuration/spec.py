@@ -82,6 +82,8 @@ class ClusterSpec(NodeOptions):
     port_offset: int = 0
     fault_ports: bool = True
     layout: Layout = ONE_GROUP
+    entry: tuple[str, ...] = ()
+    """A command prefix under which every node runs."""
     fuse: bool = False
     """Whether the nodes' data are on the testbed's FUSE disks. Another system also gets those for faults of disks."""
     writeback_s: float | None = None
@@ -125,5 +127,7 @@ class ClusterSpec(NodeOptions):
             raise UsageError(f"{' and '.join(asked)} {'are' if asked[1:] else 'is'} for dkv, not for {other_system}")
 
 
-KEYWORDS = frozenset({*OF_DKV, *(each.name for each in fields(ClusterSpec))} - {"nodes", "layout", "fault_ports"})
+KEYWORDS = frozenset(
+    {*OF_DKV, *(each.name for each in fields(ClusterSpec))} - {"nodes", "layout", "fault_ports", "entry"}
+)
 """The options that the pytest fixture takes."""

@@ -34,10 +34,11 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NoReturn, TypeVar
 
-from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.access.links import Broken, both_ways
 from dkv_harness.cluster.configuration import ports
 from dkv_harness.cluster.configuration.roster import Place
 from dkv_harness.errors import Refused
@@ -233,6 +234,9 @@ LOCAL_PRIORITY = 1000
 
 By default the rule for the hub's own addresses comes first, so packets for clients would never be relayed.
 """
+MTU_BYTES = 1500
+RELAYED_MTU_BYTES = 65_000
+"""Where all traffic between nodes passes the relay, packets are as large as on loopback, since each costs it time."""
 CLIENT_PORTS = f"{ports.LOW.rest}-{ports.LOW.rest + ports.OFFSET_MAX + ports.OFFSET_STEP}"
 
 
@@ -241,8 +245,8 @@ class KernelNetwork:
 
     name = "kernel"
 
-    def __init__(self, *, for_this_thread: bool = False) -> None:
-        """Make the current namespace the hub.
+    def __init__(self, *, for_this_thread: bool = False, base_delay_s: float = 0.0) -> None:
+        """Make the current namespace the hub. Every link between nodes has ``base_delay_s``, and shapes add to that.
 
         Raises Refused unless the process was started by ``enter_namespace``, so that the machine's own network is never
         changed. With ``for_this_thread`` the hub is instead a new namespace, which this thread and the threads that it
@@ -256,6 +260,9 @@ class KernelNetwork:
         self._relay: Relay | None = None
         self._cuts = frozenset[Link]()
         self._shapes: Mapping[Link, Shape] = {}
+        self._base_delay_s = base_delay_s
+        self._mtu_bytes = RELAYED_MTU_BYTES if base_delay_s else MTU_BYTES
+        self._relayed: set[Link] = set()
         self._lock = threading.Lock()
         run("ip", "-batch", "-", script=f"link set lo up\naddr add {HUB}/32 dev lo\n")
         Path(linux.IP_FORWARD).write_text("1")
@@ -272,6 +279,9 @@ class KernelNetwork:
         if name not in self._networks:
             self._networks[name] = new_network()
             self._wire(name)
+            if self._base_delay_s:
+                with self._lock:
+                    self._route(self._shapes)
         return Place(self.addresses[name], tuple(self._entry(name)))
 
     def network(self, name: str) -> int:
@@ -284,12 +294,12 @@ class KernelNetwork:
         path = linux.path_of_network(self._networks[name])
         outside = (
             f"link add {hub_side} type veth peer name eth0 netns {path}",
-            f"link set {hub_side} up",
+            f"link set {hub_side} mtu {self._mtu_bytes} up",
             f"route add {address} dev {hub_side}",
         )
         inside = (
             "link set lo up",
-            "link set eth0 up",
+            f"link set eth0 mtu {self._mtu_bytes} up",
             f"addr add {address}/32 dev eth0",
             f"route add {HUB} dev eth0",
             f"route add default via {HUB}",
@@ -329,20 +339,30 @@ class KernelNetwork:
             # With early demux, the kernel would not forward a packet that matches one of the hub's own sockets.
             settings.with_name("ip_early_demux").write_text("0")
             lines = [
-                f"link set {INTERFACE} up",
+                f"link set {INTERFACE} mtu {self._mtu_bytes} up",
                 f"route add default dev {INTERFACE} table {RELAY_TABLE}",
                 f"rule add priority {LOCAL_PRIORITY} table local",
                 "rule del priority 0",
             ]
             run("ip", "-batch", "-", script="\n".join(lines) + "\n")
-        self._relay.shape({self._pair(link): shape for link, shape in shapes.items()})
+        relayed = self._with_base_delay(shapes)
+        self._relay.shape({self._pair(link): shape for link, shape in relayed.items()})
         rules = [
-            f"rule {'add' if link in shapes else 'del'} priority {RELAY_PRIORITY} {self._selector(link)} "
+            f"rule {'add' if link in relayed else 'del'} priority {RELAY_PRIORITY} {self._selector(link)} "
             f"table {RELAY_TABLE}\n"
-            for link in sorted(self._shapes.keys() ^ shapes.keys())
+            for link in sorted(self._relayed ^ relayed.keys())
         ]
         run("ip", "-batch", "-", script="".join(rules))
         self._shapes = shapes
+        self._relayed = set(relayed)
+
+    def _with_base_delay(self, shapes: Mapping[Link, Shape]) -> dict[Link, Shape]:
+        relayed = dict(shapes)
+        if self._base_delay_s:
+            for link in both_ways(self._networks, self._networks):
+                shape = shapes.get(link, Shape())
+                relayed[link] = replace(shape, delay_s=shape.delay_s + self._base_delay_s)
+        return relayed
 
     def _selector(self, link: Link) -> str:
         """Return the ``ip rule`` selector for the packets of this link."""

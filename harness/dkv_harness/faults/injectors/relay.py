@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import heapq
 import itertools
+import math
 import os
 import random
 import select
@@ -21,6 +22,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 
+from dkv.runtime import linux
 from dkv_harness.errors import Refused
 from dkv_harness.interfaces import Shape
 
@@ -64,7 +66,9 @@ _IFF_TUN = 0x0001
 _IFF_NO_PI = 0x1000
 PACKET_BYTES_MAX = 1 << 16
 PACKETS_MAX = 50_000
-"""The limit on packets in flight, 75 MB at most. Further ones are dropped."""
+"""The limit on packets in flight, which is 75 MB of the usual size. Further ones are dropped."""
+WAKE_S = 0.00008
+"""A packet leaves this much early. It is about the time that the relay needs to wake up twice."""
 IDLE_S = 0.1
 """How often an idle relay checks whether it was closed."""
 
@@ -119,15 +123,22 @@ class Relay:
         os.close(self._device)
 
     def _run(self) -> None:
+        timer = linux.create_timer()  # The timeout of ``poll`` has whole milliseconds only.
         poll = select.poll()
         poll.register(self._device, select.POLLIN)
+        poll.register(timer, select.POLLIN)
+        set_for_s = math.inf
         while not self._is_closed:
-            wait_s = min(IDLE_S, self._waiting[0][0] - time.monotonic()) if self._waiting else IDLE_S
-            if poll.poll(max(0.0, wait_s) * 1000):
+            due_s = self._waiting[0][0] - WAKE_S if self._waiting else math.inf
+            if due_s != set_for_s:
+                linux.set_timer(timer, due_s)
+                set_for_s = due_s
+            if self._device in dict(poll.poll(IDLE_S * 1000)):
                 self._take(os.read(self._device, PACKET_BYTES_MAX))
-            while self._waiting and self._waiting[0][0] <= time.monotonic():
+            while self._waiting and self._waiting[0][0] - WAKE_S <= time.monotonic():
                 with suppress(OSError):  # A packet that the kernel does not take is lost, as on any network.
                     os.write(self._device, heapq.heappop(self._waiting)[2])
+        os.close(timer)
 
     def _take(self, packet: bytes) -> None:
         if packet[0] >> 4 != 4:  # Ignore IPv6: it is only the kernel's own neighbour discovery.

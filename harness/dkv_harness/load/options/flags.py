@@ -24,6 +24,7 @@ CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 SPREAD = "spread"
 EVENTS_RATE_PER_S = 500
 """The default rate of a test with events: a tenth of what two cores serve, and still one request every 2 ms."""
+NEEDS_KV_USER = "--dkv-rate and --dkv-find-limit need a KvUser"
 COMMAND_S = 1
 EVENT_REQUESTS_MAX = 5_000_000
 """COMMAND_S is about how long an event's command takes. EVENT_REQUESTS_MAX is the most requests that are logged for the
@@ -168,10 +169,7 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     terms = parse_requirement(required) if required else ()
     events = _events(options.dkv_events if listed is None else listed, options, rate_per_s or EVENTS_RATE_PER_S, terms)
     if not can_pace and (rate_per_s or options.dkv_find_limit):
-        raise ValueError(
-            "--dkv-rate and --dkv-find-limit need a KvUser, since other users keep their own waits: "
-            "set their load by -u and wait_time"
-        )
+        raise ValueError(f"{NEEDS_KV_USER}, since other users keep their own waits: set their load by -u and wait_time")
     if events and can_pace:
         rate_per_s = rate_per_s or EVENTS_RATE_PER_S
     if options.dkv_find_limit:

@@ -135,6 +135,12 @@ def row(step: Step) -> str:
     )
 
 
+def limited_by(steps: Sequence[Step]) -> str:
+    """Return what the conclusion names as the limit, as in "the cluster: …", or "" if it names nothing."""
+    *_, last = conclusion(steps)
+    return last.partition("limited by ")[2]
+
+
 def conclusion(steps: Sequence[Step]) -> Iterator[str]:
     """Yield a line with the limit that was found, and one on what limited it."""
     if not steps:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+from base64 import b64encode
 from collections.abc import Callable, Mapping, Sequence
 from html import escape
 from pathlib import Path
@@ -43,6 +44,22 @@ def style(*more: str) -> str:
     """Render the stylesheet of dkv's section, followed by the files ``more``."""
     layout = "".join(theme.asset(__package__, name) for name in ("load.css", *more))
     return f"<style>{theme.stylesheet(layout)}</style>"
+
+
+def document(title: str, parts: Sequence[str], facts: Mapping[str, str]) -> str:
+    """Render a self-contained page from the markup in ``parts``, with the ``facts`` of its set-up at the end."""
+    listed = "".join(f"<dt>{name}</dt><dd>{escape(value)}</dd>" for name, value in facts.items())
+    return (
+        f'<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
+        f"<title>{escape(title)}</title>{style()}<body>{''.join(parts)}"
+        f'<div class="dkv"><h2>Set-up</h2><dl>{listed}</dl></div></body></html>\n'
+    )
+
+
+def picture(name: str, image: str) -> str:
+    """Render an SVG as a data URL, so that none of its text can become part of the page."""
+    source = f"data:image/svg+xml;base64,{b64encode(image.encode()).decode()}"
+    return f'<div class="dkv"><img alt="{escape(name)}" src="{source}"></div>'
 
 
 def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import math
 import os
-from base64 import b64encode
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
@@ -27,11 +26,20 @@ from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import RAW, Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pages import chart
-from dkv_harness.load.pages.page import section, style, verdict_banner
+from dkv_harness.load.pages.page import document, picture, section, verdict_banner
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
 from dkv_harness.measures import plots, statistics, wording
 from dkv_harness.measures.event_costs import kept_rows
-from dkv_harness.measures.measurements import DEFINITIONS, HIGHEST_RATE, Cell, EventList, Figure, Loop, Sample
+from dkv_harness.measures.measurements import (
+    DEFINITIONS,
+    HIGHEST_RATE,
+    LIMITED_BY,
+    Cell,
+    EventList,
+    Figure,
+    Loop,
+    Sample,
+)
 from dkv_harness.measures.plots import Curves, Line, Point
 from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
 from dkv_harness.report import fields, theme
@@ -125,6 +133,7 @@ def free_place(path: Path) -> Path:
 def write(path: Path, outcome: Outcome) -> None:
     """Write all files of the run. Raises Refused and OSError."""
     judged = {
+        LIMITED_BY: limit.limited_by(outcome.verdict.steps),
         "held": outcome.verdict.held,
         "missed": outcome.verdict.missed,
         "warnings": outcome.verdict.warnings,
@@ -337,15 +346,11 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
         if stem == "timeline":
             parts.append(section(outcome.timeline, verdict.costs, is_closed_loop=not verdict.plan.rate_per_s))
         else:
-            source = f"data:image/svg+xml;base64,{b64encode(image.encode()).decode()}"
-            parts.append(f'<div class="dkv"><img alt="{stem}" src="{source}"></div>')
+            parts.append(picture(stem, image))
     table = escape("\n".join(outcome.figures))
-    facts = "".join(f"<dt>{name}</dt><dd>{escape(value)}</dd>" for name, value in _facts(outcome) if name != "events")
-    return (
-        f'<!doctype html><html lang="en"><meta charset="utf-8"><meta name="viewport" content="width=device-width">'
-        f'<title>{title}</title>{style()}<body>{"".join(parts)}<div class="dkv"><h2>Figures</h2>'
-        f'<pre class="scroll">{table}</pre><h2>Set-up</h2><dl>{facts}</dl></div></body></html>\n'
-    )
+    parts.append(f'<div class="dkv"><h2>Figures</h2><pre class="scroll">{table}</pre></div>')
+    facts = {name: value for name, value in _facts(outcome) if name != "events"}
+    return document(_title(outcome), parts, facts)
 
 
 def _summary(outcome: Outcome, stems: Sequence[str]) -> str:

@@ -194,7 +194,8 @@ class Supervised:
         await asyncio.to_thread(self.operator.set_disks, [*self._mounts], {})
 
     def _on_disk(self, number: int, place: Place) -> Place:
-        """Return ``place``, plus the command prefix for the node's FUSE disk if ``fuse`` is set. Raises Refused."""
+        """Return ``place``, plus the command prefixes of ``spec`` and of the node's FUSE disk. Raises Refused."""
+        place = Place(place.host, (*place.entry, *self.spec.entry))
         if not self.spec.fuse:
             return place
         if (name := f"n{number}") not in self._mounts:

@@ -1,0 +1,56 @@
+"""The hosts of a benchmark's nodes, whose delays come from outside, and so by the same means for every system.
+
+For ``--round-trip`` the nodes run in the kernel's network, and its relay holds the packets between them. For
+``--flush`` each node runs under ``slow_flushes``. The load's own packets are not delayed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from dataclasses import dataclass
+
+from dkv_harness.errors import Refused
+from dkv_harness.faults.injectors import network_kernel, relay, slow_flushes
+from dkv_harness.faults.injectors.network_kernel import KernelNetwork
+
+RELAY_COST = "One thread delays all packets between nodes. It takes processor time, which lowers the highest rates"
+
+
+@dataclass(frozen=True, slots=True)
+class Hosts:
+    """The network of all clusters, or None for loopback, and the command prefix of every node."""
+
+    kernel: KernelNetwork | None = None
+    entry: tuple[str, ...] = ()
+
+
+LOOPBACK = Hosts()
+
+
+@contextmanager
+def hosts_with(round_trip_s: float | None, flush_s: float | None, command: Sequence[str]) -> Iterator[Hosts]:
+    """Yield hosts with these delays. Raises Refused if this machine cannot make one of them.
+
+    For a round trip, this process is first replaced by ``command``, its own command line, in a new network namespace.
+    """
+    entry: tuple[str, ...] = ()
+    if flush_s:
+        _require("--flush", slow_flushes.obstacle())
+        entry = slow_flushes.entry(flush_s)
+    with ExitStack() as stack:
+        kernel = None
+        if round_trip_s:
+            if not network_kernel.is_inside():
+                _require("--round-trip", network_kernel.obstacle() or relay.obstacle())
+                network_kernel.enter_namespace(command)
+            kernel = stack.enter_context(closing(KernelNetwork(base_delay_s=round_trip_s / 2)))
+        yield Hosts(kernel, entry)
+
+
+def _require(flag: str, obstacle: str | None) -> None:
+    if obstacle is not None:
+        raise Refused(
+            f"{flag} cannot be given to all systems alike here: {obstacle}. For dkv alone, `dkv-harness measure` "
+            "needs none of that"
+        )

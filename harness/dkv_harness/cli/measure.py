@@ -1,0 +1,83 @@
+"""The subcommand ``measure``, which draws rate and latency over one factor, such as the number of nodes."""
+
+from __future__ import annotations
+
+from importlib.util import find_spec
+from pathlib import Path
+
+import click
+
+from dkv.errors import exit_codes
+from dkv.runtime.command_line import output_option
+from dkv_harness.cli.options import port_offset_option, production_option
+from dkv_harness.errors import Refused, how_to_install
+from dkv_harness.exits import ended, wants_json
+
+
+@click.command("measure", epilog=exit_codes("dkv-harness measure"))
+@click.option(
+    "--vary",
+    multiple=True,
+    metavar="NAME=VALUE,...",
+    help="What changes along the curve: the name of one of the next nine options, and its values.",
+)
+@click.option("--nodes", metavar="N", help="The size of the cluster. [default: 3]")
+@click.option("--groups", metavar="N|per-node|auto", help="The Raft groups that share the keys. [default: 1]")
+@click.option("--value-size", metavar="SIZE", help="The bytes of a value, such as 100 or 10KB. [default: 100]")
+@click.option("--read-share", metavar="SHARE", help="Only gets and sets, with this share of gets, such as 0.9.")
+@click.option("--level", metavar="LEVEL", help="Of reads: linearizable, weak, none or strong. [default: linearizable]")
+@click.option("--round-trip", metavar="TIME", help="Added to every round trip between two nodes, such as 1ms.")
+@click.option("--flush", metavar="TIME", help="Added to every flush of a disk, such as 2ms.")
+@production_option
+@click.option("--node-command", metavar="COMMAND", help="The command that starts a node, such as another build's.")
+@click.option("--rounds", type=click.IntRange(1, 99), default=3, show_default=True, help="Runs at the common rate.")
+@click.option(
+    "--out", type=click.Path(file_okay=False, path_type=Path), help="The curve's directory. [default: runs/TIME-NAME]"
+)
+@port_offset_option
+@output_option
+@click.argument("words", nargs=-1, metavar="[-- LOCUST'S OPTIONS]")
+@click.pass_context
+def measure(
+    context: click.Context,
+    /,
+    vary: tuple[str, ...],
+    production: bool,
+    rounds: int,
+    out: Path | None,
+    port_offset: int,
+    output: str | None,
+    words: tuple[str, ...],
+    **factors: str | None,
+) -> None:
+    """Show how rate and latency change with one choice, such as the number of nodes.
+
+    For each value, Locust first finds the highest rate that a new cluster holds. Then it measures the latency of all
+    values at half of the lowest limit, in rounds that go in turn. You get a table, a page with plots and a CSV file.
+
+    Words after -- go to Locust: -t is the length of a round (10s), --dkv-rate its rate, --dkv-require says what a rate
+    must meet to hold, --dkv-events adds the stall, and -f names your own users.
+
+    \b
+    Examples:
+      dkv-harness measure --vary nodes=3,5,7,9
+      dkv-harness measure --vary production=no,yes --round-trip 1ms --flush 2ms
+      dkv-harness measure --vary round-trip=0,1ms,10ms -- --dkv-events 'kill leader'
+      dkv-harness measure --vary 'node-command=old/bin/dkv serve,dkv serve'
+    """
+    if len(vary) != 1:
+        raise click.UsageError("A curve needs exactly one --vary, such as --vary nodes=3,5,7.")
+    fixed = {name.replace("_", "-"): text for name, text in factors.items() if text is not None}
+    if production:
+        fixed["production"] = "yes"
+
+    def work(as_json: bool) -> int:
+        if missing := [package for package in ("hdrh", "locust", "matplotlib") if find_spec(package) is None]:
+            raise Refused(f"`measure` cannot run without {' and '.join(missing)}: {how_to_install('load')}")
+        from dkv_harness.curve import commands  # Imported late, so that the other subcommands start quickly.
+
+        return commands.measure(
+            vary=vary[0], fixed=fixed, words=words, rounds=rounds, out=out, port_offset=port_offset, as_json=as_json
+        )
+
+    ended(work, wants_json(context, output))
