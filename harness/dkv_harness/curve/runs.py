@@ -45,7 +45,7 @@ async def check(words: Sequence[str]) -> None:
     """
     with tempfile.TemporaryDirectory(prefix="dkv-") as folder:
         log = Path(folder, LOG)
-        if await _locust(words, {}, log, 0) and "Traceback" not in log.read_text(errors="replace"):
+        if await _locust(words, {}, log, 0) and "Traceback" not in _text_of(log):
             raise UsageError(f"Locust refuses the words after --: {_last_line(log)}")
 
 
@@ -66,7 +66,7 @@ async def run(spec: ClusterSpec, words: Sequence[str], folder: Path, expected_s:
         shutil.rmtree(run_dir.path, ignore_errors=True)
     if (folder / recording.MANIFEST).exists():
         return recording.read(folder)
-    if NEEDS_KV_USER in (folder / LOG).read_text(errors="replace"):
+    if NEEDS_KV_USER in _text_of(folder / LOG):
         shutil.rmtree(folder)
         raise Unpaced(NEEDS_KV_USER)
     raise HarnessError(f"Locust kept no figures ({describe_exit(code)}): {_last_line(folder / LOG)}")
@@ -111,5 +111,9 @@ def _spawn(words: Sequence[str], variables: Mapping[str, str], log: Path) -> sub
         )
 
 
+def _text_of(log: Path) -> str:
+    return log.read_text(errors="replace")
+
+
 def _last_line(log: Path) -> str:
-    return log.read_text(errors="replace").strip().rpartition("\n")[2]
+    return _text_of(log).strip().rpartition("\n")[2]

@@ -178,7 +178,8 @@ def test_an_interrupt_leaves_no_process_and_keeps_the_limit(tmp_path):
     words = ("--dkv-step-time", "0.5", "--dkv-keys", "10", "--dkv-timeout", "1", "--dkv-rate", "20", "-t", "1h")
     with subprocess.Popen(command(tmp_path, "--vary", "level=none", "--", *words), stdout=subprocess.PIPE) as process:
         try:
-            eventually((tmp_path / "level-none/round-1/locust.log").exists, "the first round", 240)
+            for stage in ("limit/locust.log", "limit/manifest.json", "round-1/locust.log"):
+                eventually((tmp_path / "level-none" / stage).exists, True)
             children = psutil.Process(process.pid).children(recursive=True)
         finally:
             process.send_signal(signal.SIGTERM)
