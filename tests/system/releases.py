@@ -21,6 +21,7 @@ COMMITS = {
     "0.9.0.dev0": "555202c161ad7cfadd7e5a8b69b15c99a76ce6dd",
     "0.9.0.dev0+2": "2ee573c3c96483a31a5bea1e1488296ed798c3fc",
     "0.10.0.dev0": "59a8beecbec22cbaf7992f8771ed5fd51c2790b7",
+    "0.11.0.dev0": "d82571cca29a52a3c297a11d58f4d7e657599201",
 }
 """Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
 _UNPACKED: dict[str, Path] = {}

@@ -31,8 +31,10 @@ from tests.system.kept_data import ROOT_TOKEN, found, settle
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 from tests.system.releases import COMMITS, released
 
-OLDER, EARLIER, FORMER, NEWEST = list(COMMITS)[-4:]
-"""The last releases. The three that have this version's feature level share the upgrades between them."""
+OLDER = "0.8.0.dev0"
+"""The last release of a lower feature level."""
+EARLIER, FORMER, NEWEST = list(COMMITS)[-3:]
+"""The last releases. They have this version's feature level, and share the upgrades between them."""
 
 BEFORE = ("1", 9)
 """What a key or a lock is before its command: the value or label, and the hours that it has left."""
