@@ -1,6 +1,6 @@
 """Seeded programs run on a shared lock object and on ``threading.Lock`` or ``asyncio.Lock``, side by side.
 
-The standard lock says who gets the lock and when it is locked. ``Program`` adds what the manual says beyond that: who
+The standard lock says who gets the lock and when it is locked. ``Program`` adds the rule of ``Lock``'s docstring: who
 gets which answer, and what becomes of a lost grant. Each step ends before the next begins, but one caller may wait.
 """
 
@@ -14,7 +14,6 @@ from contextlib import ExitStack
 from contextvars import Context, copy_context
 from dataclasses import dataclass
 from functools import partial
-from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
@@ -22,38 +21,9 @@ from dkv.client import AsyncLock, BadArgument, DkvError, Lock, LockLost
 from dkv.client.locking import locks
 from dkv.client.locking.callers import Start
 from dkv.client.locking.entries import Entries, Entry
-from dkv.client.locking.locks import GrantReply, Terms
+from dkv.client.locking.locks import Terms
+from tests.dkv.client.lock_cluster import TTL_S, Cluster
 from tests.system.processes import PATIENCE_S
-
-TTL_S = 10.0
-
-
-class Cluster:
-    """Stands for the nodes, the clock and the renewals. It grants every request, and notes the released tokens."""
-
-    def __init__(self):
-        self.now = 0.0
-        self.ids = []
-        self.released = []
-        self.leases = set()
-        self.add = self.leases.add
-        self.discard = self.leases.discard
-
-    def run(self, call, timeout_s):
-        id = dict(parse_qsl(urlsplit(call.request.path).query))["id"]
-        if call.request.method == "DELETE":
-            self.released.append(self.ids.index(id) + 1)
-            return True
-        self.ids.append(id)
-        return GrantReply(len(self.ids), TTL_S, 0.0)
-
-    async def run_async(self, call, timeout_s):
-        return self.run(call, timeout_s)
-
-    def expire(self):
-        self.now += TTL_S
-        if self.leases:
-            self.leases.pop().report_loss()
 
 
 class InThread:
@@ -120,6 +90,8 @@ class Program:
         self.open = []
         self.released = []
         self.users = set()
+        self.works_for = {}
+        """For each actor, the nearest one that had entered the object: itself or an ancestor."""
         self.has_overlapped = False
         self.turn = self.waiter = self.wait = None
 
@@ -160,6 +132,7 @@ class Program:
         if way != "try" and self.waiter:
             return
         self.users.add(actor)
+        self.works_for[actor] = actor
         self.has_overlapped |= bool(self.open)
         if not self.standard.locked():
             await self.granted(actor, way, actor.do(work))
@@ -204,8 +177,16 @@ class Program:
             await self.ended(use, await actor.do(work))
             assert await actor.do(use.held.release) is BadArgument
 
+    def is_within(self, actor, use):
+        return actor in use.workers and self.works_for[actor] is use.owner
+
+    def may_release(self, actor, use):
+        if self.has_overlapped:
+            return actor is use.owner
+        return len(self.users) == 1 or actor not in self.works_for or self.is_within(actor, use)
+
     async def release_object(self, actor):
-        use = next((use for use in self.open if use.owner is actor or not self.has_overlapped), None)
+        use = next((use for use in self.open if self.may_release(actor, use)), None)
         result = await actor.do(self.lock.release)
         if use is None or use.block:
             assert result is BadArgument
@@ -230,14 +211,16 @@ class Program:
     async def start_worker(self, actor):
         worker = self.new_actor(await actor.do(copy_context))
         self.actors.append(worker)
+        if actor in self.works_for:
+            self.works_for[worker] = self.works_for[actor]
         for use in self.open:
             if actor in use.workers:
                 use.workers.add(worker)
 
     async def ask(self, actor):
         valid = self.turn if self.turn and not self.turn.is_lost else None
-        is_within = valid is not None and actor in valid.workers
-        is_held = is_within or (valid is not None and not self.has_overlapped)
+        is_within = valid is not None and self.is_within(actor, valid)
+        is_held = is_within or (valid is not None and self.may_release(actor, valid))
         has_token = is_within or (is_held and len(self.users) == 1)
         if valid and not has_token and any(actor in use.workers - {use.owner} for use in self.uses):
             self.seen["a late worker asked"] += 1
@@ -262,7 +245,7 @@ def run_programs(kind, monkeypatch, seeds=range(12)):
 
 
 @pytest.mark.parametrize("kind", ["threads", "pool", "tasks"])
-def test_a_shared_lock_differs_from_the_standard_one_only_as_the_manual_says(kind, monkeypatch):
+def test_a_shared_lock_differs_from_the_standard_one_only_by_its_rule(kind, monkeypatch):
     seen = run_programs(kind, monkeypatch)
     assert seen.keys() == {"entered again", "waited", "lost a block", "lost a grant of acquire", "a late worker asked"}
 
@@ -274,6 +257,7 @@ def test_a_shared_lock_differs_from_the_standard_one_only_as_the_manual_says(kin
         ("tasks", Start, "is_own", Start.is_inherited),
         ("tasks", Entry, "includes_caller", Entry.is_callers),
         ("tasks", Entry, "includes_caller", lambda entry: True),
+        ("tasks", Entries, "caller_means_another", lambda entries, entry: False),
         ("tasks", Entries, "pass_over_lost", lambda entries: None),
     ],
 )

@@ -1,0 +1,54 @@
+"""The manual's examples of a shared lock run as they are printed."""
+
+import asyncio
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+
+import pytest
+
+from dkv.client import AsyncClient, Client
+from tests.dkv.client.store import Store
+from tests.paths import DOCS
+from tests.system.processes import PATIENCE_S
+
+
+@pytest.fixture
+def store():
+    yield (node := Store())
+    node.stop()
+
+
+def run_example(words, **names):
+    blocks = re.findall(r"```python\n(.*?)```", (DOCS / "python-client.md").read_text(), re.DOTALL)
+    [code] = [block for block in blocks if words in block]
+    exec(code, names)
+    return names
+
+
+def test_a_request_hands_its_lock_to_a_job(store):
+    may_end = threading.Event()
+    with Client(store.address, PATIENCE_S) as client:
+        lock = client.lock("backup", ttl=600)
+        names = run_example("def start_backup", lock=lock, print=lambda *_: may_end.wait(PATIENCE_S))
+        with names["jobs"]:
+            answers = [names["start_backup"]() for _ in range(2)]
+            may_end.set()
+        assert answers == ["started", "a backup is running"]
+        assert (lock.locked(), store.holders) == (False, set())
+
+
+@pytest.mark.asyncio
+async def test_the_web_dependency_serves_more_requests_at_once_than_there_are_threads(store, monkeypatch):
+    monkeypatch.setenv("DKV_NODES", store.address)
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(2))
+    names = run_example("def exclusive", AsyncClient=AsyncClient)
+
+    async def request():
+        async with asynccontextmanager(names["exclusive"])() as held:
+            return await asyncio.to_thread(lambda: held.token)
+
+    async with names["async_client"], asyncio.timeout(PATIENCE_S):
+        tokens = await asyncio.gather(*(request() for _ in range(60)))
+    assert (len(set(tokens)), store.most) == (60, 1)
