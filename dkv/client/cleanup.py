@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from dkv.client.interruptions import start_thread
 from dkv.client.mutexes import interruptible
 
 BACKLOG_THREADS_MAX: Final = 8
@@ -27,7 +28,7 @@ def detach(work: Callable[[], None]) -> None:
     """Start the blocking ``work`` in a thread, and return at once."""
     thread = threading.Thread(target=work, name="dkv-cleanup", daemon=False)
     try:
-        thread.start()
+        start_thread(thread)
     except RuntimeError:  # The interpreter is ending, or the system has no thread left.
         work()
 

@@ -2,6 +2,19 @@
 
 Python runs a handler when a function begins, when a call returns, and when a loop repeats. Invariant: the handler's
 exception reaches the program, and is not taken for the failure of a node.
+
+The file's first half recovers an interruption that looks like another error. The second half is the *guard*,
+which ends a block whose ``__exit__`` was interrupted before its first line. No ``try`` can do that: one inside
+``__exit__`` has not begun yet, and one around the ``with`` statement would have to be the user's. For example::
+
+    with lock:      # 1. Python looks up ``lock.__exit__``. It gets a new object, which only this statement holds.
+                    # 2. ``__enter__`` calls ``guard_block``, which watches that object through a weak reference.
+        total += 1  # 3. Ctrl-C arrives. Its handler runs when the next function begins, which is ``__exit__``.
+                    # 4. KeyboardInterrupt leaves the statement, and Python drops the object of step 1.
+                    # 5. The weak reference's callback releases the lock.
+
+Without Ctrl-C, ``__exit__`` releases the lock and drops the weak reference, so the callback never runs. Step 5 rests on
+CPython's reference counts, which free an object at the moment when its last reference goes.
 """
 
 from __future__ import annotations
@@ -14,6 +27,8 @@ import threading
 import weakref
 from collections.abc import Callable
 from functools import partial
+from itertools import pairwise
+from traceback import walk_tb
 from types import FrameType
 from typing import Any, TypeVar, cast
 
@@ -23,20 +38,40 @@ F = TypeVar("F", bound=Callable[..., Any])
 def raise_if_interruption(error: BaseException) -> None:
     """Raise ``error`` again if it comes from a signal handler. An alarm often raises ``TimeoutError``, as sockets do.
 
-    A handler is known by its argument, which is the frame that it has interrupted.
+    Python calls ``handler(number, frame)`` as if from ``frame``. So the traceback of a handler's exception has a
+    function that got its own caller's frame as an argument.
     """
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        called = inspect.getargvalues(trace.tb_next.tb_frame)
-        values = [called.locals.get(name) for name in called.args]
-        values += called.locals.get(called.varargs or "") or ()
-        if any(value is trace.tb_frame for value in values):
+    frames = [frame for frame, _ in walk_tb(error.__traceback__)]
+    for caller, called in pairwise(frames):
+        if any(argument is caller for argument in _arguments_of(called)):
             raise error
-        trace = trace.tb_next
+
+
+def _arguments_of(frame: FrameType) -> list[object]:
+    found = inspect.getargvalues(frame)
+    arguments = [found.locals.get(name) for name in found.args]
+    if found.varargs is not None:
+        arguments.extend(found.locals.get(found.varargs) or ())
+    return arguments
+
+
+def start_thread(thread: threading.Thread) -> None:
+    """Start ``thread``. Raises ``RuntimeError`` if the interpreter is ending, or the system has no thread left.
+
+    ``Thread.start`` waits on a condition. An interruption there can make it release a lock twice, which raises
+    ``RuntimeError`` too. This function raises the interruption instead.
+    """
+    handled_before = sys.exception()
+    try:
+        thread.start()
+    except RuntimeError as error:
+        if error.__context__ is None or error.__context__ is handled_before:
+            raise
+        raise error.__context__ from None
 
 
 def unwrapped(error: BaseException) -> BaseException:
-    """Return the interruption that an extension has wrapped in ``error``. Call this outside the ``except`` clause.
+    """Return the interruption that httptools has wrapped in ``error``. Call this outside the ``except`` clause.
 
     While the program handles another exception, Python overwrites the link to the interruption. It was then a Ctrl-C if
     no other signal has a handler. Otherwise only ``error`` itself is left to raise.
@@ -44,7 +79,9 @@ def unwrapped(error: BaseException) -> BaseException:
     if error.__context__ is not None and error.__context__ is not sys.exception():
         return error.__context__
     handlers = [handler for handler in map(signal.getsignal, signal.valid_signals()) if callable(handler)]
-    return KeyboardInterrupt() if handlers == [signal.default_int_handler] else error
+    if handlers == [signal.default_int_handler]:
+        return KeyboardInterrupt()
+    return error
 
 
 # The end of a block
@@ -54,7 +91,10 @@ _looked_up = threading.local()
 
 
 def _place(manager: object, frame: FrameType | None) -> object:
-    return None if frame is None else (id(manager), id(frame), frame.f_lineno)
+    """Identify a ``with`` statement, which looks up ``__exit__`` and calls ``__enter__`` in one line of one frame."""
+    if frame is None:
+        return None
+    return id(manager), id(frame), frame.f_lineno
 
 
 class _GuardedExit:
@@ -71,9 +111,10 @@ class _GuardedExit:
         if manager is None:
             return self._method
         bound = partial(self._method, manager)
-        sentinel = self._method.__code__.replace()
+        sentinel = self._method.__code__.replace()  # Any new code object would do. It is never run.
         vars(bound)["sentinel"] = sentinel
-        _looked_up.exit = (_place(manager, sys._getframe().f_back), weakref.ref(sentinel))
+        users_frame = sys._getframe().f_back
+        _looked_up.exit = (_place(manager, users_frame), weakref.ref(sentinel))
         return bound
 
 
@@ -85,13 +126,16 @@ def guarded_exit(method: F) -> F:
 def guard_block(manager: object, clean_up: Callable[[], None]) -> object:
     """Return a guard that calls ``clean_up`` when the ``with`` statement ends which is now entering ``manager``.
 
-    No ``try`` can catch an interruption at the very start of ``__exit__``. But the statement looks ``__exit__`` up
-    before it calls ``__enter__``, and drops that object however it ends. The guard is a weak reference to its sentinel.
     ``__enter__`` itself must call this, and ``__exit__`` drops the guard when its work is done. Without a ``with``
-    statement the result is None.
+    statement, as under an ``ExitStack``, the result is None.
     """
+    enter_frame = sys._getframe(1)
+    users_frame = enter_frame.f_back
     place, reference = vars(_looked_up).pop("exit", (None, None))
-    if place is None or place != _place(manager, sys._getframe(1).f_back) or (sentinel := reference()) is None:
+    if place is None or place != _place(manager, users_frame):
+        return None
+    sentinel = reference()
+    if sentinel is None:
         return None
     pid = os.getpid()
 

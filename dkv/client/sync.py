@@ -17,6 +17,7 @@ from typing import Any, TypeVar, overload
 
 from dkv.client import cleanup
 from dkv.client.history import History
+from dkv.client.interruptions import start_thread
 from dkv.client.kernel.admission import Admission, Queue, Ticket
 from dkv.client.kernel.core import Operation
 from dkv.client.kernel.probes import Probe
@@ -604,7 +605,7 @@ class Client(Configured):
             probes = session.probes.take()
         for probe in probes:
             with suppress(RuntimeError):  # The interpreter is ending, or the system has no thread left.
-                threading.Thread(target=self._probe, args=(probe,), name="dkv-probe", daemon=True).start()
+                start_thread(threading.Thread(target=self._probe, args=(probe,), name="dkv-probe", daemon=True))
 
     def _probe(self, probe: Probe) -> None:
         outcome = self._pool.exchange(probe.send)

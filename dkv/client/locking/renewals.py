@@ -23,6 +23,7 @@ from collections.abc import Callable, Hashable, Iterator
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, Protocol
 
+from dkv.client.interruptions import start_thread
 from dkv.client.mutexes import interruptible
 from dkv.client.requests.calls import Call, Steps
 from dkv.errors import BadRequest, DkvError, Forbidden, MethodNotAllowed, NoSpace, TooLarge
@@ -177,7 +178,7 @@ class Renewals:
         with self._lock:
             if self._runner is None:
                 runner = self._open_runner()
-                threading.Thread(target=self._schedule, args=(runner,), name="dkv-renewals", daemon=True).start()
+                start_thread(threading.Thread(target=self._schedule, args=(runner,), name="dkv-renewals", daemon=True))
                 self._runner = runner
             self._set_due(lease, lease.next_at(self._clock(), None))
 

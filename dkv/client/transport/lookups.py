@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
-from dkv.client.interruptions import raise_if_interruption
+from dkv.client.interruptions import raise_if_interruption, start_thread
 
 Addresses = Sequence[tuple[Any, Any, int, str, Any]]
 """A result of ``socket.getaddrinfo``."""
@@ -137,7 +137,7 @@ def _begin(host: str, port: int) -> Lookup:
         _lookups.clear()
     lookup = Lookup(host, port, () if last is None else last.addresses)
     try:
-        threading.Thread(target=lookup.run, name="dkv-lookup", daemon=True).start()
+        start_thread(threading.Thread(target=lookup.run, name="dkv-lookup", daemon=True))
     except RuntimeError:  # The interpreter is ending, or the system has no thread left.
         lookup.run()
     _lookups[host, port] = lookup

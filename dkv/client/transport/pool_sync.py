@@ -23,7 +23,7 @@ import threading
 import time
 from contextlib import suppress
 
-from dkv.client.interruptions import raise_if_interruption
+from dkv.client.interruptions import raise_if_interruption, start_thread
 from dkv.client.kernel import strangers
 from dkv.client.mutexes import interruptible
 from dkv.client.requests.protocol import Reply, Request
@@ -215,7 +215,7 @@ class Pool:
             sending.acquire()
             thread = threading.Thread(target=self._send_in_thread, args=(exchange,), name="dkv-send", daemon=True)
             with suppress(RuntimeError):  # The interpreter is ending, or the system has no thread left.
-                thread.start()
+                start_thread(thread)
                 return
             exchange.sending = None
         self._send(exchange)

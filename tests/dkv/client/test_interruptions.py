@@ -16,6 +16,7 @@ import pytest
 
 import dkv.client
 from dkv.client import Client, interruptions
+from dkv.client.locking.entries import Entry
 from dkv.client.transport.http1 import ReplyStream, StreamedReply
 from tests.dkv.client.conftest import Answer, ScriptedNode
 from tests.dkv.client.store import Store
@@ -303,3 +304,40 @@ def test_an_interrupted_call_keeps_no_place_among_the_calls_in_progress(store, a
                 client.set("a", "v")
             assert not any(queue.in_progress for queue in client._admission._queues.values()), interrupter.place
         assert client._admission._queues
+
+
+def test_leaving_a_lock_calls_no_repr_in_which_ctrl_c_would_be_lost(store, monkeypatch):
+    shown = []
+    monkeypatch.setattr(Entry, "__repr__", lambda _: shown.append("entry") or "")
+    with Client(store.address, PATIENCE_S) as client, client.lock("a", ttl=600):
+        assert store.holders
+    assert shown == []
+
+
+@pytest.mark.parametrize("name", ["dkv-send", "dkv-renewals"])
+def test_ctrl_c_while_a_thread_starts_is_not_taken_for_a_lack_of_threads(store, name, monkeypatch):
+    start_really = threading.Thread.start
+
+    def start(thread):
+        """Fail as the wait in ``Thread.start`` does if it is interrupted while it has released its lock."""
+        if thread.name == name:
+            monkeypatch.setattr(threading.Thread, "start", start_really)
+            with (mutex := threading.Lock()):
+                mutex.release()
+                raise KeyboardInterrupt
+        start_really(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start)
+    with Client(store.address, PATIENCE_S) as client:
+        with pytest.raises(KeyboardInterrupt), client.lock("a", ttl=600, timeout=PATIENCE_S):
+            pass
+        finish_cleanups()
+        assert not store.holders
+
+
+def test_a_failed_start_of_a_thread_is_not_taken_for_the_error_that_is_being_handled():
+    try:
+        raise LookupError
+    except LookupError:
+        with pytest.raises(RuntimeError):
+            interruptions.start_thread(threading.current_thread())
