@@ -51,19 +51,48 @@ class TakesNegativeNumbers(TakesData):
 class RunsCommand(TakesData):
     """A command whose arguments are a name and another program's command, which gets all its words or does not run.
 
-    An option after that command's first word may be meant for either program, so it needs ``--``.
+    An option after that command's first word may be meant for either program, so it needs ``--``. That may stand
+    before the first word or right after it. A later one may be the command's own, as in ``git log -- file``.
     """
 
     def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
         start = self._start_of_command(args)
-        unclear = [word for word in args[start:] if _is_option(word)]
-        if unclear and not context.resilient_parsing:
-            advised = shlex.join([*args[:start], "--", *args[start:]])
+        command = args[start:]
+        unclear = [word for word in command if _is_option(word)]
+        if unclear and command[1] != "--" and not context.resilient_parsing:
+            ours, theirs = self._split_options(command)
+            text = f"{unclear[0]!r} may be meant for dkv or for {command[0]!r}; nothing was run."
+            if ours:
+                text += f" The line below gives {shlex.join(ours)} to dkv; move what is the command's to its end."
+            if "--" in theirs:
+                text += " Keep the second -- only if the command needs it."
+            advised = shlex.join([*args[:start], *ours, "--", *theirs])
             context.fail(
-                f"{unclear[0]!r} may be meant for dkv or for {args[start]!r}; nothing was run. Put dkv's options "
-                f"before --, and the command after it: {context.command_path} {advised}"
+                f"{text} Put dkv's options before --, and the command after it:\n  {context.command_path} {advised}"
             )
         return super().parse_args(context, args)
+
+    def _split_options(self, command: list[str]) -> tuple[list[str], list[str]]:
+        """Return the words of ``command`` that can be dkv's options or their values, and the other words."""
+        with_value = self._option_names(are_flags=False)
+        flags = self._option_names(are_flags=True)
+        ours: list[str] = []
+        theirs: list[str] = []
+        rest = [*command]
+        while rest and rest[0] != "--":
+            word = rest.pop(0)
+            name, equals, _ = word.partition("=")
+            if word in flags or (equals and name in with_value):
+                ours.append(word)
+            elif word in with_value and rest and not _is_option(rest[0]):
+                ours += [word, rest.pop(0)]
+            else:
+                theirs.append(word)
+        return ours, theirs + rest
+
+    def _option_names(self, *, are_flags: bool) -> set[str]:
+        options = [each for each in self.params if isinstance(each, click.Option)]
+        return {name for option in options if option.is_flag == are_flags for name in option.opts}
 
     def _may_be_data(self, values: Mapping[str, object], args: list[str]) -> bool:
         """Whether ``-h`` may be the name. It is no program, so after the name it asks for help."""
@@ -72,8 +101,7 @@ class RunsCommand(TakesData):
 
     def _start_of_command(self, args: list[str]) -> int:
         """Return the place of the second argument, or the end of ``args`` if ``--`` comes first."""
-        options = [each for each in self.params if isinstance(each, click.Option)]
-        with_value = {name for option in options if not option.is_flag for name in option.opts}
+        with_value = self._option_names(are_flags=False)
         has_name = False
         words = enumerate(args)
         for place, word in words:

@@ -20,7 +20,7 @@ def run(words, node):
 
 
 @pytest.mark.parametrize("ours", ["nightly", "--ttl 5 nightly --no-color", "nightly --label -- --wait=1"])
-@pytest.mark.parametrize("theirs", ["./dump -h db1", "./dump shop --timeout 30", "git log -- file", "ls --help"])
+@pytest.mark.parametrize("theirs", ["./dump -h db1", "helm upgrade --wait --atomic", "git log -- file", "ls --help"])
 def test_lock_refuses_a_command_with_options_and_shows_a_line_that_passes_all_its_words(node, ours, theirs):
     result = run(f"lock {ours} {theirs}", node)
     assert (result.exit_code, node.seen) == (2, [])
@@ -28,12 +28,33 @@ def test_lock_refuses_a_command_with_options_and_shows_a_line_that_passes_all_it
     assert command_in(f"{ours} -- {theirs}") == theirs
 
 
+@pytest.mark.parametrize(
+    ("typed", "advised"),
+    [
+        ("./job --wait 0", "--wait 0 -- ./job"),
+        ("./job --ttl=30 shop -f x --no-color", "--ttl=30 --no-color -- ./job shop -f x"),
+        ("./job -n db:1 -- --ttl 5", "-n db:1 -- ./job -- --ttl 5"),
+    ],
+)
+def test_lock_advises_no_line_that_hands_its_own_option_to_the_command(node, typed, advised):
+    result = run(f"lock a {typed}", node)
+    assert (result.exit_code, node.seen) == (2, [])
+    assert result.stderr.endswith(f"dkv lock a {advised}\n")
+
+
 def command_in(words):
     return " ".join(lock_command.make_context("lock", words.split()).params["command"])
 
 
 @pytest.mark.parametrize(
-    ("words", "command"), [("a --ttl 5 cat - b", "cat - b"), ("a --ttl 5", ""), ("-- -a ls -h", "ls -h")]
+    ("words", "command"),
+    [
+        ("a --ttl 5 cat - b", "cat - b"),
+        ("a --ttl 5", ""),
+        ("-- -a ls -h", "ls -h"),
+        ("a ls -- -l", "ls -l"),
+        ("a --ttl 5 ./job -- --ttl 9 -- -h", "./job --ttl 9 -- -h"),
+    ],
 )
 def test_lock_runs_a_command_that_is_beyond_doubt(words, command):
     assert command_in(words) == command
