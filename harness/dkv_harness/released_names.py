@@ -13,9 +13,13 @@ from types import ModuleType
 
 PREFIX = "dkv_harness."
 MOVED = {
+    "cluster.process": "cluster.processes.process",
     "cluster.rundir": "cluster.configuration.rundir",
+    "injectors": "faults.injectors",
+    "injectors.relay": "faults.injectors.relay",
     "linux": "runtime.linux",
     "system": "interfaces",
+    "terminal": "runtime.terminal",
     "bench.load.dkv_users": "load.dkv_users",
     "bench.load.run": "load.run",
     "bench.load.verdict": "load.verdict.verdict",
@@ -77,8 +81,8 @@ MOVED = {
 
 
 def install() -> None:
-    """Have Python look into the table, once it has found no module of a name."""
-    sys.meta_path.append(_Finder())
+    """Have Python look into the table first, or it would load a second copy of a module of a moved package."""
+    sys.meta_path.insert(0, _Finder())
 
 
 class _Finder:

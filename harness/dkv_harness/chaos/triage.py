@@ -14,6 +14,7 @@ import msgspec
 from dkv.errors import VerdictExit
 from dkv.notation import counted
 from dkv_harness.chaos.coverage import Coverage, covered_by
+from dkv_harness.checker.explanation import NEWER
 from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.runtime.terminal import clean
 
@@ -41,7 +42,12 @@ class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         If the check lists several findings, such as crashes, all of them must match.
         """
         findings = check.detail.get("all") or [check.sentence]
-        return check.name in self.checks and all(re.search(self.sentence, finding) for finding in findings)
+        return check.name in self.checks and all(map(self._matches, findings))
+
+    def _matches(self, finding: str) -> bool:
+        """Whether the finding matches in any released wording, so that an upgrade makes no known violation new."""
+        wordings = (finding, finding.replace(NEWER, ""))
+        return any(re.search(self.sentence, wording) for wording in wordings)
 
 
 class KnownFile(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -27,6 +27,8 @@ from dkv_harness.checker.words import answerer, interval, shown
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import MISMATCH, Operation
 
+NEWER = "the newer value "
+"""Users match the sentences in their files of known violations. Those of 0.10 lack these words."""
 CHANGES = (Kind.SETS, Kind.SWAPS, Kind.ENDS)
 LOCKING = {"acquire": "acquired", "release": "released"}
 
@@ -223,7 +225,7 @@ def _overwritten(culprit: Action, others: Sequence[Action], operations: Sequence
         return f"although {answerer(last.operation)} had {did} it {gap}before the {culprit.operation.f} began"
     what = f"a write of {shown(last.gives)}" if last.gives == culprit.need else shown(last.gives)
     if culprit.kind in (Kind.SEES, Kind.SWAPS) and _is_newer(last, culprit.need, operations):
-        what = f"the newer value {what}"
+        what = NEWER + what
     return f"although {what} had been acknowledged {gap}before the {culprit.operation.f} began"
 
 

@@ -125,7 +125,7 @@ class Survey:
     ``cuts`` has (sender, receiver) of every cut link. ``strangers`` are the other members that gossip knows.
     ``autopilot`` has the leader's decisions (at, member, decision, reason). In a sharded cluster the leader, the term
     and the voters are those of group 1. ``is_adapted`` says that the system is not dkv, so that its nodes report only
-    roles, terms and indexes. ``declares_majority`` says that its adapter has ``elects_by_majority``.
+    roles, terms and indexes. ``declares_majority`` is its adapter's ``elects_by_majority``.
     """
 
     members: tuple[Member, ...]
@@ -136,14 +136,28 @@ class Survey:
     conditions: str = field(default="", kw_only=True)
     """The cluster's conditions in words, such as "production, flush 2 ms"."""
     is_adapted: bool = False
-    declares_majority: bool = False
+    declares_majority: bool | None = False
     answers: Mapping[str, Answers] = field(default_factory=dict, compare=False, repr=False)
     """What the survey was made of, by the node's name. Unlike ``statuses``, it includes the nodes that have no role."""
 
     @property
     def needs_majority(self) -> bool:
         """Whether a leader is known to need a majority. If not, ``can_lose`` has no meaning."""
-        return self.declares_majority or not self.is_adapted
+        if not self.is_adapted:
+            return True
+        if self.declares_majority is None:
+            return self._looks_like_raft_election()
+        return self.declares_majority
+
+    def _looks_like_raft_election(self) -> bool:
+        """Whether all nodes that answer are candidates with a term and a commit index, in a cluster of three or more.
+
+        A pair may be a primary with its standby. So may a cluster in which a node leads or follows without a majority.
+        """
+        statuses = self.statuses.values()
+        if len(self.members) < 3 or not statuses:
+            return False
+        return all(status.role == "candidate" and status.term and status.commit_index for status in statuses)
 
     @cached_property
     def statuses(self) -> dict[str, NodeStatus]:
@@ -351,7 +365,7 @@ def survey_of(
     cuts: frozenset[tuple[str, str]] = frozenset(),
     *,
     is_adapted: bool = False,
-    declares_majority: bool = False,
+    declares_majority: bool | None = False,
 ) -> Survey:
     """Combine what is known of the nodes' processes with their answers.
 

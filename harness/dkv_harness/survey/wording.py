@@ -7,7 +7,7 @@ from typing import Any
 
 from dkv.slots import SLOTS
 from dkv_harness.survey.status import NO_LEADER, NO_VOTE, Trouble
-from dkv_harness.survey.survey import Health, Member, State, Survey, health
+from dkv_harness.survey.survey import Health, Member, State, Survey, health, quorum
 
 
 def causes(survey: Survey) -> list[str]:
@@ -49,7 +49,16 @@ def headline(survey: Survey, *figures: str) -> str:
         parts.append(f"can lose {survey.can_lose} more of {voters}")
     if survey.conditions:
         parts.append(survey.conditions)
-    return " · ".join([*parts, *figures, *causes(survey)])
+    return " · ".join([*parts, *figures, *causes(survey), *majority_advice(survey)])
+
+
+def majority_advice(survey: Survey) -> list[str]:
+    """Say what an adapter should declare, if only a minority runs and nothing tells whether that can serve."""
+    if survey.declares_majority is not None or survey.needs_majority or survey.is_leaderless:
+        return []
+    if 0 < len(survey.running) < quorum(len(survey.voters)):
+        return ["set the adapter's `elects_by_majority`: True if a leader needs a majority, else False"]
+    return []
 
 
 def _groups_told(survey: Survey) -> str:

@@ -221,8 +221,11 @@ class Adapter(ABC, AdapterCode):
     """False if nodes keep nothing on disk. They are then killed or stopped only by faults that the user names."""
     reads_at_followers: ClassVar[bool] = True
     """False if only the primary serves reads. It is then no violation if another node refuses a read."""
-    elects_by_majority: ClassVar[bool] = False
-    """Whether no node can lead without a majority of all nodes. If so, nothing waits for a leader among fewer."""
+    elects_by_majority: ClassVar[bool | None] = None
+    """Whether no node can lead without a majority of all nodes. If so, nothing waits for a leader among fewer.
+
+    With None, the testbed assumes that only while the nodes look like a Raft cluster in an election.
+    """
     ordered_tokens: ClassVar[bool] = False
     """Whether a later write of any key always gets a higher token. If so, the testbed checks that."""
     log_indexes: ClassVar[bool] = False

@@ -10,10 +10,13 @@ from xml.etree import ElementTree
 import pytest
 from dkv_harness.chaos import seeds
 from dkv_harness.chaos.coverage import Coverage, Scope
+from dkv_harness.chaos.triage import Known
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.exits import ended
 from dkv_harness.experiment import checks, figures
 from dkv_harness.history.records import Check, Validity, Verdict
+
+from tests.harness.chaos.runs import executed, planned
 
 KNOWN = '[[known]]\nname = "bug 7"\nchecks = ["crashes"]\nsentence = "signal 11"\n'
 OLD = checks.crashes(["n1 ended by signal 11"])
@@ -92,3 +95,15 @@ def test_ctrl_c_tells_what_was_judged_before(tmp_path: Path, capsys: pytest.Capt
     assert end.value.code == 130
     assert "1 of 3 seeds: 1 valid." in out
     assert "unfinished work was not judged" in err
+
+
+def test_a_stale_read_is_known_by_each_released_wording(tmp_path: Path) -> None:
+    verdict = executed(tmp_path / "run", planned(2, "kill"), ["lost write"])
+    [check] = [check for check in verdict.checks if check.name == "linearizability"]
+
+    def is_known_by(sentence: str) -> bool:
+        return Known("stale reads", ("linearizability",), sentence).covers(check)
+
+    assert is_known_by(r"although v\d+ had been acknowledged"), check.sentence
+    assert is_known_by(r"although the newer value v\d+ had been acknowledged"), check.sentence
+    assert not is_known_by("although nobody ever wrote it")

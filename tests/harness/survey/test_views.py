@@ -10,7 +10,7 @@ from dkv_harness.fixtures.fault_blocks import has_recovered
 from dkv_harness.history.records import NodeSample, ReplicaSample
 from dkv_harness.survey.shards import Leader, Replica
 from dkv_harness.survey.status import Damage, Digest, NodeStatus
-from dkv_harness.survey.survey import Answers, Member, State, Survey, electing, serves, survey_of
+from dkv_harness.survey.survey import Answers, Member, State, Survey, electing, quorum_runs, serves, survey_of
 from dkv_harness.survey.wording import headline
 
 NAMES = ("n1", "n2", "n3")
@@ -118,3 +118,24 @@ def test_a_standby_may_lead_alone_unless_its_adapter_declares_a_majority(declare
     assert electing(pair("follower")) is not declares_majority
     assert serves(pair("leader")) is not declares_majority
     assert (headline(pair("leader")) == "DEGRADED · leader n2 · 1 of 2 nodes answer") is not declares_majority
+
+
+@pytest.mark.parametrize(
+    ("nodes", "status", "declared", "has_no_quorum", "is_advised"),
+    [
+        pytest.param(3, NodeStatus("candidate", 4, 90), None, True, False, id="Raft"),
+        pytest.param(3, NodeStatus("candidate", 4, 90), False, False, False, id="declared otherwise"),
+        pytest.param(2, NodeStatus("candidate", 4, 90), None, False, True, id="a pair"),
+        pytest.param(3, NodeStatus("follower", 4, 90), None, False, True, id="a standby"),
+        pytest.param(3, NodeStatus("leader", 4, 90), None, False, True, id="a promoted standby"),
+        pytest.param(3, NodeStatus("candidate"), None, False, True, id="roles only"),
+        pytest.param(3, None, None, False, True, id="silent"),
+        pytest.param(3, NodeStatus("member"), None, False, False, id="no roles"),
+    ],
+)
+def test_the_last_node_of_a_store_that_declares_no_majority(nodes, status, declared, has_no_quorum, is_advised):
+    members = [Member("n1", "", State.RUNNING), Member("n2", "", State.KILLED), Member("n3", "", State.KILLED)]
+    survey = survey_of(members[:nodes], {"n1": Answers(status)}, is_adapted=True, declares_majority=declared)
+    assert headline(survey).startswith("NO QUORUM") is has_no_quorum
+    assert quorum_runs(survey) is not has_no_quorum
+    assert ("elects_by_majority" in headline(survey)) is is_advised

@@ -28,6 +28,7 @@ from dkv_harness.interfaces import Ability
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import Member, State, Survey, quorum_runs
+from dkv_harness.survey.wording import majority_advice
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter, Node, Role
 from dkv_harness.systems.clients.adapted_client import survey_adapted
@@ -73,7 +74,7 @@ class AdaptedCluster(Cluster):
             self._nodes[name] = Node(number, host, its.rest, its.raft, its.fault, home)
 
     @property
-    def elects_by_majority(self) -> bool:
+    def elects_by_majority(self) -> bool | None:
         return self._adapter.elects_by_majority
 
     def lacks(self, verb: str) -> str:
@@ -109,13 +110,16 @@ class AdaptedCluster(Cluster):
             return all(status is not None and status.role != Role.CANDIDATE for status in statuses)
 
         self.operator.start(names)
-        self.say(f"waiting until {', '.join(names)} can serve")
+        self.say("; ".join([f"waiting until {', '.join(names)} can serve", *majority_advice(self.survey())]))
         bound_s = max(READY_S, self._adapter.recovery_s)
         survey = self.wait(lambda now: is_ready(now) or not quorum_runs(now), bound_s, ", ".join(names), names)
         self.raise_if_dead(survey, names)
         if not is_ready(survey):
             raise Undecided(f"{', '.join(names)} started, and was not waited for, since most nodes do not run")
         return [f"started {name} (pid {survey.member(name).pid})" for name in names]
+
+    def _advice(self) -> str:
+        return "\n".join([super()._advice(), *majority_advice(self.survey())])
 
     def wait_serving(self, supervisor: subprocess.Popen[bytes]) -> str:
         """Run the adapter's setup if the cluster is new, and wait for the first write.
