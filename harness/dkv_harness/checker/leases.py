@@ -5,7 +5,8 @@ release. The promise begins with the grant, whose time no client sees. But fenci
 So it is also an overlap if an answer still promises time after a later grant was answered. And a holder that gets
 a new token within its promised time had lost the lock, even if nobody else took it.
 
-Fencing tokens alone do not show this fault: they stay in order when a lock passes on too early.
+Fencing tokens alone do not show this fault: they stay in order when a lock passes on too early. They have a rule
+of their own, which no wrong clock excuses: two holders of a lock never get the same token.
 """
 
 from __future__ import annotations
@@ -48,10 +49,13 @@ class Leases:
         self._open: dict[str, dict[str, Lease]] = {}
         self._newest: dict[str, Lease] = {}
         self._overlaps: list[Overlap] = []
+        self._holder_by_token: dict[tuple[str, int], str] = {}
+        self._repeated_token: Check | None = None
         self._count = 0
 
     def grant(self, lease: Lease) -> None:
         """Judge an answer that has just arrived."""
+        self._check_token(lease)
         now_s = lease.answered_s + ROUNDING_S
         if lease.until_s <= now_s:
             return
@@ -76,10 +80,21 @@ class Leases:
         for overlap in self._overlaps:
             if not any(start_s <= overlap.time_s and overlap.since_s <= end_s for start_s, end_s in excused):
                 return Check(name=NAME, validity=Validity.INVALID, sentence=overlap.sentence, time_s=overlap.time_s)
+        if self._repeated_token is not None:
+            return self._repeated_token
         if not self._count:
             return Check(name=NAME, validity=Validity.UNKNOWN, sentence="no lock was granted")
         detail = {"promises": self._count, "overlaps_under_clock_faults": len(self._overlaps)}
         return Check(name=NAME, validity=Validity.VALID, detail=detail)
+
+    def _check_token(self, lease: Lease) -> None:
+        first_holder = self._holder_by_token.setdefault((lease.lock, lease.token), lease.holder)
+        if first_holder != lease.holder and self._repeated_token is None:
+            sentence = (
+                f"{lease.node or 'a node'} granted lock {lease.lock!r} with fencing token {lease.token}, although "
+                "another holder had got the same token"
+            )
+            self._repeated_token = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self.clock())
 
     def _note(self, lease: Lease, other: Lease, what: str) -> None:
         who = "the same holder" if other.holder == lease.holder else "another holder"

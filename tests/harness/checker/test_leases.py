@@ -62,3 +62,16 @@ def test_only_a_monotonic_clock_counts_as_wrong_and_only_until_its_fault_is_over
     phases = enumerate(((Phase.HEAL, None), (Phase.INJECT, False), (Phase.INJECT, None)))
     records = [FaultRecord(fault=at, kind="", phase=its[0], fired=its[1], began_s=6, ended_s=7) for at, its in phases]
     assert wrong_clock_spans(faults, records) == [(0, 7), (1, 7), (2, inf)]
+
+
+@pytest.mark.parametrize(
+    ("later", "validity"),
+    [
+        pytest.param(["ann", lease("bob", 1, 11, 14)], "invalid", id="after the release"),
+        pytest.param([lease("bob", 1, 14, 17)], "invalid", id="after the expiry"),
+        pytest.param([lease("bob", 2, 14, 17), lease("cat", 1, 18, 16)], "invalid", id="in a late answer"),
+        pytest.param([lease("bob", 1, 11, 14, "other")], "valid", id="of another lock"),
+    ],
+)
+def test_no_wrong_clock_excuses_a_repeated_token(later, validity):
+    assert judged([ANN, *later], [(0, inf)]) == validity

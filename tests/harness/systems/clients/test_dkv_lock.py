@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import asynccontextmanager
+from itertools import count
 
 import pytest
 from dkv_harness.interfaces import Mismatch, NotApplied, Version
@@ -15,7 +16,8 @@ pytestmark = pytest.mark.asyncio
 class FakeClient:
     """``holds``: whether its locks keep anybody out. ``lost``: whether the holder loses them."""
 
-    token, held_until = 1, float("inf")
+    tokens = count(1)
+    held_until = float("inf")
 
     def __init__(self, lock=None, lost=False, refuses=False):
         self.guard, self.lost, self.refuses = lock, lost, refuses
@@ -24,6 +26,7 @@ class FakeClient:
     async def lock(self, name, *, ttl, timeout):
         if self.refuses:
             raise Locked("taken")
+        self.token = next(self.tokens)
         if self.guard is not None:
             async with self.guard:
                 yield self
