@@ -14,7 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import LOG_POLL_S, Check, Validity
-from dkv_harness.report import fields, statistics, summary
+from dkv_harness.report import fields, statistics, summary, tracebacks
 from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
 from dkv_harness.report.recording import Recording
@@ -195,7 +195,7 @@ def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messag
         own = [line for line in earlier if line.node == node]
         lived = [*itertools.takewhile(lambda line: not line.is_after_crash, own)]
         lines.append(clean(node) + (", before its crash" if len(lived) < len(own) else ""))
-        last = (lived if are_messages else _folded(lived))[-count:]
+        last = lived[-count:] if are_messages else tracebacks.last_lines(_folded(lived), count)
         for line in last:
             first, *rest = (line.text if line is last[-1] else shortened(line.text, LINE_CHARS_MAX)).split("\n")
             lines += [f"{line.time_s:8.3f} s  {clean(first)}", *(f"{'':12}{clean(more)}" for more in rest)]

@@ -207,6 +207,35 @@ def test_a_check_without_a_time(validity: Validity, figures: dict[str, float], h
     assert (run / files.TEXT).read_text("utf-8").partition("LAST LOG LINES BEFORE ")[2].split("\n")[0] == heading
 
 
+FRAMES = "".join(f'  File "node.py", line 7 in outer_{letter}\n' for letter in "ghijklmnopqrstuvwxyz")
+RAISED = f"Traceback (most recent call last):\n{FRAMES}  innermost\nKeyError: reason\n"
+TRACEBACKS = {
+    "faulthandler": (
+        f"Fatal Python error: reason\n\nThread 0x1 (most recent call first):\n{FRAMES}\n"
+        f"Current thread 0x2 (most recent call first):\n  innermost\n{FRAMES}\nExtension modules: uvloop.loop\n"
+    ),
+    "exception": RAISED,
+    "chain": f"{RAISED}\nDuring handling of the above exception, another exception occurred:\n\n{RAISED}",
+    "Go": f"panic: reason\n\ngoroutine 1 [running]:\nmain.innermost()\n{FRAMES}",
+}
+
+
+@pytest.mark.parametrize("traceback", TRACEBACKS.values(), ids=TRACEBACKS)
+def test_the_last_lines_stand_beside_the_innermost_frames(traceback: str, tmp_path: Path) -> None:
+    run = run_with(tmp_path / "run", [(1, N1, "last words\n"), (2, N1, traceback)], broken_at(2.0))
+    plain = (run / files.TEXT).read_text("utf-8")
+    assert [words for words in ("last words", "reason", "innermost") if words not in plain] == []
+    assert plain.count("outer_") < 10
+
+
+def test_an_old_traceback_does_not_replace_the_last_lines(tmp_path: Path) -> None:
+    later = "".join(f"step {letter}\n" for letter in "ghijklmnopqrstuvwxyz")
+    run = run_with(tmp_path / "run", [(1, N1, TRACEBACKS["Go"]), (2, N1, later)], broken_at(2.0))
+    plain = (run / files.TEXT).read_text("utf-8")
+    assert "step z" in plain
+    assert "innermost" not in plain
+
+
 def test_a_log_stays_text(tmp_path: Path) -> None:
     run = run_with(tmp_path / "run", [(1, N1, f"{HOSTILE}\x1b]0;x\x07\u202e\ufffe\n")], broken_at(1.0))
     page, plain = ((run / name).read_text("utf-8") for name in (files.PAGE, files.TEXT))
