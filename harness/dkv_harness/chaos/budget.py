@@ -1,7 +1,13 @@
 """A ``Budget`` is a series that spends a given time on the runs that a ``Dealer`` chooses.
 
-Invariant: no run goes on past the budget. A run that the end leaves without a decision is named as left out. It makes
-the series undecided only if it was the first or hung, or else the exit code would depend on where the end falls.
+Invariants:
+
+- No run goes on past the budget.
+- A series is green only if each of its clusters was seen to recover. So that this fails no sound system, a further run
+  begins only if the time that the system may take to recover fits too.
+
+A run whose cluster has recovered, but which the end leaves without a decision, is named as left out. It makes the
+series undecided only if it was the first or hung, or else the exit code would depend on where the end falls.
 """
 
 from __future__ import annotations
@@ -14,6 +20,7 @@ from pathlib import Path
 from statistics import median
 
 from dkv_harness.chaos.coverage import OWN_CHECKS, Coverage, covered_by
+from dkv_harness.chaos.run import TimeoutAfterRecovery
 from dkv_harness.chaos.seeds import Attempt, Series
 from dkv_harness.chaos.triage import Row
 from dkv_harness.errors import Undecided, UsageError
@@ -29,6 +36,8 @@ FIRST_OVERHEAD_S = 15.0
 """The time allowed for a run's start and final checks, until a run has shown how long they take here."""
 OVERHEAD_MARGIN = 1.5
 """The last run is planned for this multiple of the median overhead, so that it is seldom cut off."""
+START_FRACTION = 0.5
+"""The part of a run's overhead that is taken to pass before its recovery begins."""
 HUNG_S = 120.0
 """A run that had this much time beyond two tries, and still no verdict, was not merely begun too late."""
 
@@ -44,6 +53,8 @@ class Budget:
     attempt: Callable[[Deal, Path, float], Attempt]
     """Does a run in a directory. Its outcome is a TimeoutError if the given seconds were not enough."""
     spent_s: Callable[[], float]
+    recovery_s: float
+    """How long the system may take to serve again after its last fault."""
     _overheads_s: list[float] = field(default_factory=list)
 
     def __post_init__(self) -> None:
@@ -72,14 +83,18 @@ class Budget:
         is_first = True
         while is_first or self._longest_s() >= self.dealer.shortest_s:
             path = self.out / f"seed-{self.dealer.next_seed}"
-            # A command that resumes must deal the same run again, also the one that was shortened to fit.
-            longest_s = load_plan(path)[0].duration_s if (path / PLAN).exists() else self._longest_s()
+            if (path / PLAN).exists():  # A command that resumes must deal the same run, even a shortened one.
+                longest_s = load_plan(path)[0].duration_s
+            elif is_first:
+                longest_s = math.floor(self._left_s() - FIRST_OVERHEAD_S)
+            else:
+                longest_s = self._longest_s()
             deal = self.dealer.deal(max(longest_s, self.dealer.shortest_s))
             has_ample_time = self._left_s() > 2 * deal.duration_s + HUNG_S
-            attempt, why_unjudged = self._try_twice(deal, path)
+            attempt, why_unjudged = self._try_twice(deal, path, is_first=is_first)
             if why_unjudged:
                 self.coverage.unjudged.append(f"seed {deal.seed} ({deal}): {why_unjudged}")
-                if is_first or has_ample_time:
+                if is_first or has_ample_time or not _has_recovered(attempt):
                     check = Check(name="budget", validity=Validity.UNKNOWN, sentence=why_unjudged)
                     yield replace(attempt, outcome=checks.verdict([check], [], {"ok": 0}))
                 else:
@@ -89,20 +104,24 @@ class Budget:
             yield attempt
             is_first = False
 
-    def _try_twice(self, deal: Deal, path: Path) -> tuple[Attempt, str]:
+    def _try_twice(self, deal: Deal, path: Path, *, is_first: bool) -> tuple[Attempt, str]:
         """Do a run, and again with less load if it is undecided. Also return why time prevented a decision, or ""."""
         first = self._timed(deal, path)
         if self._was_cut_off(first):
-            return first, "the budget ended before its verdict"
+            return first, _why_cut_off(first)
         if not (doubt := _doubt(first)):
             return first, ""
-        if self._left_s() > deal.duration_s:
+        # Without a second try the first run leaves the series undecided anyway, so a tight one risks nothing.
+        room_s = self._left_s() if is_first else self._longest_s()
+        if room_s >= deal.duration_s:
             print(f"seed {deal.seed} is undecided, and is tried once more: {clean(doubt)}", file=sys.stderr)
             slower = self.dealer.slower(deal, _workloads_in_doubt(first))
             second = self._timed(slower, path.with_name(f"{path.name}-again"))
             if not self._was_cut_off(second):
                 self.coverage.unjudged.append(f"the first try of seed {deal.seed}, which was undecided: {doubt}")
                 return second, ""
+            if not _has_recovered(second):
+                return second, _why_cut_off(second)
         return first, f"undecided, with no time for a second try: {doubt}"
 
     def _timed(self, deal: Deal, path: Path) -> Attempt:
@@ -119,9 +138,22 @@ class Budget:
         return self.budget_s - RESERVE_S - self.spent_s()
 
     def _longest_s(self) -> float:
-        """Return the length of the longest run that would still get its verdict."""
-        overhead_s = OVERHEAD_MARGIN * median(self._overheads_s) if self._overheads_s else FIRST_OVERHEAD_S
-        return math.floor(self._left_s() - overhead_s)
+        """Return the length of the longest run that leaves time for the usual checks, and for a slow recovery."""
+        overhead_s = median(self._overheads_s or [FIRST_OVERHEAD_S])
+        usual_s = OVERHEAD_MARGIN * overhead_s
+        slow_recovery_s = START_FRACTION * overhead_s + self.recovery_s
+        return math.floor(self._left_s() - max(usual_s, slow_recovery_s))
+
+
+def _has_recovered(undecided: Attempt) -> bool:
+    """Whether the cluster of a run without a decision served again. If not, a verdict would have been a violation."""
+    return isinstance(undecided.outcome, Verdict | TimeoutAfterRecovery)
+
+
+def _why_cut_off(attempt: Attempt) -> str:
+    if _has_recovered(attempt):
+        return "the budget ended before its verdict"
+    return "the budget ended before its verdict, and its cluster was not seen to recover"
 
 
 def _doubt(attempt: Attempt) -> str:

@@ -39,6 +39,7 @@ from dkv_harness.experiment.files import (
     load_plan,
     load_verdict,
 )
+from dkv_harness.experiment.final_phase import BOUND_S
 from dkv_harness.experiment.means import Means, means_of
 from dkv_harness.experiment.target import (
     adapter_for,
@@ -310,8 +311,9 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
     seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(BUDGET_SEEDS)
     dealer = Dealer(offer, seed)
     first_seed = dealer.next_seed
+    recovery_s = adapter.recovery_s if adapter else BOUND_S
     spending = budget.Budget(
-        options["budget_s"], dealer, Coverage(scope), out, attempt, lambda: time.monotonic() - began_s
+        options["budget_s"], dealer, Coverage(scope), out, attempt, lambda: time.monotonic() - began_s, recovery_s
     )
     return seeds.run_all(spending.series(), options["known"], out, as_json=setting.as_json)
 

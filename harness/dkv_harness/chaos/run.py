@@ -59,6 +59,10 @@ STRAGGLERS_S = 10.0
 EMPTY_KEYS = 5
 
 
+class TimeoutAfterRecovery(TimeoutError):
+    """A run's time ended during its last checks, when the cluster had served writes and all reads again."""
+
+
 @dataclass(frozen=True)
 class Progress:
     """The current state of a run, for the progress display.
@@ -181,6 +185,15 @@ class Run:
 
         After ``within_s`` the run is given up with TimeoutError, unless it has found a violation by then.
         """
+        try:
+            return await self._run_within(within_s)
+        except TimeoutError as error:
+            made = {check.name: check.validity for check in self._experiment.checks}
+            if made.get(checks.PROGRESS) is Validity.VALID:
+                raise TimeoutAfterRecovery(*error.args) from error
+            raise
+
+    async def _run_within(self, within_s: float) -> Verdict:
         async with asyncio.timeout(within_s if within_s < math.inf else None) as limit, self._experiment.running():
             try:
                 return await self._execute()

@@ -20,9 +20,10 @@ from dkv_harness.chaos.coverage import Coverage, faults_by_reason
 from dkv_harness.chaos.triage import Known, KnownFile, Result, Row
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.exits import Results
+from dkv_harness.experiment.files import PLAN
 from dkv_harness.history import text
 from dkv_harness.history.records import Verdict
-from dkv_harness.report.files import TEXT
+from dkv_harness.report.files import PAGE, TEXT
 from dkv_harness.runtime.terminal import clean
 
 ROWS = "seeds.jsonl"
@@ -101,6 +102,8 @@ def run_all(series: Series, known_file: Path | None, out: Path, *, as_json: bool
         summary.write()
     with results.writing("the totals"):
         print(summary.json() if as_json else summary.text())
+        if not as_json and results.code(triage.exit_code(rows)) == 0:
+            print("\nPASSED")
     return results.code(triage.exit_code(rows))
 
 
@@ -121,6 +124,7 @@ class _Summary:
         self._known = known
         self._out = out
         self._reports: dict[int, str] = {}
+        self._paths: dict[int, Path] = {}
 
     def add(self, attempt: Attempt) -> None:
         if isinstance(attempt.outcome, Verdict):
@@ -128,6 +132,7 @@ class _Summary:
             self._coverage.add(attempt.outcome)
         else:
             row = Row(attempt.seed, Result.TROUBLE, str(attempt.outcome))
+        self._paths[row.seed] = attempt.path
         folder = attempt.path.name if attempt.varied else ""
         self.rows.append(msgspec.structs.replace(row, kept=attempt.kept, varied=attempt.varied, folder=folder))
         if row.result is not Result.VALID and (report := attempt.path / TEXT).is_file():
@@ -147,16 +152,30 @@ class _Summary:
         return f"{place}  {row.result:<7} {row.ok:>7} ok {row.faults:>3} faults  {words}".rstrip()
 
     def text(self) -> str:
+        """Return the totals: after the coverage if nothing has failed, and else before the worst failure."""
+        totals = ["", *self._totals(), f"  {self._out / SUMMARY}"]
+        if (failure := triage.worst_failure(self.rows)) is not None:
+            return "\n".join([*totals, "", *self._failure_lines(failure)])
+        return "\n".join([*self._coverage_lines(), *totals])
+
+    def _coverage_lines(self) -> list[str]:
         table = self._coverage.table()
         width = max(len(title) for title, _ in table)
         lines = ["", *(_wrapped(f"{title:<{width}}  ", counts) for title, counts in table)]
         if left_out := self._coverage.left_out():
             lines += ["", "Left out:", *(_wrapped("- ", sentence) for sentence in left_out)]
-        lines += ["", *self._totals()]
-        if (last := self.rows[-1]).result is Result.NEW and last.folder:
-            run = shlex.quote(str(self._out / last.folder))
-            lines += [f"  dkv-harness chaos {flag} {run}" for flag in ("--replay", "--shrink")]
-        return "\n".join([*lines, f"  {self._out / SUMMARY}"])
+        return lines
+
+    def _failure_lines(self, row: Row) -> list[str]:
+        run = self._paths[row.seed]
+        lines = ["FAILED", f"Seed {row.seed}, {triage.WORDS[row.result]}: {clean(row.sentence)}"]
+        if (run / PLAN).is_file():
+            # A run without a verdict has no report, but its folder has the nodes' logs.
+            lines.append(f"  {run / PAGE if (run / PAGE).is_file() else run}")
+            lines.append(f"  dkv-harness chaos --replay {shlex.quote(str(run))}")
+        if row.result is Result.NEW:
+            lines.append(f"  dkv-harness chaos --shrink {shlex.quote(str(run))}")
+        return lines
 
     def json(self) -> str:
         totals = {

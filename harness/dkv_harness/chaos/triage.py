@@ -118,10 +118,19 @@ def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
     return Row(seed, Result.NEW if new else Result.KNOWN, f"{shown.name}: {shown.sentence}", names, found_s, ok, faults)
 
 
+def worst_failure(rows: Sequence[Row]) -> Row | None:
+    """Return the first of the rows that decide the exit code, or None if that is 0."""
+    for result in EXITS:
+        for row in rows:
+            if row.result is result:
+                return row
+    return None
+
+
 def exit_code(rows: Sequence[Row]) -> int:
     """Return the exit code for the most severe result."""
-    results = {row.result for row in rows}
-    return next((code for result, code in EXITS.items() if result in results), VerdictExit.VALID)
+    failure = worst_failure(rows)
+    return VerdictExit.VALID if failure is None else EXITS[failure.result]
 
 
 def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[str]:

@@ -94,10 +94,14 @@ def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequenc
         table.add_row(f"assumption: {assumption.name}", word, clean(assumption.sentence))
     console.print(table)
     console.print(figures(verdict.statistics))
+    if verdict.validity is not Validity.VALID:
+        console.print(Text("FAILED", style=STYLE[verdict.validity]))
     console.print(Text(f"{verdict.validity.upper()}: {clean(verdict.sentence)}", style=STYLE[verdict.validity]))
     for command in commands:
         console.print(f"  {clean(command)}")
     console.print(f"  {clean(str(report or path))}")
+    if verdict.validity is Validity.VALID and report is not None:  # Without its report, the command fails.
+        console.print(Text("PASSED", style=STYLE[verdict.validity]))
 
 
 def figures(statistics: dict[str, Any]) -> str:

@@ -18,6 +18,7 @@ from xml.etree import ElementTree
 import pytest
 from click.testing import CliRunner, Result
 from dkv_harness.chaos import commands, execution
+from dkv_harness.chaos.run import TimeoutAfterRecovery
 from dkv_harness.checker import pipelines
 from dkv_harness.cli.chaos import chaos
 from dkv_harness.cluster.configuration.roster import Node, Roster
@@ -47,6 +48,10 @@ class Store(Adapter):
     async def connect(self, node, nodes): ...
 
 
+class SlowToRecover(Store):
+    recovery_s = 90.0
+
+
 class Damageable(Store):
     abilities = Store.abilities | {Ability.DAMAGE}
 
@@ -58,6 +63,7 @@ class Machine:
     out: Path
     found: Callable[[int], list[Check]] = lambda _: []
     overhead_s: Callable[[int], float] = lambda _: 6.0
+    cut_off: type[TimeoutError] = TimeoutAfterRecovery
     idle_kind: str = ""
     now_s: float = 0.0
     plans: list[Plan] = field(default_factory=list)
@@ -73,7 +79,7 @@ class Machine:
         needed_s = plan.duration_s + self.overhead_s(len(self.plans))
         self.now_s += min(needed_s, setting.within_s)
         if needed_s > setting.within_s:
-            raise TimeoutError
+            raise self.cut_off
         faults = {fault.kind: int(fault.kind != self.idle_kind) for fault in plan.faults}
         covered = {"workloads": dict.fromkeys(plan.workloads, 1), "faults": faults}
         slow = Assumption(name="minimum rate", held=False, sentence="only 3 a second")
@@ -105,7 +111,7 @@ def machine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Machine:
         monkeypatch.setattr(f"dkv_harness.{module}.time", SimpleNamespace(monotonic=lambda: machine.now_s))
     monkeypatch.setattr(commands, "obstacle", lambda: "nft is not installed")
     monkeypatch.setattr(commands.mounts, "obstacle", lambda: "there is no /dev/fuse")
-    monkeypatch.setattr(execution.reports, "write", lambda _: None)
+    monkeypatch.setattr(execution.reports, "write", lambda run: (run / "report.html").touch())
     # The remaining two only save time.
     monkeypatch.setattr(operations, "operations", lambda *_: [])
     monkeypatch.setattr(execution, "fingerprint", partial(_of_adapters_only, execution.fingerprint))
@@ -120,7 +126,7 @@ def _of_adapters_only(fingerprint: Callable[..., str], adapter: Adapter | None, 
 @pytest.mark.slow
 def test_ten_minutes_have_every_workload_and_kind(machine: Machine, seed: int) -> None:
     assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
-    assert 570 < machine.now_s <= 600
+    assert 560 < machine.now_s <= 600
     assert set(machine.kinds) == {name for name, kind in KINDS.items() if kind.family not in ("clients", "resets")}
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 4
     assert {name for plan in machine.plans for name in plan.workloads} == set(operations.WORKLOADS)
@@ -194,7 +200,13 @@ def test_only_a_new_violation_ends_a_budget(machine: Machine) -> None:
     machine.found = lambda run: CRASH if run == 1 else [checks.crashes(["n2 logged: panic"])]
     done = machine.chaos("--budget 10m --seed 7 --known known.toml")
     assert (done.exit_code, len(machine.plans)) == (1, 2)
-    assert f"--shrink {machine.out / 'seed-7002'}" in done.output
+    assert done.stdout.splitlines()[-5:] == [
+        "FAILED",
+        "Seed 7002, with a new violation: crashes: n2 logged: panic",
+        "  runs/seed-7002/report.html",
+        "  dkv-harness chaos --replay runs/seed-7002",
+        "  dkv-harness chaos --shrink runs/seed-7002",
+    ]
 
 
 @pytest.mark.parametrize(("undecided", "code"), [({1}, 0), ({1, 2}, 2)])
@@ -219,6 +231,26 @@ def test_a_run_that_is_cut_off_is_named(machine: Machine, budget_s: int, endless
     assert [each.tag for each in cases[-1]] == ["error" if code else "skipped"]
 
 
+@pytest.mark.parametrize("endless", [2, 3], ids=["first try", "second try"])
+def test_a_last_cluster_that_never_comes_back_is_not_green(machine: Machine, endless: int) -> None:
+    machine.cut_off = TimeoutError
+    machine.found = lambda run: UNDECIDED if run == 2 else []
+    machine.overhead_s = lambda run: 1e6 if run == endless else 6
+    done = machine.chaos("--budget 80s --seed 1 --time 10")
+    assert (done.exit_code, len(machine.plans)) == (2, endless)
+    assert "not seen to recover" in done.stdout.partition("FAILED")[2]
+    assert machine.now_s <= 80
+
+
+@pytest.mark.parametrize(("system", "recovery_s"), [("dkv", 20), (f"{__name__}:SlowToRecover", 90)])
+def test_a_further_run_begins_only_if_its_recovery_fits(machine: Machine, system: str, recovery_s: float) -> None:
+    machine.found = lambda run: UNDECIDED if run % 2 == 0 else []
+    assert machine.chaos(f"--budget 3m --seed 1 --system {system}").exit_code == 0
+    assert len(machine.plans) > 1
+    for plan, setting in zip(machine.plans, machine.settings, strict=True):
+        assert setting.within_s > plan.duration_s + recovery_s
+
+
 def test_a_violation_of_a_second_try_is_reported_with_its_folder(machine: Machine) -> None:
     machine.found = lambda run: UNDECIDED if run == 1 else CRASH
     assert machine.chaos("--budget 2m --seed 1").exit_code == 1
@@ -236,8 +268,8 @@ def test_an_interrupted_budget_does_not_look_complete(machine: Machine) -> None:
 
 
 def test_a_budget_resumes_under_its_printed_seed(machine: Machine) -> None:
-    first = json.loads(machine.chaos("--budget 55s -o json").stdout.splitlines()[-1])
-    again = json.loads(machine.chaos(f"--budget 55s -o json --seed {first['budget_seed']}").stdout.splitlines()[-1])
+    first = json.loads(machine.chaos("--budget 70s -o json").stdout.splitlines()[-1])
+    again = json.loads(machine.chaos(f"--budget 70s -o json --seed {first['budget_seed']}").stdout.splitlines()[-1])
     assert again["valid"] > again["kept"] == first["valid"] == 2
 
 

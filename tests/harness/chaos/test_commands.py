@@ -68,11 +68,17 @@ def test_clients_do_not_warn_of_the_outages_that_a_run_causes(as_json, caplog):
     assert caplog.messages == ["after"]
 
 
+def test_a_valid_run_ends_with_passed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    verdict = executed(tmp_path / "run", planned(1, "", duration_s=3.0))
+    command.summary(tmp_path / "run", verdict, tmp_path / "run" / "report.html", [])
+    assert capsys.readouterr().out.endswith("\nPASSED\n")
+
+
 def test_the_end_for_people_and_for_programs(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     verdict = executed(tmp_path / "run", planned(2, "kill"), ["lost write"])
     command.summary(tmp_path / "run", verdict, tmp_path / "run" / "report.html", ["dkv-harness chaos --replay x"])
     shown = capsys.readouterr().out
-    assert "INVALID: linearizability: " in shown
+    assert "\nFAILED\nINVALID: linearizability: " in shown
     assert "dkv-harness chaos --replay x" in shown
     assert "report.html" in shown
     told = json.loads(json.dumps(command.document(tmp_path / "run", verdict, None)))

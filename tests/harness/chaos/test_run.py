@@ -9,10 +9,11 @@ from unittest.mock import AsyncMock, patch
 
 import msgspec
 import pytest
-from dkv_harness.chaos.run import Progress, Run
+from dkv_harness.chaos.run import Progress, Run, TimeoutAfterRecovery
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles, load_plan, load_verdict
+from dkv_harness.experiment.final_phase import FinalPhase
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.plan.plan import BESIDE
@@ -209,6 +210,14 @@ def test_a_run_that_serves_only_its_final_reads_is_unknown(tmp_path: Path, monke
     verdict = executed(tmp_path / "run", planned(1, "", duration_s=6.0), shown=shown)
     assert verdict.statistics["ok"] > 0
     assert (verdict.validity, failed(verdict)) == (Validity.UNKNOWN, [checks.WORK])
+
+
+@pytest.mark.parametrize(("step", "error"), [("_wait_write", TimeoutError), ("compare", TimeoutAfterRecovery)])
+def test_a_run_out_of_time_tells_whether_its_cluster_had_recovered(step, error, tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(FinalPhase, step, lambda _: asyncio.Event().wait())
+    with pytest.raises(TimeoutError) as raised:
+        executed(tmp_path / "run", planned(1, "", duration_s=3.0), within_s=15)
+    assert raised.type is error
 
 
 def test_a_run_out_of_time_has_a_verdict_only_if_it_found_a_violation(tmp_path: Path) -> None:

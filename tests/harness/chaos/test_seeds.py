@@ -49,7 +49,7 @@ def series(numbers: Sequence[int], out: Path, outcome_of: Callable[[int, Path], 
         ("trouble trouble trouble valid", "trouble trouble trouble", 3),
     ],
 )
-def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
+def test_results(runs: str, results: str, code: int, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     names, expected = runs.split(), results.split()
 
     def verdict_of(seed: int, run: Path) -> Verdict | Refused:
@@ -61,6 +61,8 @@ def test_results(runs: str, results: str, code: int, tmp_path: Path) -> None:
 
     (known := tmp_path / "known.toml").write_text(KNOWN)
     assert seeds.run_all(series(range(len(names)), tmp_path, verdict_of), known, tmp_path, as_json=False) == code
+    out = capsys.readouterr().out
+    assert out.endswith("\nPASSED\n") == ("faults that fired" in out) == ("\nFAILED\n" not in out) == (code == 0)
     assert [json.loads(line)["result"] for line in (tmp_path / "seeds.jsonl").read_text().splitlines()] == expected
     suite = ElementTree.parse(tmp_path / "junit.xml").getroot()
     assert [int(suite.attrib[name]) for name in ("failures", "skipped")] == [*map(expected.count, ("new", "known"))]
@@ -94,6 +96,7 @@ def test_ctrl_c_tells_what_was_judged_before(tmp_path: Path, capsys: pytest.Capt
     out, err = capsys.readouterr()
     assert end.value.code == 130
     assert "1 of 3 seeds: 1 valid." in out
+    assert "PASSED" not in out
     assert "unfinished work was not judged" in err
 
 
