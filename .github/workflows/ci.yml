@@ -23,8 +23,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
           cache: pip
@@ -41,7 +41,7 @@ jobs:
       - if: always() && hashFiles('runs/chaos/summary.md') != ''
         run: cat runs/chaos/summary.md >> "$GITHUB_STEP_SUMMARY"
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: chaos
           path: |
@@ -53,8 +53,8 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
           cache: pip
@@ -67,7 +67,7 @@ jobs:
       - if: always() && hashFiles('runs/load/summary.md') != ''
         run: grep -v '^!\[' runs/load/summary.md >> "$GITHUB_STEP_SUMMARY"  # The plots are in the artifact.
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: load
           path: runs/load
@@ -77,10 +77,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           fetch-depth: 0  # The tests of upgrades take the released versions from the history.
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
           cache: pip
@@ -91,8 +91,7 @@ jobs:
       - name: Peers, and the packet filter that cuts links in the kernel
         run: |
           sudo apt-get update -qq
-          sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux haproxy nginx-light
-          for package in etcd-server serf prometheus redis-server libzookeeper-java libfaketime; do
+          for package in $(cat .ci/packages); do
             sudo apt-get install -y -qq --no-install-recommends "$package" || echo "::warning::tests that need $package are skipped"
           done
           # Ubuntu forbids what the chaos tests' network needs unless asked (unprivileged user namespaces).
@@ -101,7 +100,7 @@ jobs:
         env:
           DKV_KEEP: ${{ runner.temp }}/runs
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: runs
           path: ${{ runner.temp }}/runs
@@ -115,8 +114,8 @@ jobs:
       matrix:
         python: ["3.12", "3.13", "3.14", "3.15"]
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
           cache: pip
@@ -135,8 +134,8 @@ jobs:
       matrix:
         python: ["3.11", "3.14"]
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: ${{ matrix.python }}
           cache: pip
@@ -155,11 +154,13 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        workload: [register, append, set, counter, bank]
-        part: [1, 2, 3]
+        part: [1, 2, 3, 4, 5, 6]
+        include:
+          - part: 6
+            options: --time 300  # Some bugs need a cluster that has run for minutes.
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
           cache: pip
@@ -169,18 +170,14 @@ jobs:
           sudo apt-get install -y -qq --no-install-recommends nftables iproute2 util-linux
           sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
           python3 -m venv .venv && .venv/bin/python -m pip install --quiet -e '.[dev]'
-      - name: Five runs of five minutes, each with a seed of its own
-        run: |
-          first=$((GITHUB_RUN_NUMBER * 100 + ${{ matrix.part }} * 10))
-          .venv/bin/dkv-harness chaos --nodes 5 --network kernel --time 300 --workload ${{ matrix.workload }} \
-            ${{ matrix.part == 2 && '--groups 6 --replicas 3' || '' }} \
-            ${{ matrix.part == 3 && '--tls --tokens' || '' }} --seeds "$first-$((first + 4))" --out runs
+      - name: Random faults under load, with a new seed for each part
+        run: .venv/bin/dkv-harness chaos --budget 50m --network kernel ${{ matrix.options }} --out runs
       - if: always() && hashFiles('runs/summary.md') != ''
         run: cat runs/summary.md >> "$GITHUB_STEP_SUMMARY"
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
-          name: night-${{ matrix.workload }}-${{ matrix.part }}
+          name: night-${{ matrix.part }}
           path: |
             runs/*.*
             runs/*/*.*

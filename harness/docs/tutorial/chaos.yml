@@ -23,10 +23,10 @@ jobs:
       matrix:
         part: ${{ fromJSON(github.event_name == 'pull_request' && '[0]' || '[0, 1, 2, 3]') }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           submodules: true
-      - uses: actions/setup-python@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.12"
       - name: Install the testbed, and allow the namespaces that partitions need
@@ -47,7 +47,7 @@ jobs:
       - if: always() && hashFiles('runs/ci/summary.md') != ''
         run: cat runs/ci/summary.md >> "$GITHUB_STEP_SUMMARY"
       - if: always()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: chaos-${{ matrix.part }}
           retention-days: 14
