@@ -16,6 +16,8 @@ from pathlib import Path
 README = "README.md"
 ENTRIES = ("summary.md", README)
 MANIFEST = "manifest.json"
+UNNAMED_RUN = "[0-9][0-9][0-9][0-9]-*-bench-*"
+"""The folder that ``bench`` writes without ``--out``. Git ignores it too."""
 
 HEAD = """# Results
 
@@ -31,9 +33,14 @@ of different runs cannot be compared, because the machines and their load differ
 LINK = re.compile(r"\]\((?![a-z]+:|#|/)([^)]*)\)")
 
 
+def kept_runs(results: Path) -> list[Path]:
+    """Return the folders that belong to the manual, sorted by name."""
+    return [path for path in sorted(results.iterdir()) if path.is_dir() and not path.match(UNNAMED_RUN)]
+
+
 def index(results: Path) -> str:
     """Return the index's text: the directories sorted by name, then the other Markdown pages in ``results``."""
-    rows = [_row(directory) for directory in sorted(results.iterdir()) if directory.is_dir()]
+    rows = [_row(directory) for directory in kept_runs(results)]
     pages = [
         f"[{page.name}]({page.name}): {sentence(_text(page))}\n"
         for page in sorted(results.glob("*.md"))

@@ -14,10 +14,11 @@ from dkv.cli.main import program
 from dkv.node.health import CODES
 from tests.alerts.prometheus import ALERTS, RULES
 from tests.paths import DOCS, ROOT
-from tests.results_index import ENTRIES
+from tests.results_index import ENTRIES, kept_runs
 
 MANUAL = [ROOT / "README.md", *sorted(ROOT.glob("*/docs/**/*.md"))]
-PAGES = [*MANUAL, *sorted(ROOT.glob("results/**/*.md"))]
+RUNS = kept_runs(ROOT / "results")
+PAGES = [*MANUAL, *sorted(ROOT.glob("results/*.md")), *sorted(page for run in RUNS for page in run.rglob("*.md"))]
 TOPS = ("dkv", "harness", "loadtests", "tests")
 
 
@@ -56,7 +57,7 @@ def test_broken_links_are_found(tmp_path: Path) -> None:
 def test_each_kept_run_is_used_by_a_page() -> None:
     """The index of the runs links all of them, so it does not count."""
     used = {run for page in MANUAL for run in re.findall(r"\]\([./]*results/([^/)]+)/", page.read_text())}
-    kept = {path.parent.name for name in ENTRIES for path in ROOT.glob(f"results/*/{name}")}
+    kept = {run.name for run in RUNS for name in ENTRIES if (run / name).exists()}
     assert kept
     assert kept - used == set()
 

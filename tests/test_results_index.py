@@ -62,6 +62,7 @@ def test_entries_links_and_what_is_left_out(tmp_path: Path) -> None:
         "b/README.md": "> Not this.\n",
         "a/README.md": "# A\n\nPlain words.\n",
         "c/manifest.json": '{"question": "Does it?"}',
+        "2027-01-01-120000-bench-quick/summary.md": "> A default run of bench.\n",
         "d/samples.jsonl": "",
         "PAGE.md": "# P\n\nOne sentence. Another one.\n",
         "README.md": "old",

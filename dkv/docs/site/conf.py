@@ -20,7 +20,7 @@ extensions = ["myst_parser", "sphinx.ext.autodoc"]
 
 root_doc = "README"
 include_patterns = ["README.md", "dkv/docs/**", "harness/docs/**", "results/**"]
-exclude_patterns = [".*", "build", "runs", "results/runs"]
+exclude_patterns = [".*", "build", "runs", "results/runs", "results/[0-9][0-9][0-9][0-9]-*-bench-*"]
 myst_heading_anchors = 4
 highlight_language = "none"
 smartquotes = False  # They would turn the two hyphens of a flag into a dash.
