@@ -59,7 +59,7 @@ current_command: ContextVar[Command | None] = ContextVar("current_command", defa
 
 
 class LinkInjector(Protocol):
-    """The means by which links are broken. ``name`` and ``passes`` are as in ``system.Network``."""
+    """The means by which links are broken. ``name`` and ``passes`` are as in ``interfaces.Network``."""
 
     name: str
 

@@ -150,7 +150,7 @@ class DataFiles(Protocol):
 
 
 class Kernel(Protocol):
-    """The operations that the kernel's network offers in addition to those of ``system.Network``."""
+    """The operations that the kernel's network offers in addition to those of ``interfaces.Network``."""
 
     async def dropped(self, links: Iterable[Link]) -> Mapping[Link, int]:
         """Return for each link how many packets its cuts have dropped so far."""

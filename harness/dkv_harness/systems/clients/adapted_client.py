@@ -36,7 +36,7 @@ NODE_IS_AWAY = (errno.ECONNREFUSED, errno.ECONNRESET, errno.EHOSTUNREACH, errno.
 
 
 class AdaptedClient:
-    """A ``system.Client`` for a cluster of ``nodes``. It sends its requests to ``targets``, beginning with the first.
+    """An ``interfaces.Client`` for a cluster of ``nodes``. It sends requests to ``targets``, beginning with the first.
 
     Reads, and writes that certainly had no effect, are retried at the next target until the timeout. A write of unknown
     outcome is never sent again.

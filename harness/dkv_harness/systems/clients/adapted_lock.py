@@ -26,7 +26,7 @@ TRUSTED_S = 0.9 * TTL_S
 
 
 class LockedRegisters:
-    """A ``system.Client`` that changes in-memory registers while it holds the system's lock of the same name."""
+    """An ``interfaces.Client`` that changes in-memory registers while it holds the system's lock of the same name."""
 
     def __init__(self, registers: FencedRegisters, client: Client) -> None:
         assert isinstance(client, AdaptedClient), "this lock client is only for systems with an adapter"

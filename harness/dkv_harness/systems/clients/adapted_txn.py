@@ -9,7 +9,7 @@ from dkv_harness.systems.clients.dkv_txn import parts_of, whole
 
 
 class TxnRegisters:
-    """A ``system.Client`` that stores each register in three keys, and does each operation as one transaction."""
+    """An ``interfaces.Client`` that stores each register in three keys. Each operation is one transaction."""
 
     def __init__(self, client: Client) -> None:
         assert isinstance(client, Transactor), "this workload is planned only for a system with transactions"

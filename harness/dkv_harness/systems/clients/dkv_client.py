@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 @mypyc_attr(allow_interpreted_subclasses=True)  # The clients for transactions and for locks are subclasses.
 class DkvClient:
-    """A ``system.Client`` for dkv. As for any user, dkv's client retries an operation under one request id."""
+    """An ``interfaces.Client`` for dkv. As for any user, dkv's client retries an operation under one request id."""
 
     def __init__(
         self,

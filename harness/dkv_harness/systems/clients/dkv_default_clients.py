@@ -53,7 +53,7 @@ class DefaultClients:
 
 
 class DefaultClient:
-    """A ``system.Client`` that calls one of the shared clients.
+    """An ``interfaces.Client`` that calls one of the shared clients.
 
     With ``blocks`` it calls the blocking client in a thread of its own, because the faults need the few threads of the
     loop's default executor.

@@ -51,7 +51,7 @@ class FencedRegisters:
 
 
 class LockClient(DkvClient):
-    """A ``system.Client`` that changes in-memory registers while it holds a dkv lock."""
+    """An ``interfaces.Client`` that changes in-memory registers while it holds a dkv lock."""
 
     def __init__(self, registers: FencedRegisters, addresses: Any, timeout_s: float, *rest: Any) -> None:
         super().__init__(addresses, timeout_s, *rest)

@@ -35,7 +35,7 @@ PATIENCE_S = 0.5
 
 
 class RoughClient(DkvClient):
-    """A ``system.Client`` for registers that is a rough caller. Seed ``rng`` before the first operation."""
+    """An ``interfaces.Client`` for registers that is a rough caller. Seed ``rng`` before the first operation."""
 
     def __init__(
         self, addresses: Sequence[str], timeout_s: float, name_of: Callable[[str], str], credentials: Credentials

@@ -31,7 +31,7 @@ Transacted = tuple[dict[str, Any], dict[str, Version]]
 
 
 class TxnClient(DkvClient):
-    """A ``system.Client`` whose registers are three keys each. It also offers dkv's transactions and scans."""
+    """An ``interfaces.Client`` whose registers are three keys each. It also offers dkv's transactions and scans."""
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)

@@ -117,7 +117,7 @@ def exits_of(adapter: Adapter) -> crashes.Exits:
 
 
 class AdaptedSystem(Supervised):
-    """A ``system.System`` made from an adapter. Raises Refused if the system is not installed.
+    """An ``interfaces.System`` made from an adapter. Raises Refused if the system is not installed.
 
     ``clock`` names the clock that faults will set, "wall" or "monotonic".
     """

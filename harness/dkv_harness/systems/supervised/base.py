@@ -43,7 +43,7 @@ LOG_BYTES_MAX = 256 << 20
 
 
 class OperatedNetwork:
-    """The ``system.Network`` whose changes an operator carries out."""
+    """The ``interfaces.Network`` whose changes an operator carries out."""
 
     def __init__(self, operator: Operator) -> None:
         self._operator = operator

@@ -61,7 +61,7 @@ ASKED_S = 2.0
 
 
 class DkvSystem(Supervised):
-    """A dkv cluster as a ``system.System``, which also implements ``system.Members`` and ``system.Gossip``.
+    """A dkv cluster as an ``interfaces.System``, ``interfaces.Members`` and ``interfaces.Gossip``.
 
     With ``kernel`` each node runs in its own network namespace, and the kernel cuts links; without it, the nodes' own
     fault hook does. ``ports`` reaches the nodes' fault ports by name, and ``network`` cuts and shapes links.
@@ -188,7 +188,7 @@ class DkvSystem(Supervised):
         """Use this command for all later starts of nodes."""
         await self._ask("install", command=list(command))
 
-    # ---- system.Certificates
+    # ---- interfaces.Certificates
 
     async def renew_certificates(self) -> None:
         await asyncio.to_thread(security.renew, self.run_dir, self.roster)
@@ -297,7 +297,7 @@ class DkvSystem(Supervised):
         address = self.roster.node(at).rest
         await asyncio.to_thread(moves.command, address, method, path, body, MOVE_S, self.cluster.credentials)
 
-    # ---- system.Gossip
+    # ---- interfaces.Gossip
 
     async def views(self) -> Mapping[str, Mapping[str, str]]:
         """Return each running node's view of the members, from ``/nodes``. A reply from another node is ignored."""
@@ -307,7 +307,7 @@ class DkvSystem(Supervised):
         bodies = {name: body_of(reply, node=name) for name, reply in zip(asked, replies, strict=False)}
         return {name: statuses(body) for name, body in bodies.items() if body}
 
-    # ---- system.Members
+    # ---- interfaces.Members
 
     async def add(self) -> str:
         """Add a node and wait until it votes. Returns its name."""

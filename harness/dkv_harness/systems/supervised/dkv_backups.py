@@ -26,7 +26,7 @@ BACKUP_BYTES_MAX = 512 << 20
 
 
 class DkvBackups:
-    """The ``system.Backups`` of a dkv cluster."""
+    """The ``interfaces.Backups`` of a dkv cluster."""
 
     def __init__(self, system: DkvSystem) -> None:
         self._system = system
