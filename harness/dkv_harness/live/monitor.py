@@ -12,6 +12,7 @@ import time
 from collections.abc import AsyncGenerator, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
@@ -134,9 +135,12 @@ class Monitor:
         broken = links.understood({name: poller.links for name, poller in pollers.items()})
         is_adapted = self._other is not None
         by_majority = self._other is not None and self._other.elects_by_majority
+        survey = survey_of(
+            processes.members, answers, broken.cuts, is_adapted=is_adapted, declares_majority=by_majority
+        )
         return Poll(
             now_s,
-            survey_of(processes.members, answers, broken.cuts, is_adapted=is_adapted, declares_majority=by_majority),
+            replace(survey, conditions=facts.get("conditions", "")),
             facts["pid"],
             meters={name: poller.meters for name, poller in pollers.items() if poller.meters is not None},
             broken=broken,
