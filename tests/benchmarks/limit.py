@@ -161,7 +161,7 @@ def pipelined(options):
     cells = ["--only", "set@leader 256c", "--only", "get-linearizable@leader 256c"]
     bench(HERE, "pipelined", options, *cells, "--against", "none", "--build", options.beside)
     run = recording.read(options.out / "pipelined")
-    with tempfile.TemporaryDirectory() as folder:  # ``compare`` wants a run for each build.
+    with tempfile.TemporaryDirectory() as folder:  # ``compare`` pairs the rounds of two runs with one manifest.
         sides = [recording.RunFiles(Path(folder, side), {**run.manifest}) for side in ("beside", "this")]
         for sample in run.samples:
             sides[sample.system == "dkv"].sample(msgspec.structs.replace(sample, system="dkv"))

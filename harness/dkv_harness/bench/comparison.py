@@ -4,13 +4,15 @@ The machine's speed may have changed between the runs. So if both runs also meas
 etcd), dkv is judged by its ratio to that peer, and otherwise by its absolute result. Peers are shown as a measure of
 the machine, and never count as a regression.
 
+Runs whose rounds were taken in turn need no peer. They are judged by their ratio within each round.
+
 Closed loops are judged by their rate, open loops by their p99, and figures (single measurements) by their values.
 Failures and Locust load tests are judged over all their requests together; see ``whole_runs``.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from itertools import product
@@ -34,6 +36,9 @@ from dkv_harness.runtime.terminal import clean, table
 
 MATTERS = 0.05
 """The smallest relative difference that is reported, however certain: two runs of one program differ by this much."""
+LARGE = 0.2
+"""An interval that admits both no difference and one of this size is too noisy to say that two runs are equal."""
+MEASURE = "`dkv-harness measure --vary` shows what a setting costs"
 FAILOVER = "failover"
 EVENT = "event "
 """FAILOVER is the prefix of the failover figures' names, and EVENT is the prefix of the labels of events' rows."""
@@ -48,7 +53,7 @@ EVENT_FIGURES = {
 An event happens once per round, so there is no confidence interval. Two values differ if one is more than EVENT_FACTOR
 times the other and also exceeds it by the margin. The factor is 2 because election timeouts are drawn from T to 2T. The
 margins allow for a busy machine, which adds 0.1 s to a stall and makes a few per cent of the requests slow. One such
-hiccup anywhere in an event's window postpones its recovery, so that margin is half of a usual window.
+hiccup postpones a recovery by up to two seconds, which is that margin.
 """
 QUIET_MARGIN_MS = 10.0
 """The least difference that counts in the median of a quiet window. It is wide, because that is only a few seconds."""
@@ -62,10 +67,13 @@ class Change(StrEnum):
     FASTER = "faster"
     SLOWER = "slower"
     SAME = "no difference seen"
+    NOISY = "too noisy to tell"
+    MAYBE_WORSE = "too noisy, but may be worse"
     FEW = "too few rounds"
     REDEFINED = "not judged"
 
 
+TOO_NOISY = (Change.NOISY, Change.MAYBE_WORSE)
 BETTER_WORSE = {True: (Change.FASTER, Change.SLOWER), False: (Change.SLOWER, Change.FASTER)}
 """Maps whether more is better to the verdicts on an increase and on a decrease."""
 
@@ -88,6 +96,8 @@ class ComparedRow:
     beside: Interval | None
     beside_median: float | None
     verdict: Change
+    paired: float | None = None
+    """The median of the rounds' own ratios, if they were taken in turn. ``ratio`` is then its interval."""
 
     @property
     def is_regression(self) -> bool:
@@ -117,9 +127,49 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
     """Compare all cells, figures and events that both runs have."""
     if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
         return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): repeat one of them")
-    rows = [*_cells(a.samples, b.samples, rng), *_figures(a, b, rng), *_limits(a, b), *_events(a, b)]
+    if differ := _other_settings(a, b):
+        return Comparison(a, b, (), (), f"the runs have different settings ({differ}); {MEASURE}")
+    rows = [*_cells(a, b, rng), *_figures(a, b, rng), *_limits(a, b), *_events(a, b)]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: dkv first, in its cells' order, then the peers
     return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), _undecided(a, b, rows))
+
+
+def _other_settings(a: Recording, b: Recording) -> str:
+    """Name the settings in which the runs differ, if that leaves nothing to compare; else ""."""
+    before = {"conditions": a.manifest.get("conditions") or "none"}
+    after = {"conditions": b.manifest.get("conditions") or "none"}
+    cells_a = statistics.by_cell(a.samples).keys()
+    cells_b = statistics.by_cell(b.samples).keys()
+    have_other_results = a.manifest.get("kind") != "locust" and (a.figures or a.events)
+    if cells_a and cells_b and cells_a.isdisjoint(cells_b) and not (have_other_results or _have_alike_limits(a, b)):
+        before |= _settings(a)
+        after |= _settings(b)
+    return _differences(before, after)
+
+
+def _settings(run: Recording) -> dict[str, str]:
+    """Return the values that each field has in a run's cells. The rates of a search are no setting."""
+    settings = {}
+    for name in Cell.__struct_fields__:
+        values = sorted({getattr(sample.cell, name) for sample in run.samples})
+        settings[name] = "/".join(map(str, values))
+    if _limit(run):
+        settings["offered_per_s"] = "a search"
+    return settings
+
+
+def _ran_in_turn(a: Recording, b: Recording) -> bool:
+    """Whether the runs are two sides of one `bench`: they began together, and have their rounds at other moments."""
+    if not a.manifest.get("began") or a.manifest["began"] != b.manifest.get("began"):
+        return False
+
+    def rounds(run: Recording) -> dict[object, float]:
+        return {(sample.cell, sample.system, sample.round): sample.started_s for sample in run.samples}
+
+    starts_a = rounds(a)
+    starts_b = rounds(b)
+    common = starts_a.keys() & starts_b.keys()
+    return bool(common) and all(starts_a[place] != starts_b[place] for place in common)
 
 
 def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
@@ -136,6 +186,8 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     events |= {row.what for row in rows if row.what.startswith(EVENT)}
     if unjudged := {row.what: None for row in rows if row.what in events and row.verdict is Change.FEW}:
         return f"measured too seldom in one of the runs, or under other conditions: {'; '.join(unjudged)}"
+    if doubtful := [f"{row.what} ({row.unit})" for row in rows if row.verdict is Change.MAYBE_WORSE]:
+        return f"worse by a fifth or more, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
     if redefined := {row.unit if row.what in events else row.what for row in rows if row.verdict is Change.REDEFINED}:
         return (
             f"the runs' versions of dkv define these differently: {', '.join(sorted(redefined))}. Repeat the older run"
@@ -143,9 +195,10 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     return "" if _have_alike_limits(a, b) is not False else "the searches for the limit differ, or one did not end"
 
 
-def _cells(a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[ComparedRow]:
-    cells_a = statistics.by_cell(a)
-    cells_b = statistics.by_cell(b)
+def _cells(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+    cells_a = statistics.by_cell(a.samples)
+    cells_b = statistics.by_cell(b.samples)
+    are_paired = _ran_in_turn(a, b)
     for cell in [cell for cell in cells_a if cell in cells_b]:
         common = sorted(cells_a[cell].keys() & cells_b[cell].keys(), key=wording.order)
         peer = next((system for system in common if system != OURS), "") if OURS in common else ""
@@ -154,6 +207,8 @@ def _cells(a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[Co
             after = cells_b[cell][system]
             if all(sample.generator == "locust" for sample in (*before, *after)):
                 yield from _load_test(wording.place(cell), system, before, after, rng)
+            elif are_paired and (row := _paired_cell(cell, system, before, after, rng)):
+                yield row
             else:
                 yield _cell(cell, system, peer if system == OURS else "", cells_a[cell], cells_b[cell], rng)
             if any(sample.failed for sample in (*before, *after)):
@@ -177,7 +232,7 @@ def _load_test(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample],
         elif measure.is_beyond(before, after):
             verdict = Change.FASTER
         else:
-            verdict = _verdict(interval, measure.more_is_better)
+            verdict = _verdict(statistics.ratio(values[1], values[0]), interval, measure.more_is_better)
         yield ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
 
 
@@ -226,15 +281,33 @@ def _is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
 Systems = Mapping[str, Sequence[Sample]]
 
 
+def _quantity(cell: Cell) -> tuple[statistics.Quantity, str, bool]:
+    """Return what a cell is judged by, its unit, and whether more is better."""
+    if cell.loop is Loop.OPEN:
+        return statistics.p99, "ms p99", False
+    return statistics.rate, "/s", True
+
+
+def _paired_cell(cell: Cell, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> ComparedRow | None:
+    """Judge a cell by B/A within each round, which the machine's drift does not enter. None if pairs are too few."""
+    of, unit, more_is_better = _quantity(cell)
+    ratios = statistics.ratios(statistics.pairs(b, a, of))
+    if ratios is None or ratios.count < ROUNDS_MIN:
+        return None
+    interval = statistics.of_median(ratios.values, rng)
+    verdict = _verdict(ratios.median, interval, more_is_better)
+    medians = spread(map(of, a)).median, spread(map(of, b)).median
+    return ComparedRow(wording.place(cell), system, unit, *medians, interval, "", None, None, verdict, ratios.median)
+
+
 def _cell(cell: Cell, system: str, peer: str, a: Systems, b: Systems, rng: Random) -> ComparedRow:
-    open_loop = cell.loop is Loop.OPEN
-    of: Callable[[Sample], float] = statistics.p99 if open_loop else statistics.rate
+    of, unit, more_is_better = _quantity(cell)
     beside = None
     if peer:
         pairs = [statistics.ratios(statistics.pairs(run[system], run[peer], of)) for run in (a, b)]
         beside = (pairs[0].values, pairs[1].values) if pairs[0] and pairs[1] else None
     values = tuple(map(of, a[system])), tuple(map(of, b[system]))
-    return _row(wording.place(cell), system, "ms p99" if open_loop else "/s", values, peer, beside, not open_loop, rng)
+    return _row(wording.place(cell), system, unit, values, peer, beside, more_is_better, rng)
 
 
 def _figures(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
@@ -337,27 +410,37 @@ def _row(
         judged = against = of_ratio_of_medians(beside[1], beside[0], rng)
         median = statistics.ratio(spread(beside[1]).median, spread(beside[0]).median)
     few = min(map(len, judged_by)) < ROUNDS_MIN
-    verdict = Change.FEW if few else _verdict(judged, more_is_better)
+    estimate = statistics.ratio(spread(judged_by[1]).median, spread(judged_by[0]).median)
+    verdict = Change.FEW if few else _verdict(estimate, judged, more_is_better)
     return ComparedRow(what, system, unit, spread(a).median, spread(b).median, ratio, peer, against, median, verdict)
 
 
-def _verdict(interval: Interval, more_is_better: bool) -> Change:
-    """Report a change only if the whole interval of B/A is more than MATTERS away from 1."""
+def _verdict(estimate: float, interval: Interval, more_is_better: bool) -> Change:
+    """Judge B/A. A change needs the whole interval beyond MATTERS, and equality needs it within LARGE."""
     more, less = BETTER_WORSE[more_is_better]
     if interval.low > 1 + MATTERS:
         return more
-    return less if interval.high < 1 - MATTERS else Change.SAME
+    if interval.high < 1 - MATTERS:
+        return less
+    is_much_worse = estimate <= 1 - LARGE if more_is_better else estimate >= 1 + LARGE
+    if is_much_worse:
+        return Change.MAYBE_WORSE
+    if interval.low <= 1 - LARGE or interval.high >= 1 + LARGE:
+        return Change.NOISY
+    return Change.SAME
+
+
+def _method(rows: Sequence[ComparedRow]) -> str:
+    if any(row.paired is not None for row in rows):
+        return "The two runs were taken in turn, so B/A is the median of the rounds' own ratios."
+    apart = "The two runs were not taken in turn: whatever changed on the machine between them is in B/A."
+    if any(row.peer for row in rows):
+        return f"{apart} Ours is judged by its ratio to a peer that both runs have."
+    return f"{apart} No peer is in both runs, so nothing tells the machine's change from ours."
 
 
 def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterator[str]:
-    yield (
-        "The two runs were not taken in turn: whatever changed on the machine between them is in B/A. "
-        + (
-            "Ours is judged by its ratio to a peer that both runs have."
-            if any(row.peer for row in rows)
-            else "No peer is in both runs, so nothing tells the machine's change from ours."
-        )
-    )
+    yield _method(rows)
     for what in ("host", "versions", "load"):
         differ = _differences(a.manifest.get(what), b.manifest.get(what))
         if differ:
@@ -405,7 +488,7 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
         wording.style(row.system).label,
         f"{wording.number(row.a)} {row.unit}".strip(),
         f"{wording.number(row.b)} {row.unit}".strip(),
-        wording.ratio(statistics.ratio(row.b, row.a), row.ratio),
+        wording.ratio(statistics.ratio(row.b, row.a) if row.paired is None else row.paired, row.ratio),
         beside,
         _verdict_text(row),
     )
@@ -423,6 +506,8 @@ def text(comparison: Comparison) -> str:
     faster = [row for row in comparison.rows if row.system in OUR_SYSTEMS and row.verdict is Change.FASTER]
     ours = sum(row.system in OUR_SYSTEMS for row in comparison.rows)
     answer = f"{OURS}: slower in {len(slower)}, faster in {len(faster)} of {ours} that both runs have"
+    if noisy := sum(row.system in OUR_SYSTEMS and row.verdict in TOO_NOISY for row in comparison.rows):
+        answer += f"; too noisy to tell in {noisy}"
     lines = [
         f"A: {comparison.a.name}",
         f"B: {comparison.b.name}",

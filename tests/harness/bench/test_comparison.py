@@ -169,3 +169,42 @@ def test_nothing_in_common() -> None:
     assert (found.rows, found.exit_code) == ((), 2)
     assert "nothing of dkv is in both" in text(found)
     assert comparison.HEAD[0] in text(found)
+
+
+def rounds(*rates: int, after_s: float = 0) -> tuple[Sample, ...]:
+    return tuple(
+        synthetic.sample(Random(1), "dkv", CELLS[0], number, completed=rate, started_s=2 * number + after_s)
+        for number, rate in enumerate(rates)
+    )
+
+
+NOISY = (12_600, 13_800, 17_200, 18_700, 20_500)
+A_THIRD_LESS = (8_100, 9_300, 11_600, 13_500, 13_700)
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "after_s", "verdict", "code"),
+    [
+        (NOISY, A_THIRD_LESS, 0, Change.MAYBE_WORSE, 2),
+        (A_THIRD_LESS, NOISY, 0, Change.NOISY, 0),
+        (NOISY, NOISY, 0, Change.NOISY, 0),
+        (NOISY, A_THIRD_LESS, 1, Change.SLOWER, 1),
+        (NOISY, NOISY, 1, Change.SAME, 0),
+    ],
+)
+def test_noisy_rounds_tell_nothing_unless_they_ran_in_turn(before, after, after_s, verdict, code) -> None:
+    a = run("a", rounds(*before), began="noon")
+    found = compare(a, run("b", rounds(*after, after_s=after_s), began="noon"), Random(1))
+    assert (seen(found), found.exit_code) == ([verdict], code)
+    later = compare(a, run("b", rounds(*after, after_s=after_s), began="evening"), Random(1))
+    assert "too noisy to tell in 1" in text(later)
+
+
+@pytest.mark.parametrize(
+    ("nodes", "conditions", "named"), [(5, "", "nodes 3 → 5"), (3, "flush 2 ms", "conditions none → flush 2 ms")]
+)
+def test_different_settings_are_named(nodes: int, conditions: str, named: str) -> None:
+    cells = [msgspec.structs.replace(cell, nodes=nodes) for cell in CELLS]
+    found = against(tuple(synthetic.samples(Random(1), 7, ("dkv",), cells)), conditions=conditions)
+    assert found.exit_code == 2
+    assert f"different settings ({named}); `dkv-harness measure" in found.undecided
