@@ -551,7 +551,7 @@ class CompareExit(ExitCode):
 
     FINE = 0, "nothing of dkv is slower"
     SLOWER = 1, "something is"
-    UNDECIDED = 2, "nothing could be judged, or an event that both runs have could not be"
+    UNDECIDED = 2, "nothing could be judged, or an event or a large but noisy loss could not be"
     TROUBLE = 3, "a directory is no run of `bench`"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"

@@ -141,7 +141,7 @@ def compare(context: click.Context, /, before: Path, after: Path, output: str | 
     Intervals are bootstrapped from the rounds. Runs of different hours differ by themselves: where both have a peer,
     the ratios to it are compared. A load test is judged as a whole: its rate, its failures, the percentiles of all its
     requests, the limit that it found. The exit code is 2 if nothing could be judged, or an event or a limit that both
-    runs have could not be.
+    runs have could not be. It is also 2 if a figure is worse by a fifth, but too noisy to be sure.
 
     \b
     Example:
