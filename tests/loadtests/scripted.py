@@ -42,18 +42,25 @@ class Script:
     routes: tuple[Route, ...]
     broken: tuple[Route, ...]
     how: str
-    """hangs, refuses or times out"""
+    """hangs, refuses, times out or slows"""
     outage_s: float
     is_open_loop: bool = False
     workers: int = 0
     seeded: int = 0
     """The number of quick requests that a listener sends before the load, and again after it."""
+    pauses: tuple[tuple[float, float], ...] = ()
+    """When the whole application stands still, whatever the event does: from when, and for how long."""
 
     def answer(self, route: Route, due_s: float) -> tuple[float, str]:
         """Return how long a request takes, and the code of its failure."""
+        for from_s, pause_s in self.pauses:
+            if from_s <= due_s < from_s + pause_s:
+                return from_s + pause_s - due_s + route.latency_s, ""
         left_s = EVENT_S + self.outage_s - due_s
         if route not in self.broken or due_s < EVENT_S or left_s <= 0:
             return route.latency_s, ""
+        if self.how == "slows":
+            return 10 * route.latency_s, ""
         if self.how == "refuses":
             return route.latency_s, "HTTP_503"
         if self.how == "times out" and left_s + route.latency_s > TIMEOUT_S:

@@ -29,8 +29,6 @@ from dkv_harness.runtime.terminal import clean, table
 
 SLOW_S = 0.05
 """A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
-USUAL_FACTOR = 2.0
-"""A request is late if it takes over USUAL_FACTOR times the quiet window's p99; without an event, under 1 % do."""
 DISTURBED_SHARE = 0.1
 """Latency is normal while at most this share of the requests fail or are late."""
 HELD_SHARE_MAX = 0.5
@@ -96,7 +94,7 @@ class KindCost:
     end_p50_ms: float | None
     """The median latency of the last third of the requests. It shows whether the cluster adapted to a lasting fault."""
     median_recovery_ms: float | None
-    """The time from the event until the median latency stays within USUAL_FACTOR times that of the quiet window."""
+    """The time from the event until the median latency stays within twice that of the quiet window."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,8 +123,8 @@ class Cost:
     """For writes (True) and reads: this window's longest wait that never ended, or that was a stream's pause."""
     stalls_ms: Mapping[Route, float] = field(default_factory=dict)
     """The longest stall of each route."""
-    answered_p99_ms: float | None = None
-    """The p99 of the successes alone. That of the quiet window says what is normal, which a timeout never is."""
+    normal: recovery.Normal | None = None
+    """The normal latency, if this is the quiet window and has successes."""
 
     @property
     def stalled(self) -> str:
@@ -224,8 +222,8 @@ def _cost(
         return None if stall_s is None else _kind_cost(window, those, stall_s, usual)
 
     from_s = recovery_ms = None
-    if own and quiet and quiet.answered_p99_ms:
-        from_s, recovery_ms = _recovery(own, window, USUAL_FACTOR * quiet.answered_p99_ms / 1e3, DISTURBED_SHARE)
+    if own and quiet and quiet.normal:
+        from_s, recovery_ms = _recovery(own, window, quiet.normal, DISTURBED_SHARE)
     stalls_ms: dict[Route, float] = {}
     for each, stall_s in zip(own, stalls_s, strict=True):
         stalls_ms[each.route] = max(stall_s * 1e3, stalls_ms.get(each.route, 0))
@@ -242,12 +240,12 @@ def _cost(
         error=window.flood_trouble,
         held=held,
         stalls_ms=stalls_ms,
-        answered_p99_ms=_percentile_ms([each for each in own if each.has_succeeded], 99),
+        normal=None if quiet else recovery.normal_of(own),
     )
 
 
 def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usual: KindCost | None) -> KindCost:
-    limit_s = USUAL_FACTOR * usual.p50_ms / 1e3 if usual and usual.p50_ms else None
+    median = recovery.Normal(usual.p50_ms / 1e3, {}) if usual and usual.p50_ms else None
     return KindCost(
         requests=len(own),
         failed=sum(bool(each.code) for each in own),
@@ -256,7 +254,7 @@ def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usua
         p50_ms=_percentile_ms(own, 50),
         p99_ms=_percentile_ms(own, 99),
         end_p50_ms=_percentile_ms(own[len(own) * 2 // 3 :], 50),
-        median_recovery_ms=_recovery(own, window, limit_s, 0.5)[1] if limit_s else None,
+        median_recovery_ms=_recovery(own, window, median, 0.5)[1] if median else None,
     )
 
 
@@ -274,9 +272,11 @@ def _beyond(requests: Sequence[Request], limit_s: float) -> int:
     return sum(bool(each.code) or each.took_s > limit_s for each in requests)
 
 
-def _recovery(own: Sequence[Request], window: EventWindow, limit_s: float, share: float) -> tuple[float | None, float]:
+def _recovery(
+    own: Sequence[Request], window: EventWindow, normal: recovery.Normal, share: float
+) -> tuple[float | None, float]:
     """Return when the window's disturbance began, if it has one, and the ms from the command until its end."""
-    found = recovery.disturbance(own, window.to_s or math.inf, limit_s, share)
+    found = recovery.disturbance(own, window.at_s, window.to_s or math.inf, normal, share)
     return (found.from_s, max(0.0, found.to_s - window.at_s) * 1e3) if found else (None, 0.0)
 
 
@@ -318,8 +318,8 @@ def grid(rows: Sequence[Cost], zero_s: float) -> list[str]:
     """Return the lines of HEAD, and one for each of the ``numbered`` rows. Only names need the last column."""
     shown = list[Sequence[str]](HEAD)
     for number, row in numbered(rows):
-        label, title, *figures, failures, stalled = cells(number, row, zero_s)
-        failed = f"{row.failures.total():,}" if failures else ""
+        label, title, *figures, _, stalled = cells(number, row, zero_s)
+        failed = f"{row.failures.total():,}" if row.requests else ""
         shown.append((label, _shortened(title, TITLE_MAX), *figures, failed, clean(stalled)))
     if not any(row.stalled for row in rows):
         shown = [each[:-1] for each in shown]
@@ -350,9 +350,13 @@ def _codes(row: Cost) -> str:
 
 
 def remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence for each event that was skipped, late or flooded, and on the load generator's delays."""
-    excused = 0
-    overloaded = []
+    """Yield the sentences below the table."""
+    yield from event_remarks(rows)
+    yield from generator_remarks(rows)
+
+
+def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence for each event that was skipped, late or flooded."""
     for number, row in numbered(rows):
         window = row.window
         if window.left_out:
@@ -360,6 +364,13 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
         elif window.due_s and window.at_s - window.due_s > LATE_S:
             yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
         yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))
+
+
+def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence on the load generator's delays, if it had any."""
+    excused = 0
+    overloaded = []
+    for number, row in numbered(rows):
         if row.held > HELD_SHARE_MAX * row.requests:
             overloaded.append(_called(number, row))
         else:
@@ -386,6 +397,9 @@ def cells(number: int, row: Cost, zero_s: float) -> tuple[str, ...]:
         return wording.NOTHING if figure is None else as_text(figure)
 
     recovery = "" if row.recovery_ms is None else wording.duration(row.recovery_ms)
+    failures = _codes(row)
+    if row.requests and not failures:
+        failures = "0"
     return (
         str(number or ""),
         row.window.title,
@@ -395,7 +409,7 @@ def cells(number: int, row: Cost, zero_s: float) -> tuple[str, ...]:
         shown(row.p99_ms, wording.duration),
         shown(row.rate_per_s, wording.number),
         "never" if row.recovery_ms == math.inf else recovery,
-        _codes(row),
+        failures,
         row.stalled,
     )
 
@@ -423,7 +437,7 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         **plain({name: getattr(row, name) for name in names}),
         "stalled": row.stalled,
         "stalls_ms": plain({f"{method} {name}": ms for (name, method), ms in row.stalls_ms.items() if name}),
-        DEFINITIONS: {"recovery_ms": 2, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1},
+        DEFINITIONS: {"recovery_ms": 3, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1},
         "delayed_by_generator": row.held,
         "failures": dict(row.failures),
         "writes": row.writes and plain(asdict(row.writes)),

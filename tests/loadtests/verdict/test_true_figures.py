@@ -16,7 +16,7 @@ from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Cause, Verdict
 from dkv_harness.measures import percentiles
 
-from tests.loadtests.scripted import END_S, HAPPENED, TIMEOUT_S, Route, Script, drawn, played
+from tests.loadtests.scripted import END_S, EVENT_S, HAPPENED, TIMEOUT_S, Route, Script, drawn, played
 
 BUY = Route("POST", "buy", 0.01, 0.1)
 TRACK = Route("POST", "track", 0.01, 0.1)
@@ -57,6 +57,38 @@ def check(script: Script) -> None:
 def test_the_figures_of_seeded_scripts_are_the_true_ones(first_seed: int) -> None:
     for seed in range(first_seed, first_seed + 100):
         check(drawn(seed))
+
+
+@pytest.mark.parametrize("how", ["hangs", "refuses", "times out", "slows"])
+def test_a_pause_before_the_event_and_one_after_its_end_move_no_recovery(how: str) -> None:
+    for seed in range(30):
+        rng = Random(seed)
+        script = drawn(seed)
+        before = rng.uniform(0, 2), rng.uniform(0.3, 0.6)
+        after = rng.uniform(EVENT_S + script.outage_s + 2.3, 9.5), rng.uniform(0.3, 0.9)
+        script = replace(script, broken=script.routes, how=how, pauses=(before, after))
+        (recovery,) = played(script, "recovery<1s").findings
+        assert recovery.value == pytest.approx(script.outage_s, abs=0.26), seed
+
+
+@pytest.mark.parametrize(
+    ("pause", "recovery_s"),
+    [((5, 0.8), 2.8), ((6, 0.8), 0.5), ((6, 1.3), 4.3), ((9, 0.8), 0.5), ((8.5, 1.3), math.inf)],
+    ids=["soon", "later", "later and long", "at the end", "at the end and long"],
+)
+def test_after_two_normal_seconds_a_short_pause_is_only_a_stall(pause: tuple[float, float], recovery_s: float) -> None:
+    verdict = played(Script((BUY,), (BUY,), "hangs", 0.5, is_open_loop=True, pauses=(pause,)), "recovery<1s,stall<1s")
+    assert [finding.value for finding in verdict.findings] == pytest.approx([recovery_s, pause[1]], abs=0.11)
+
+
+def test_failures_count_after_any_normal_time() -> None:
+    (finding,) = judged("recovery<1s", (8, 0.01, "HTTP_503"), (8.01, 0.01, "HTTP_503")).findings
+    assert finding.value == pytest.approx(5.02)
+
+
+def test_a_rare_route_that_is_always_slow_is_normal() -> None:
+    (finding,) = judged("recovery<1s", *((due_s, 0.2, "") for due_s in (1, 3.5, 5, 7))).findings
+    assert finding.value == 0
 
 
 def test_another_routes_successes_hide_no_stall_and_the_table_names_the_route() -> None:
