@@ -10,7 +10,6 @@ from contextlib import closing, contextmanager
 
 import gevent
 import pytest
-from dkv_harness.load.clients import connection
 from dkv_harness.load.clients.connection import Connection
 from dkv_harness.load.clients.replies import failure
 
@@ -78,8 +77,7 @@ def test_after_the_end_of_a_connection_the_next_request_has_a_new_one(reply: byt
         assert [code(made) for _ in range(3)] == [first, None, None]
 
 
-def test_a_connection_that_was_closed_while_idle_is_no_failure(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "IDLE_S", -1)
+def test_a_connection_that_was_closed_while_idle_is_no_failure() -> None:
     closed = threading.Event()
     with serving(lambda stream: (answering(OK)(stream), stream.close(), closed.set()), answering(OK)) as made:
         assert code(made) is None
@@ -120,3 +118,14 @@ def test_an_idle_connection_that_was_closed_does_not_keep_the_loop_busy() -> Non
         assert closed.wait(PATIENCE_S)
         gevent.idle()  # It returns only once no watcher has an event.
         assert not made._readable.active
+
+
+def test_a_read_is_sent_again_once_if_a_kept_connection_closes_under_it() -> None:
+    with serving(answering(OK, b""), answering(OK, b""), answering(b""), answering(b"")) as made:
+        statuses = [made.exchange("POST", "/", b"{}", may_repeat=True).status_code for _ in range(4)]
+    assert statuses == [200, 200, 0, 0]
+
+
+def test_a_write_is_never_sent_again() -> None:
+    with serving(answering(OK, b""), answering(OK)) as made:
+        assert [code(made) for _ in range(3)] == [None, "UNKNOWN_OUTCOME", None]

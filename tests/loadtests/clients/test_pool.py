@@ -18,7 +18,7 @@ def opened(monkeypatch):
             self.is_busy = False
             nodes.append(node)
 
-        def exchange(self, *_):
+        def exchange(self, *_, may_repeat=False):
             assert not self.is_busy, "two requests share a connection"
             self.is_busy = True
             gevent.sleep(0)

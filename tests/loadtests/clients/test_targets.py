@@ -125,9 +125,33 @@ def test_a_node_has_one_name_and_its_own_if_that_reaches_it(
         return {"node": node, "members": [{"id": f"n{number}", "rest": f"10.0.0.{number}:1"} for number in (2, 1)]}
 
     monkeypatch.setattr(Access, "get", get)
+    monkeypatch.setattr("dkv_harness.load.clients.targets._own_ips", lambda: {"10.0.0.1"})
     assert find_target("localhost:1", "", {}).addresses == (first, "10.0.0.2:1")
 
 
 def test_a_node_that_joins_is_loaded_once_it_votes() -> None:
     reply = {"members": [{"id": name, "rest": f"{name}:1", "voter": name == "b"} for name in "abc"]}
     assert list(advertised(reply, ["a:1"])) == ["a", "b"]
+
+
+@pytest.mark.parametrize(
+    ("host", "is_member"),
+    [
+        ("127.0.0.1:30001", True),
+        ("localhost:30001", True),
+        ("127.0.0.1:7400", False),
+        ("192.0.2.1:30001", False),
+        ("127.0.0.1:30001/dkv", False),
+    ],
+)
+def test_a_host_that_is_no_member_is_used_as_given(
+    host: str, is_member: bool, running: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    members = ("127.0.0.1:30001", "127.0.0.1:30002")
+    reply = {"node": members[0], "members": [{"id": each, "rest": each} for each in members]}
+    monkeypatch.setattr(Access, "get", lambda *_: reply)
+    target = find_target(host, str(running), {})
+    assert target.run_dir is not None, "events need the run directory"
+    for each in (target, of_master(target.for_workers(is_temporary=False), str(running), {})):
+        assert each.addresses == (members if is_member else (host,))
+        assert (each.follows, each.is_balanced) == (is_member, not is_member)

@@ -1,7 +1,8 @@
-"""How long the load goes on after a list that ends at 10 s, by a clock that only sleeping moves."""
+"""When a quiet window is repeated, and how long the load goes on after a list that ends at 10 s."""
 
 import math
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 from dkv_harness.load.measurements.ledger import Ledger, Users, Wait
@@ -45,3 +46,24 @@ def test_a_request_that_is_open_at_the_end_of_a_list_is_answered_or_fails(
     events.disturbances = lambda _: Disturbances(4.75, [6])
     course.Course(run, events, None)._carry_out(0)
     assert (sum(slept_s), judge(ledger, RESTART, plan).held) == (ended_s, held)
+
+
+@pytest.mark.parametrize(
+    ("strained", "lowerings", "rates", "has_events"),
+    [(0, 0, [500], True), (1, 0, [500, 500], True), (2, 0, [500, 500], False), (2, 3, [500, 500, 200], True)],
+)
+def test_a_strained_quiet_window_is_repeated_once(monkeypatch, strained, lowerings, rates, has_events) -> None:
+    monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
+    from dkv_harness.load.events import course
+
+    monkeypatch.setattr(course, "sleep", lambda _: None)
+    offered = []
+    run = MagicMock(ledger=Ledger(0), plan=plan_of("", "listed"), options=SimpleNamespace(dkv_event_time=4))
+    run.tasks.spawn = lambda _, rate_at: offered.append(rate_at(0)) or MagicMock()
+    events = MagicMock()
+    followed = course.Course(run, events, None)
+    followed._rate_to_try = lambda _: 200 if len(offered) <= strained else None
+    followed._events_at(500, lowerings)
+    assert (offered, events.carry_out.called) == (rates, has_events)
+    assert followed.trouble.endswith("try --dkv-rate 200") is not has_events
+    assert run.environment.stats.reset_all.called is (200 in rates), "a mere repeat must drop no failure"

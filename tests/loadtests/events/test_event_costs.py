@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 import pytest
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load.events import quiet as quiet_window
 from dkv_harness.load.measurements.hiccups import Hiccups
 from dkv_harness.load.measurements.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan
@@ -165,11 +164,6 @@ def test_a_generator_that_delays_most_requests_excuses_none() -> None:
     row = with_hiccup(waits, 4.5, 8)
     assert row.stall_ms == pytest.approx(3_500, abs=25)
     assert "delayed most requests" in list(lines([row]))[-1]
-
-
-@pytest.mark.parametrize(("ended", "rate_per_s"), [(2_000, None), (1_760, None), (1_500, 200), (0, 0)])
-def test_a_rate_that_is_not_held_gives_one_to_try(ended: int, rate_per_s: float | None) -> None:
-    assert quiet_window.rate_to_try(500, ended, 4) == rate_per_s
 
 
 def test_long_titles_and_codes_fit_120_columns() -> None:

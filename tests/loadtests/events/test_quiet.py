@@ -5,7 +5,17 @@ from dkv_harness.load.events.quiet import is_strained
 from dkv_harness.measures.request_log import Request
 
 
-@pytest.mark.parametrize(("slow", "core_share", "wanted"), [(5, 0.5, False), (50, 0.5, True), (0, 0.9, True)])
-def test_a_slow_p99_or_a_busy_generator_is_strain(slow, core_share, wanted):
-    requests = [Request(0.0, 0.08 if number < slow else 0.005, True, "") for number in range(1000)]
-    assert is_strained(requests, core_share) is wanted
+@pytest.mark.parametrize(
+    ("slow", "core_share", "idle_latency_s", "wanted"),
+    [
+        (range(0, 1000, 200), 0.5, 0, False),
+        (range(0, 1000, 20), 0.5, 0, True),
+        (range(400, 600), 0.5, 0, False),
+        (range(1000), 0.5, 0.07, False),
+        ((), 0.9, 0, True),
+    ],
+    ids=["a few slow", "many slow", "one pause", "distant", "busy generator"],
+)
+def test_a_slow_p99_or_a_busy_generator_is_strain(slow, core_share, idle_latency_s, wanted):
+    requests = [Request(number / 250, 0.08 if number in slow else 0.005, True, "") for number in range(1000)]
+    assert is_strained(requests, core_share, idle_latency_s) is wanted

@@ -70,10 +70,11 @@ class World:
 
 def steps_in(world, monkeypatch):
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
-    from dkv_harness.load.pacing import search
+    from dkv_harness.load.pacing import search, warm_up
 
-    monkeypatch.setattr(search, "time", world)
-    monkeypatch.setattr(search, "sleep", world.sleep)
+    for module in (search, warm_up):
+        monkeypatch.setattr(module, "time", world)
+        monkeypatch.setattr(module, "sleep", world.sleep)
     return search.Search(world, world, TERMS, world.end_step).steps(100)
 
 

@@ -321,3 +321,23 @@ def test_a_frequent_route_that_its_users_give_up_has_not_recovered(
     ledger.add(json.loads(json.dumps(worker.take())))
     judged = judge(ledger, Happened(events=Disturbances(4.75, [5.5, 9.5])), Plan())
     assert (judged.held, f"({name} never succeeded again)" in str(judged.reasons)) == (held, not held)
+
+
+@pytest.mark.parametrize(("name", "age_s", "held"), [("kv:get", 4, True), ("kv:get", 6, False), ("look", 4, False)])
+def test_only_a_request_of_dkvs_users_gets_its_whole_timeout(name: str, age_s: float, held: bool) -> None:
+    ledger = loaded(lambda *_: USUAL, Plan())
+    ledger.note(1, 0.01, "GET", name, "")
+    ledger.abandoned.append(Wait(END_S - age_s, age_s, "GET", name))
+    assert judge(ledger, Happened(), Plan(await_s=5)).held is held
+
+
+@pytest.mark.parametrize(("given_up", "ending"), [("not held", "not held"), ("", "try --dkv-rate 10")])
+def test_a_load_that_was_not_made_is_told_once(given_up: str, ending: str) -> None:
+    plan = replace(plan_of("stall<1s", "listed"), rate_per_s=500)
+    ledger = loaded(lambda *_: USUAL, plan)
+    ledger.window.cpu_s["only"] = END_S
+    windows = [replace(window, to_s=None) for window in RESTART.windows] if given_up else RESTART.windows
+    found = judge(ledger, replace(RESTART, windows=windows, given_up=given_up), plan)
+    lines = [*found.figures("", ()), *found.table(0), *found.conclusion()]
+    (told,) = (line for line in lines if "WARNING" in line or "MISSED" in line)
+    assert told.endswith(ending)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from ipaddress import ip_address
 from time import perf_counter
 from typing import Any
@@ -18,11 +18,11 @@ from gevent.monkey import get_original
 
 from dkv.client.transport.dialling import dial
 from dkv.client.transport.http1 import ReplyReader, Target
+from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import Response, usual_reply
 
 READ_BYTES = 64 * 1024
-IDLE_S = 0.1
-"""A connection idle for this long is checked before use, so that a request does not fail if the node has closed it."""
+_CLOSED = (ConnectionError, ssl.SSLEOFError, ssl.SSLZeroReturnError)
 _READABLE = 1
 _poll = get_original("select", "poll")
 
@@ -44,20 +44,25 @@ class Connection:
         self._waiting: Any = None
         """The greenlet that waits for a reply, until ``_deadline_s``."""
         self._deadline_s = 0.0
-        self._used_s = 0.0
         self._hub = get_hub()
 
-    def exchange(self, method: str, path: str, body: bytes) -> Response:
-        """Send a request and wait for the reply. A connection error is returned as a response with status 0."""
+    def exchange(self, method: str, path: str, body: bytes, *, may_repeat: bool = False) -> Response:
+        """Send a request and wait for the reply. A connection error is returned as a response with status 0.
+
+        A server may close a kept connection just as a request is sent, as nginx does at a reload. With ``may_repeat``,
+        which is for reads, that request is sent once more on a new connection (RFC 9112 §9.3.1).
+        """
         request = b"%b%b%d\r\n\r\n%b" % (f"{method} {self._prefix}{path}".encode(), self._rest, len(body), body)
         try:
-            if self._socket is not None and perf_counter() - self._used_s > IDLE_S and _is_readable(self._socket):
+            if self._socket is not None and _is_readable(self._socket):
                 self.close()
+            is_kept = self._socket is not None
             stream = self._socket or self._open()
-            if (sent := stream.send(request)) < len(request):
-                stream.sendall(request[sent:])
-            self._wait_readable()
-            data = stream.recv(READ_BYTES)
+            data = self._ask(stream, request)
+            if not data and is_kept and may_repeat:
+                self.close()
+                stream = self._open()
+                data = self._ask(stream, request)
             response = usual_reply(data) or self._parsed(stream, data)
         except (OSError, UnicodeError) as error:
             self.close()
@@ -66,8 +71,16 @@ class Connection:
             # The user is being stopped. The late reply must not be taken for the answer to a request in ``on_stop``.
             self.close()
             raise
-        self._used_s = perf_counter()
         return response
+
+    def _ask(self, stream: socket.socket, request: bytes) -> bytes:
+        """Send a request, and return the first bytes of its reply; none if the server has closed the connection."""
+        with suppress(*_CLOSED):
+            if (sent := stream.send(request)) < len(request):
+                stream.sendall(request[sent:])
+            self._wait_readable()
+            return stream.recv(READ_BYTES)
+        return b""
 
     def close(self) -> None:
         if self._socket is not None:
@@ -78,6 +91,7 @@ class Connection:
 
     def _open(self) -> socket.socket:
         try:
+            open_files.check_room()
             self._socket = _dial(self._node, self._timeout_s, self._tls)
         except TimeoutError:
             raise

@@ -39,12 +39,12 @@ class Pool:
             for connection in connections:
                 connection.close()
 
-    def exchange(self, node: str, method: str, path: str, body: bytes) -> Response:
+    def exchange(self, node: str, method: str, path: str, body: bytes, *, may_repeat: bool = False) -> Response:
         """Send a request on the connection that was used last, which is the likeliest to be open."""
         idle = self._idle[node]
         connection = idle.pop() if idle else self._new(node)
         try:
-            return connection.exchange(method, path, body)
+            return connection.exchange(method, path, body, may_repeat=may_repeat)
         finally:
             idle.append(connection)  # After an error it has closed itself, and opens again on demand.
 

@@ -17,12 +17,14 @@ from dkv import slots
 from dkv.client.transport.http1 import ReplyReader
 from dkv.errors import DkvError
 from dkv.protocol import invitations
+from dkv_harness.load.clients import open_files
 from dkv_harness.runtime.masking import masked
 
 UNREACHABLE = "UNREACHABLE"
 TIMEOUT = "TIMEOUT"
 UNKNOWN_OUTCOME = "UNKNOWN_OUTCOME"
 UNANSWERED = "UNANSWERED"
+NO_FILES = "TOO_MANY_OPEN_FILES"
 READ_METHODS = frozenset(("GET", "HEAD", "OPTIONS"))
 CODE_CHARACTERS_MAX = 60
 """How much of a locustfile's own message stands for its code. Locust's list of failures has all of it."""
@@ -130,6 +132,8 @@ def code_of(exception: object, response: Any) -> str:
     """Return the error code of any request that Locust counts as failed. It is never empty."""
     if isinstance(exception, str) or type(exception).__name__ in ("CatchResponseError", "Exception"):
         return masked(str(exception))[:CODE_CHARACTERS_MAX] or "FAILED"
+    if open_files.MESSAGE in str(exception):
+        return NO_FILES
     if isinstance(exception, DkvError):
         return str(exception.code)
     status = getattr(response, "status_code", None)
@@ -160,6 +164,8 @@ def _no_reply(error: BaseException | None, mutates: bool) -> str:
 
     The HTTP library wraps the original exception, so the message is searched as well as the type's name.
     """
+    if open_files.MESSAGE in str(error):
+        return NO_FILES
     message = f"{type(error).__name__} {error}".lower()
     if any(word.lower() in message for word in REFUSED):
         return UNREACHABLE

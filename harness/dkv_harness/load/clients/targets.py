@@ -5,18 +5,24 @@ The nodes are those of ``--host``, else those that the testbed runs in its run d
 
 from __future__ import annotations
 
+import socket
 import ssl
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
+
+import psutil
 
 from dkv.client.kernel.nodes import parse_address, parse_addresses
 from dkv.client.requests.arguments import credentials
 from dkv.client.transport.trust import tls_for
 from dkv.protocol.auth import first_token_in
 from dkv_harness.cluster.access.exchange import Unanswered, exchange
+from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.replies import document
@@ -74,6 +80,10 @@ class Target:
     - ``run_dir``: the testbed's run directory, if the testbed runs the cluster.
     - ``follows``: whether membership changes are followed during the test. An explicit list of addresses is not.
     - ``is_typed``: whether only a visitor of Locust's page has named the cluster, which therefore gets no token.
+    - ``conditions``: those of a testbed's cluster in words, such as "production, flush 2 ms".
+    - ``is_balanced``: whether raw users send each request to the next address, and never remember a leader.
+    - ``behind``: the members, if the only address is that of a balancer or another proxy.
+    - ``reaches_members``: whether those answer from here, so that they can be polled.
     """
 
     addresses: tuple[str, ...]
@@ -82,11 +92,21 @@ class Target:
     run_dir: RunDir | None = None
     follows: bool = False
     is_typed: bool = False
+    conditions: str = ""
+    is_balanced: bool = False
+    behind: tuple[str, ...] = ()
+    reaches_members: bool = True
 
     def for_workers(self, *, is_temporary: bool) -> dict[str, Any]:
         """Describe the target for the workers' ``of_master``. It has no secrets: Locust's port is unauthenticated."""
         kind = "temporary" if is_temporary else "typed" if self.is_typed else "testbed" if self.run_dir else "named"
-        return {"addresses": self.addresses, "kind": kind, "scheme": self.access.scheme, "follows": self.follows}
+        return {
+            "addresses": self.addresses,
+            "kind": kind,
+            "scheme": self.access.scheme,
+            "follows": self.follows,
+            "is_balanced": self.is_balanced,
+        }
 
 
 NO_NODES = Target((), OPEN, "no cluster")
@@ -98,8 +118,8 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
     if host:
         target = _named(host, "--host", environ)
         with suppress(NoneNamed):
-            if run_dir and set(target.addresses) <= set(_started(run_dir)):
-                return replace(target, run_dir=_directory(run_dir))
+            if run_dir and set(target.behind or target.addresses) <= set(_started(run_dir)):
+                return _of_testbed(target, run_dir)
         return replace(target, source="--host (not those of --dkv-run-dir)") if run_dir else target
     try:
         addresses = _started(run_dir)
@@ -111,7 +131,14 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
         raise
     directory = _directory(run_dir)
     access = find_access(None, run_dir, environ)
-    return Target(tuple(addresses), access, f"the run directory {directory.path}", directory, follows=True)
+    return _of_testbed(Target(tuple(addresses), access, f"the run directory {directory.path}", follows=True), run_dir)
+
+
+def _of_testbed(target: Target, run_dir: str | None) -> Target:
+    """Add what the testbed knows of its cluster. One with the settings of production would stand behind a balancer."""
+    roster = _running(run_dir)
+    is_balanced = target.is_balanced or roster.production
+    return replace(target, run_dir=_directory(run_dir), conditions=roster.conditions, is_balanced=is_balanced)
 
 
 def typed_target(host: str, run_dir: str | None, environ: Mapping[str, str]) -> Target:
@@ -124,8 +151,42 @@ def _named(text: str, source: str, environ: Mapping[str, str]) -> Target:
     addresses = _given(text, source)
     if len(addresses) > 1:
         return Target(tuple(addresses), access, source)
-    members, is_direct = _members(addresses[0], access)
-    return Target(tuple(members), access, source, follows=is_direct)
+    (address,) = addresses
+    reply = _ask_for_members(address, access)
+    members = advertised(reply)
+    own = members.pop(str(reply.get("node")), address)
+    others = tuple(members.values())
+    is_direct = own == address or _is_same(reply, own, access)
+    if not _is_name_of(address, own):
+        return Target((address,), access, source, is_balanced=True, behind=(own, *others), reaches_members=is_direct)
+    # Redirects and the table of slots use the advertised address, so prefer it if it works from here.
+    first = own if is_direct else address
+    return Target(tuple(dict.fromkeys([first, *others])), access, source, follows=is_direct)
+
+
+def _is_name_of(named: str, member: str) -> bool:
+    """Whether ``named`` is the address ``member`` under any name. Replies cannot tell, since a proxy passes them on."""
+    if named == member:
+        return True
+    named_url = urlsplit(f"//{named}")
+    member_url = urlsplit(f"//{member}")
+    if (named_url.port, named_url.path) != (member_url.port, member_url.path):
+        return False
+    ips = _resolved(named_url.hostname)
+    if any(ip_address(ip).is_loopback or ip_address(ip).is_unspecified for ip in ips):
+        ips |= _own_ips()  # A node of this machine may listen on all interfaces, and advertise any of them.
+    return not ips.isdisjoint(_resolved(member_url.hostname))
+
+
+def _resolved(host: str | None) -> set[str]:
+    try:
+        return {str(address[0]) for *_, address in socket.getaddrinfo(host, None)}
+    except (OSError, UnicodeError):
+        return set()
+
+
+def _own_ips() -> set[str]:
+    return {each.address for interface in psutil.net_if_addrs().values() for each in interface}
 
 
 def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapping[str, str]) -> Target:
@@ -143,7 +204,8 @@ def of_master(description: Mapping[str, Any], run_dir: str | None, environ: Mapp
         with suppress(NoCluster):
             is_here = description["kind"] == "testbed" and set(addresses) <= set(_started(run_dir))
         access = find_access(None if is_here else f"{description['scheme']}://{addresses[0]}", run_dir, environ)
-    return Target(addresses, access, "the master", follows=description["follows"])
+    is_balanced = description.get("is_balanced", False)
+    return Target(addresses, access, "the master", follows=description["follows"], is_balanced=is_balanced)
 
 
 def find_access(host: str | None, run_dir: str | None, environ: Mapping[str, str]) -> Access:
@@ -189,6 +251,10 @@ def _directory(run_dir: str | None) -> RunDir:
 
 
 def _started(run_dir: str | None) -> list[str]:
+    return [node.rest for node in _running(run_dir).nodes]
+
+
+def _running(run_dir: str | None) -> Roster:
     directory = _directory(run_dir)
     try:
         roster = directory.load()
@@ -199,14 +265,11 @@ def _started(run_dir: str | None) -> list[str]:
         raise NoneNamed(
             f"no cluster is running in {directory.path}: start one with `dkv-harness up`, name nodes by --host{other}"
         )
-    return [node.rest for node in roster.nodes]
+    return roster
 
 
-def _members(address: str, access: Access) -> tuple[list[str], bool]:
-    """Ask the node at ``address`` for the members. Return one address for each, with that node's first.
-
-    Also return whether that node is reachable from here at the address that it advertises.
-    """
+def _ask_for_members(address: str, access: Access) -> dict[str, Any]:
+    """Return the reply to ``GET /nodes``. Raises NoCluster."""
     try:
         reply = access.get(address, "/nodes", ASK_S)
         if reply.get("code") == "UNAUTHORIZED":
@@ -214,7 +277,6 @@ def _members(address: str, access: Access) -> tuple[list[str], bool]:
                 f"the node at {address} wants a token that it knows: name its file in DKV_TOKEN_FILE, and the node by "
                 "--host or DKV_NODES. A host that is typed into the page gets no token"
             )
-        members = advertised(reply)
     except Unanswered as error:
         cause = error.__cause__
         if isinstance(cause, ssl.SSLError):
@@ -222,10 +284,7 @@ def _members(address: str, access: Access) -> tuple[list[str], bool]:
         raise NoCluster(f"the node at {address} does not answer: {cause}") from error
     except UnicodeError as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error
-    own = members.pop(str(reply.get("node")), address)
-    # Redirects and the table of slots use the advertised address, so prefer it if it works from here.
-    is_direct = own == address or _is_same(reply, own, access)
-    return list(dict.fromkeys([own if is_direct else address, *members.values()])), is_direct
+    return reply
 
 
 def advertised(reply: Mapping[str, Any], known: Collection[str] | None = None) -> dict[str, str]:

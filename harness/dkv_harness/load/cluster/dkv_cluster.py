@@ -55,6 +55,21 @@ class DkvCluster(UnderLoad):
         return self.nodes.known if self._target.addresses else ()
 
     @property
+    def node_count(self) -> int:
+        return len(self._target.behind or self.addresses)
+
+    @property
+    def proxy(self) -> str:
+        return self.addresses[0] if self._target.behind else ""
+
+    @property
+    def _polled(self) -> tuple[str, ...]:
+        """The addresses that each stand for one node. A balancer's answers would come from another node each time."""
+        if len(self._target.behind) <= 1:
+            return self.addresses
+        return self._target.behind if self._target.reaches_members else ()
+
+    @property
     def run_dir(self) -> RunDir | None:
         return self._target.run_dir
 
@@ -101,6 +116,8 @@ class DkvCluster(UnderLoad):
     def _adopt(self, target: Target) -> None:
         self._target = target
         self.access = target.access
+        self.is_balanced = target.is_balanced
+        self.conditions = target.conditions
         if target.addresses:
             self.nodes = Nodes(target.addresses, random.Random())
 
@@ -176,7 +193,7 @@ class DkvCluster(UnderLoad):
                 self._poller = conditions.ClusterPoller(own)
             return self._poller.poll()
         self._close_poller()
-        return conditions.of_nodes(self.addresses, self.access) if self.addresses else Poll(())
+        return conditions.of_nodes(self._polled, self.access) if self._polled else Poll(())
 
     def is_calm(self) -> bool:
         return self._poller is not None and self._poller.is_calm()
@@ -187,13 +204,13 @@ class DkvCluster(UnderLoad):
         self._poller = None
 
     def usage(self) -> dict[str, Usage]:
-        if self.run_dir or not self.addresses:
+        if self.run_dir or not self._polled:
             return super().usage()
-        return conditions.used_by_metrics(self.addresses, self.access)
+        return conditions.used_by_metrics(self._polled, self.access)
 
     def served(self) -> dict[str, int]:
         counts = {}
-        for address in self.addresses:
+        for address in self._polled:
             with suppress(Unanswered):
                 counts[address] = traffic.served_in(self.access.read(address, "/metrics", conditions.STATUS_S))
         return {address: count for address, count in counts.items() if count is not None}

@@ -39,6 +39,9 @@ class UnderLoad(ABC):
         self._environment = environment
         self._options = options
         self.access = OPEN
+        self.is_balanced = False
+        self.conditions = ""
+        """``is_balanced`` and ``conditions`` are as in ``Target``."""
         self.description: Any = None
         """The cluster, as a worker's ``follow_master`` takes it."""
         self._host: str | None = None
@@ -70,6 +73,15 @@ class UnderLoad(ABC):
     @abstractmethod
     def addresses(self) -> tuple[str, ...]:
         """The nodes' addresses, as they are known now. An application may be tested without any."""
+
+    @property
+    def node_count(self) -> int:
+        return len(self.addresses)
+
+    @property
+    def proxy(self) -> str:
+        """The address of the balancer or other proxy that gets the load, or ""."""
+        return ""
 
     @property
     def url(self) -> str:
@@ -114,9 +126,12 @@ class UnderLoad(ABC):
             return "dkv: no cluster runs or is named, so only the application's requests are judged"
         if not (environment.host or has_application):
             self.default_host = self._as_host()
-        nodes = counted(len(self.addresses), "node")
+        nodes = counted(self.node_count, "node")
+        if self.conditions:
+            nodes += f" ({self.conditions})"
         verb = "watching" if self._for_application else "loading"
-        return f"{self._options.dkv_system}: {verb} {nodes} of {source}: {', '.join(self.addresses)}"
+        where = "behind" if self.proxy else "of"
+        return f"{self._options.dkv_system}: {verb} {nodes} {where} {source}: {', '.join(self.addresses)}"
 
     def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:
         """Find the ``default_host`` for listeners that may yet name an application. The next ``aim`` begins anew."""

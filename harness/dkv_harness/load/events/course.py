@@ -15,6 +15,7 @@ from dkv_harness.experiment.event_driver import WARM_S, planned_windows
 from dkv_harness.load.cluster.event_process import Order
 from dkv_harness.load.events import quiet
 from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.measurements import shortfall
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
@@ -22,7 +23,8 @@ from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rates import READY_S, SHARE_S, Rates
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MIN
-from dkv_harness.load.pacing.search import Search, Searched
+from dkv_harness.load.pacing.search import Search
+from dkv_harness.load.pacing.warm_up import Paced, WarmUp
 from dkv_harness.load.verdict import failures
 from dkv_harness.measures.request_log import Request
 
@@ -37,7 +39,7 @@ OVERTIME_S_MAX = 15.0
 OVERTIME_POLL_S = 0.25
 
 
-class Steered(Searched, Protocol):
+class Steered(Paced, Protocol):
     """What ``Course`` needs of the run."""
 
     environment: Any
@@ -55,10 +57,15 @@ class Course:
         self._events = events
         self._edits = edits
         self._rates = Rates(run.environment, run.offer, lambda: run.ledger.window)
+        self._warm_up = WarmUp(run, self._rates)
+        self._latency_s = 0.0
+        """The latency without load."""
+        self._warm_up_from_s = self._warm_up_to_s = 0.0
         self.steps: list[Step] = []
         self.all_spawned = gevent.event.Event()
         self.trouble = ""
         self.is_over = False
+        self._is_making_up = False
 
     def follow(self) -> None:
         """Return at the test's planned end. At a plain rate there is none."""
@@ -77,11 +84,32 @@ class Course:
                 self.steps.append(step)
                 run.say(limit.row(step) + ("; trying again" if limit.is_repeated(self.steps) else ""))
         elif plan.events:
+            self._prepare_users(plan.rate_per_s)
             self._events_at(plan.rate_per_s, LOWERINGS_MAX if self._may_lower() else 0)
         else:
+            self._prepare_users(self._edits.peak_per_s)
             self._measure_from_now()
             self._rates.follow(self._edits.rate_at)
         self.is_over = True
+
+    def _prepare_users(self, rate_per_s: float) -> None:
+        self._warm_up_from_s = time.monotonic()
+        self._warm_up_to_s = math.inf
+        try:
+            self._latency_s = self._warm_up.probe_latency_s(rate_per_s)
+            self._warm_up.start_users(rate_per_s, self._latency_s)
+        finally:
+            self._warm_up_to_s = time.monotonic()
+
+    def make_up_for_warm_up(self) -> None:
+        """Let the load go on for as long as the warm-up takes. A second call, as at Ctrl-C, ends that wait."""
+        if self._is_making_up:
+            self._is_making_up = False
+            return
+        self._is_making_up = True
+        began_s = time.monotonic()
+        while self._is_making_up and time.monotonic() - began_s < self._warm_up_to_s - self._warm_up_from_s:
+            sleep(SHARE_S)
 
     def _wait_spawned(self) -> None:
         """Wait until all users run. A master says so after a second, even if its workers still prepare their data."""
@@ -97,7 +125,7 @@ class Course:
         return not (str(options.dkv_rate).strip() or self._run.plan.terms or options.dkv_out)
 
     def _measure_from_now(self) -> None:
-        """Leave the time in which no user could send out of the measurement."""
+        """Leave the warm-up out of the measurement."""
         self._run.collect()
         self._run.ledger.begin(time.time())
 
@@ -124,38 +152,57 @@ class Course:
         self._events.record()  # The first event should find writes that it could lose.
         sleep(max(0, until_s - time.time()))
 
-    def _events_at(self, rate_per_s: float, lowerings: int) -> None:
+    def _events_at(self, rate_per_s: float, lowerings: int, *, is_repeat: bool = False) -> None:
+        """Carry out the events if the quiet window bears this rate. Else repeat it, then lower the rate or give up."""
         run = self._run
         began_s = self._begin()
         self._measure_from_now()
         offering = run.tasks.spawn(self._rates.follow, lambda _: rate_per_s)
         self._wait_quiet(began_s)
-        if (lower := self._rate_to_try(rate_per_s, began_s)) is not None:
+        lower = self._rate_to_try(rate_per_s)
+        if lower is not None:
             sleep(CATCH_UP_S)
-            lower = self._rate_to_try(rate_per_s, began_s)
-        if lower is None and lowerings and quiet.is_strained(self._quiet_requests(), run.ledger.window.generator_share):
+            lower = self._rate_to_try(rate_per_s)
+        if lower is None and lowerings and self._is_strained():
             lower = rate_per_s // 2
         if lower is None:
             self._carry_out(began_s)
+        elif not is_repeat:
+            run.say("dkv: the quiet window was strained; repeating it")
+            self._pause(offering)
+            self._events_at(rate_per_s, lowerings, is_repeat=True)
         elif lower < RATE_PER_S_MIN:
             self.trouble = "no request ended before the first event: does the cluster serve?"
         elif not lowerings:
-            self.trouble = f"{rate_per_s:,g} requests a second were not held before any event: try --dkv-rate {lower:g}"
+            unheld = f"{rate_per_s:,g} requests a second were not held before any event"
+            self.trouble = f"{unheld}{shortfall.cause(run.ledger.window)}; try --dkv-rate {lower:g}"
         else:
             run.say(f"dkv: {rate_per_s:g} requests a second are too many here; beginning again at {lower:g}")
-            offering.kill()
-            run.offer(0, {})
-            sleep(min(run.options.dkv_timeout, run.options.dkv_event_time))  # The requests under way end.
+            self._pause(offering)
             run.environment.stats.reset_all()
             run.plan = replace(run.plan, rate_per_s=lower)
             self._events_at(lower, lowerings - 1)
 
-    def _rate_to_try(self, rate_per_s: float, began_s: int) -> float | None:
-        if (now_s := time.time()) - began_s < quiet.JUDGED_S_MIN:
+    def _pause(self, offering: gevent.Greenlet) -> None:
+        offering.kill()
+        self._warm_up.drain(self._run.plan.await_s)
+
+    def _rate_to_try(self, rate_per_s: float) -> float | None:
+        """Return a lower rate if the test would fall short at this pace. Users send no faster than they are served."""
+        run = self._run
+        run.collect()
+        window = run.ledger.window
+        seconds = window.seconds - self._latency_s
+        if window.seconds < quiet.JUDGED_S_MIN or seconds <= 0:
             return None
-        self._run.collect()
-        from_s = self._events.windows[0].from_s
-        return quiet.rate_to_try(rate_per_s, len(self._quiet_requests()), now_s - from_s)
+        ended = len(run.ledger.log.ended_between(window.began_s, math.inf))
+        test_s = window.seconds + flags.planned_s(run.plan.events, run.options.dkv_event_time)
+        if shortfall.is_short(rate_per_s * seconds, ended, seconds, test_s):
+            return shortfall.rate_to_try(ended / seconds)
+        return None
+
+    def _is_strained(self) -> bool:
+        return quiet.is_strained(self._quiet_requests(), self._run.ledger.window.generator_share, self._latency_s)
 
     def _quiet_requests(self) -> list[Request]:
         return self._run.ledger.log.ended_between(self._events.windows[0].from_s, math.inf)

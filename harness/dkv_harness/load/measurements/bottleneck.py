@@ -24,7 +24,7 @@ share stays below 1 even then, since processes that wait for each other leave ga
 BACKLOG_S_MIN = 0.05
 SLOWDOWN_MIN = 2
 """A cluster has a backlog if it needs this long for the requests in flight, and so many times its usual latency. A step
-begins with users for BACKLOG_S_MIN, so a late generator's burst is no larger.
+begins with users for that time, so a late generator's burst is no larger.
 """
 
 
@@ -83,9 +83,13 @@ def of_step(window: Window, usual_s: float) -> str:
     return f"limited by the cluster: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
 
 
+def backlog_s(usual_s: float) -> float:
+    """Return the latency from which a cluster has a backlog. ``usual_s`` is its latency at a low rate."""
+    return max(BACKLOG_S_MIN, SLOWDOWN_MIN * usual_s)
+
+
 def _has_backlog(window: Window, usual_s: float) -> bool:
-    backlog_s = max(BACKLOG_S_MIN, SLOWDOWN_MIN * usual_s)
-    return window.latencies.open_count() >= max(IN_FLIGHT_MIN, window.rate_per_s * backlog_s)
+    return window.latencies.open_count() >= max(IN_FLIGHT_MIN, window.rate_per_s * backlog_s(usual_s))
 
 
 def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, may_pause: bool = True) -> str:

@@ -136,6 +136,9 @@ class Latencies:
     def failure_count(self, name: Which = None) -> int:
         return self._sum(name, *FAILURES).total()
 
+    def failed_with(self, code: str) -> int:
+        return self._sum(None, *FAILURES)[code]
+
     def open_count(self) -> int:
         return self._sum(None, Part.OPEN).total()
 

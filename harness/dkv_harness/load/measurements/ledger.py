@@ -10,11 +10,11 @@ from collections.abc import Iterable, Sequence
 from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
-from dkv_harness.load.clients.replies import is_write
+from dkv_harness.load.clients.replies import NO_FILES, is_write
 from dkv_harness.load.measurements.latency import Part, spellings
 from dkv_harness.load.measurements.requirement import Term, counts_failures
 from dkv_harness.load.measurements.timeline import Timeline
-from dkv_harness.load.measurements.window import BY_PROCESS, PAUSE_S_MIN, Window
+from dkv_harness.load.measurements.window import PAUSE_S_MIN, Window
 from dkv_harness.measures.request_log import RequestLog
 from dkv_harness.runtime.masking import masked
 
@@ -108,7 +108,7 @@ class Ledger:
         if code:
             code = self._bounded(code)
             window.latencies.failed(name, code, method, took_s or 0, is_outside=part is Part.ANSWERED_OUTSIDE)
-            if not has_term:
+            if not has_term and code != NO_FILES:  # That is a lack of load, and no fault of the system.
                 window.failed_at[round(now_s, 1), writes] += 1
                 window.last_s[name, writes, True] = now_s
         else:
@@ -134,10 +134,7 @@ class Ledger:
     def begin(self, now_s: float) -> None:
         """Begin the measured interval, or begin it anew. What has ended so far lies outside of it."""
         self.is_preparing = False
-        self.window.began_s = now_s
-        self.window.latencies.put_outside()
-        for name in BY_PROCESS:
-            getattr(self.window, name).clear()
+        self.window.begin(now_s)
 
     def advance(self, now_s: float) -> None:
         """Extend the measured interval up to now, unless it has ended."""

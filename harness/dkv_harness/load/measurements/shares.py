@@ -28,6 +28,10 @@ class Shares:
         for at_s, node, count in rows:
             self.seconds[at_s][node] += count
 
+    def total(self) -> Counter[str]:
+        """Return each node's count over the whole test."""
+        return sum(self.seconds.values(), Counter[str]())
+
     def lines(self, nodes: Iterable[str], called: Mapping[str, str] | None = None) -> list[str]:
         """Format the table of each node's share. Each address in ``nodes`` has a row, even if it answered nothing.
 

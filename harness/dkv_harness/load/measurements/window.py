@@ -29,11 +29,6 @@ LATE_SHARE_MAX = 0.5
 """How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
 about the generator than about the cluster.
 """
-UNSENT_SHARE_MAX = 0.01
-UNSENT_S_MAX = 1.0
-"""An open loop may fall short by UNSENT_SHARE_MAX of its requests, or by those due in UNSENT_S_MAX if that is more. The
-latter allows for the test's start and end, and for moving a dead worker's load to the others.
-"""
 BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s")
 """The fields of ``Window`` that have a time for each process."""
 
@@ -100,13 +95,15 @@ class Window:
             for at in (50, 99)
         )
 
-    def shortfall(self, rate_per_s: float) -> str:
-        """Return a message if an open loop sent too few requests, else "". ``rate_per_s`` is used if ``due`` is 0."""
-        due = self.due or rate_per_s * self.seconds
-        made = self.late_micros.total() + self.counts["queued"]
-        if due - made <= max(1, due * UNSENT_SHARE_MAX, due / self.seconds * UNSENT_S_MAX):
-            return ""
-        return f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent"
+    def begin(self, now_s: float) -> None:
+        """Begin the period anew. The requests so far stay counted, as outside of it."""
+        self.began_s = now_s
+        self.latencies.put_outside()
+        for name in BY_PROCESS:
+            getattr(self, name).clear()
+        self.due = 0.0
+        self.late_micros.clear()
+        del self.counts["queued"], self.counts["unsent"]
 
     def sent(self, late_s: float) -> None:
         """Count a request that is sent ``late_s`` after its scheduled time."""

@@ -39,6 +39,11 @@ class Edits:
         """Whether the test has had more than one rate, by a ramp or by an edit."""
         return len(self.rates) > 1 or bool(self._stages)
 
+    @property
+    def peak_per_s(self) -> float:
+        """The highest rate of the ramp, or else the only one."""
+        return max((stage.level for stage in self._stages), default=self._rate_per_s or 0)
+
     def rate_at(self, now_s: float) -> float | None:
         """Return the requests per second at ``now_s``, or None once a ramp is over. A ramp starts at the first call."""
         if not self._stages:

@@ -30,6 +30,9 @@ EVENT_REQUESTS_MAX = 5_000_000
 """COMMAND_S is about how long an event's command takes. EVENT_REQUESTS_MAX is the most requests that are logged for the
 table of events; that many take a gigabyte.
 """
+TIMEOUT_S = 5.0
+AWAIT_S_MAX = 15.0
+"""The longest wait for answers at a test's end, whatever the timeout. A master gives its workers twice that to end."""
 VALUE_BYTES = 100
 RECORD_BYTES = 1_000
 VALUE_BYTES_MAX = 64 * 1024 * 1024
@@ -103,7 +106,7 @@ def add_flags(parser: Any) -> None:
         choices=(AUTO, SPREAD),
     )
     add("--dkv-think-time", "seconds between a user's requests", type=_seconds, default=0.02)
-    add("--dkv-timeout", "seconds that a user waits for a reply", type=_seconds, default=5.0)
+    add("--dkv-timeout", "seconds that a user waits for a reply", type=_seconds, default=TIMEOUT_S)
     add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
     add("--dkv-step-time", "seconds at each rate, to find the limit", type=_seconds, default=5.0)
 
@@ -148,6 +151,13 @@ class Plan:
     client: str = RAW
     read_share: float | None = None
     """The share of gets in a mix of gets and sets, which replaces the users' tasks; None if they keep those."""
+    has_our_users: bool = True
+    await_s: float = TIMEOUT_S
+    """How long the requests of dkv's users are awaited at the end."""
+
+    def awaits(self, name: str) -> bool:
+        """Whether requests of this name are those of dkv's users, which have a timeout."""
+        return self.has_our_users and name.startswith("kv:")
 
     @property
     def listed(self) -> str:
@@ -194,6 +204,8 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
         events=events,
         client=_client(options, events),
         read_share=_read_share(options),
+        has_our_users=can_pace,
+        await_s=min(options.dkv_timeout, AWAIT_S_MAX),
     )
 
 
@@ -244,10 +256,14 @@ def _events(listed: str, options: Any, rate_per_s: float, terms: tuple[Term, ...
         return ()
     if options.dkv_find_limit or options.dkv_ramp or ":" in str(options.dkv_rate):
         raise ValueError("--dkv-events compares windows at one rate: leave out the ramp or --dkv-find-limit")
-    test_s = max(event.at_s or 0 for event in events) + (options.dkv_event_time + COMMAND_S) * len(events)
-    if rate_per_s * test_s > EVENT_REQUESTS_MAX:
+    if rate_per_s * planned_s(events, options.dkv_event_time) > EVENT_REQUESTS_MAX:
         raise ValueError(f"--dkv-events keeps {EVENT_REQUESTS_MAX:,} requests at most: lower the rate")
     return events
+
+
+def planned_s(events: tuple[Event, ...], window_s: float) -> float:
+    """Return about how long these events and their windows take."""
+    return max(event.at_s or 0 for event in events) + (window_s + COMMAND_S) * len(events)
 
 
 def _value_bytes(text: str) -> int:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from dkv_harness.load.clients.replies import UNANSWERED
+from dkv_harness.load.clients import open_files
+from dkv_harness.load.clients.replies import NO_FILES, UNANSWERED
 from dkv_harness.load.measurements import bottleneck
 from dkv_harness.load.measurements.requirement import (
     FAILURES,
@@ -100,6 +101,11 @@ def best(steps: Sequence[Step]) -> Step | None:
     return max((step for step in steps if not step.missed), key=lambda step: step.rate_per_s, default=None)
 
 
+def usual_latency_s(steps: Sequence[Step]) -> float:
+    """Return the mean latency of the quickest step that held, or 0."""
+    return min((step.window.latencies.mean_ms() or 0 for step in steps if not step.missed), default=0) / 1e3
+
+
 def next_rate(steps: Sequence[Step]) -> int | None:
     """Return the rate for the next step, or None if the search is over. ``steps`` must not be empty."""
     if is_repeated(steps):
@@ -161,10 +167,11 @@ def conclusion(steps: Sequence[Step]) -> Iterator[str]:
 
 def _cause(failed: Step, steps: Sequence[Step]) -> str:
     """Return the line on what made one of the steps miss."""
+    if failed.window.latencies.failed_with(NO_FILES):
+        return f"limited by Locust's open files: {open_files.REMEDY}"
     measures = {finding.term.measure for finding in failed.unmet if finding.value is not None}
     if measures - {FAILURES} or _is_behind(failed.rate_per_s, failed.window):
-        usual_ms = min((step.window.latencies.mean_ms() or 0 for step in steps if not step.missed), default=0)
-        return bottleneck.of_step(failed.window, usual_ms / 1e3)
+        return bottleneck.of_step(failed.window, usual_latency_s(steps))
     if measures:
         return "limited by the cluster: too many requests failed"
     return f"limited by the requirement: {', '.join(failed.missed)}"

@@ -12,12 +12,12 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from itertools import cycle, islice
 from time import perf_counter, process_time
 from typing import Any
 
 import gevent
 from gevent.hub import Waiter
+from gevent.lock import Semaphore
 from gevent.pool import Group
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
@@ -42,14 +42,8 @@ HANDSHAKES_EVERY_S = 0.02
 """The minimum interval between two users' TLS handshakes while requests are being sent. One user's handshakes take
 this process some milliseconds. Many at once would delay all other replies, and so cause still more users to be added.
 """
-TLS_USERS_MIN = 32
-"""With TLS, a process starts at least this many users before the measurement, since later ones are added slowly. They
-are enough for 3,000 requests per second that take 10 ms each.
-"""
-ADDS_PAUSE_S_MAX = 0.2
-"""The longest pause in adding users after one user's TLS handshakes. The pause is three times as long as the handshakes
-took, so that they use at most a quarter of the time even on a slow machine.
-"""
+HANDSHAKING_USERS_MAX = 32
+"""The most users that connect at once. Hundreds would wait for each other's handshakes until they time out."""
 
 
 class Pacer:
@@ -73,19 +67,18 @@ class Pacer:
         self._starting: dict[Any, str] = {}
         """Maps the greenlet of each added user that has not yet called ``wait_until_due`` to its class name."""
         self._connecting = 0
-        self._handshakes_from_s = self._adds_from_s = 0.0
-        self._was_ready = self._has_spare_users = False
+        self._handshaking = Semaphore(HANDSHAKING_USERS_MAX)
+        self._handshakes_from_s = 0.0
+        """When the next user may make its TLS handshakes; 0 if none has made any."""
+        self._was_ready = False
         self._full_s = -math.inf
         """The last time at which a request was due while no user was idle and none could be added."""
         self._ticked_s = self._sent_s = 0.0
-        self._is_stopped = False
+        self._is_rate_over = self._is_stopped = False
 
     def is_ready(self) -> bool:
         """Return whether the initial users are running and connected, so that measuring can begin. It stays true."""
         runner = self._environment.runner
-        if self._adds_from_s and not self._was_ready and not self._has_spare_users:
-            self._add_spare_users()
-            return False
         self._was_ready |= not self._connecting and bool(runner.user_count or runner.state == STATE_RUNNING)
         return self._was_ready
 
@@ -107,30 +100,20 @@ class Pacer:
                 for _ in range(math.ceil(count * part) - running[name]):
                     self._add(name)
 
-    def _add_spare_users(self) -> None:
-        self._has_spare_users = True
-        runner = self._environment.runner
-        classes = self._environment.user_classes_by_name
-        ours = [name for name, user in classes.items() if is_addable(user)]
-        names = [name for name in ours if runner.user_classes_count.get(name)]
-        for name in islice(cycle(names), max(0, TLS_USERS_MIN - runner.user_count)):
-            self._add(name)
-
     @contextmanager
     def handshakes(self) -> Iterator[None]:
         """Pace the TLS handshakes that a user makes inside this context, before its first request."""
+        at_s = perf_counter()
         if not self.is_paused:
-            at_s = max(self._handshakes_from_s, perf_counter())
-            self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
-            gevent.sleep(at_s - perf_counter())
-        self._connecting = self._connecting + 1
-        began_s = perf_counter()
-        self._adds_from_s = began_s + ADDS_PAUSE_S_MAX
+            at_s = max(self._handshakes_from_s, at_s)
+        self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
+        self._connecting += 1
         try:
-            yield
+            gevent.sleep(at_s - perf_counter())
+            with self._handshaking:
+                yield
         finally:
             self._connecting -= 1
-            self._adds_from_s = perf_counter() + min(3 * (perf_counter() - began_s), ADDS_PAUSE_S_MAX)
 
     def wait_until_due(self, user_class: str) -> float:
         """Wait until the calling user may send. Return the request's scheduled time, by ``perf_counter``."""
@@ -156,7 +139,7 @@ class Pacer:
         ``users`` maps each class to its number of users, which determines its share of the requests.
         """
         self._mix.weigh(users)
-        if rate_per_s == self._rate_per_s or (rate_per_s and self._is_stopped):
+        if rate_per_s == self._rate_per_s or (rate_per_s and self._is_rate_over):
             return
         self._timer.close()
         self._rate_per_s = rate_per_s
@@ -183,10 +166,15 @@ class Pacer:
         self._start_timer(max(1 / self._rate_per_s, TICK_S_MIN))
         gevent.get_hub().loop.run_callback(self._tick)
 
+    def end_rate(self) -> None:
+        """Pause for good. The users stay, and may still get their answers."""
+        self._is_rate_over = True
+        self.set_rate(0, {})
+
     def stop(self) -> None:
         """Stop the added users, and Locust's users that wait to send, which ``--stop-timeout`` would wait for."""
         self._is_stopped = True
-        self.set_rate(0, {})
+        self.end_rate()
         for greenlet in self._added:
             if greenlet.args:
                 gevent.spawn(greenlet.args[0].stop, force=not self._environment.stop_timeout)
@@ -256,8 +244,8 @@ class Pacer:
         names = self._addable()
         if not names:
             self._full_s = now_s
-        elif now_s >= self._adds_from_s:
-            count = self._growth.take(1 if self._adds_from_s else wanted, now_s)
+        elif now_s >= self._handshakes_from_s:
+            count = self._growth.take(1 if self._handshakes_from_s else wanted, now_s)
             for name in random.choices(names, [self._mix.shares[name] for name in names], k=count):
                 self._add(name)
 
@@ -272,7 +260,7 @@ class Pacer:
     def _add_missing_class(self, now_s: float) -> None:
         """Add a user to a class that is behind its share and has no idle user, so that the mix of requests is kept."""
         name = self._mix.behind()
-        if name is None or self._idle[name] or name in self._starting.values() or now_s < self._adds_from_s:
+        if name is None or self._idle[name] or name in self._starting.values() or now_s < self._handshakes_from_s:
             return
         if name in self._addable() and self._growth.take(1, now_s):
             self._add(name)

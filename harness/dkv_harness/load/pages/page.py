@@ -75,7 +75,7 @@ def verdict_banner(verdict: Verdict) -> str:
     return judged + banner("Warning", verdict.warnings, AMBER)
 
 
-def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = False) -> str:
+def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = False, conditions: str = "") -> str:
     """Render the table of events and the chart as HTML, or "" if nothing was recorded."""
     if not timeline.users:
         return ""
@@ -83,8 +83,11 @@ def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = 
     lines = [legend, *event_costs.remarks(rows), *([CLOSED_LOOP] if is_closed_loop else [])]
     remarks = " ".join(f"{escape(line[0].upper() + line[1:])}." for line in lines)
     events = f'<div class="dkv">{_table(rows, timeline.zero_s)}<p>{remarks}</p></div>' if rows else ""
+    caption = chart.caption(timeline)
+    if conditions:
+        caption += f" Conditions: {escape(conditions)}."
     return (
-        f'{events}<section class="dkv" {MARK}><h2>Load and faults</h2><p>{chart.caption(timeline)}</p>'
+        f'{events}<section class="dkv" {MARK}><h2>Load and faults</h2><p>{caption}</p>'
         f'<div class="scroll">{chart.svg(timeline, rows)}</div></section>'
     )
 
@@ -96,7 +99,12 @@ def _table(rows: Sequence[Cost], zero_s: float) -> str:
         stalls_ms = {"write stall": row.write_stall_ms, "read stall": row.read_stall_ms} if number else {}
         markup += "</tr><tr>"
         for title, text in zip(event_costs.TITLES, map(escape, event_costs.cells(number, row, zero_s)), strict=True):
-            markup += f"<td><mark>{text}</mark></td>" if stalls_ms.get(title) == worst_ms else f"<td>{text}</td>"
+            if stalls_ms.get(title) == worst_ms:
+                markup += f"<td><mark>{text}</mark></td>"
+            elif title == "failures" and row.failures:
+                markup += f'<td class="failed">{text}</td>'
+            else:
+                markup += f"<td>{text}</td>"
     return f'<div class="scroll"><table>{markup}</tr></table></div>'
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import os
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from html import escape
@@ -52,6 +53,8 @@ SECONDS = "seconds.jsonl"
 PLOTS = "plots"
 HISTORY = "recorded-clients"
 """The folder with the recorded clients' history and its page, if that is not linearizable."""
+MIX_NAMES_MAX = 8
+"""The most names in the line on the mix: as many as dkv's users have."""
 ROUNDS_MAX = 10
 """The most stretches per test: enough for a confidence interval, yet each long enough to have a p99."""
 
@@ -313,6 +316,21 @@ def abstract(outcome: Outcome) -> str:
     )
 
 
+def _workload(outcome: Outcome) -> dict[str, str]:
+    """Describe the requests that were made. Only dkv's users have the values and keys of the flags."""
+    verdict = outcome.verdict
+    latencies = (verdict.steps[-1].window if verdict.steps else verdict.window).latencies
+    counts = Counter[str]()
+    for name, method in latencies.routes():
+        counts[name] += latencies.successes([(name, method)]) + latencies.failure_count([(name, method)])
+    shares = [f"{count / counts.total():.0%} {name}" for name, count in counts.most_common(MIX_NAMES_MAX) if count]
+    facts = {"mix": ", ".join(shares)}
+    if verdict.plan.has_our_users:
+        facts["values"] = counted(outcome.cell.value_bytes, "byte")
+        facts["keys"] = f"{outcome.cell.keys:,}, with a skew of {outcome.manifest['load']['zipf']:g}"
+    return facts
+
+
 def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
     manifest = outcome.manifest
     timeline = outcome.timeline
@@ -321,6 +339,9 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
     facts = {
         "events": "; ".join(events),
         "definition": "; ".join(manifest.get("definition", {}).values()),
+        "conditions": manifest.get("conditions"),
+        "through": manifest.get("load", {}).get("through"),
+        **_workload(outcome),
         "reads": manifest.get("load", {}).get("reads"),
         "command": manifest["command"],
         "versions": ", ".join(manifest["versions"].values()),

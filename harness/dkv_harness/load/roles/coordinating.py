@@ -241,7 +241,7 @@ class CoordinatingRun(Run):
     def _start(self) -> None:
         plan = self.plan
         options = self.options
-        self._nodes_at_start = len(self.cluster.addresses)
+        self._nodes_at_start = self.cluster.node_count
         self._began_preloaded = self._preloaded is not None and not self._unfilled
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
         is_shown = bool(getattr(options, "html_file", None) or self.environment.web_ui)
@@ -347,6 +347,14 @@ class CoordinatingRun(Run):
             runner.quit()
             web_ui.stop()
 
+    def _close(self, **_: Any) -> None:
+        """Locust's timer has also run while users connected, so measure on until ``--run-time`` was measured."""
+        run_time_s = getattr(self.options, "run_time", None) or math.inf
+        is_time_up = time.monotonic() - self._started_s >= run_time_s - EARLY_S
+        if self.is_running and is_time_up and not (self._course.is_over or runners.is_stopped_by_locustfile()):
+            self._course.make_up_for_warm_up()
+        super()._close()
+
     def _stop(self) -> None:
         self._preloaded = None
         ran_s = time.monotonic() - self._started_s
@@ -356,8 +364,9 @@ class CoordinatingRun(Run):
         if self.options.dkv_require.strip() and not is_by_locustfile and self._is_cut_short(ran_s):
             stopped = f"it was stopped after {ran_s:.1f} s"
             self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
-        super()._stop()
         self._stopped_s = time.time()
+        self._events.stop_clock()
+        super()._stop()
 
     def _is_cut_short(self, ran_s: float) -> bool:
         """Whether the test has a planned end, and has not reached it. The rows tell that of a list of events."""
@@ -427,8 +436,6 @@ class CoordinatingRun(Run):
 
     def _all_troubles(self) -> Iterator[Reason]:
         yield from (*self._crashes(), *self._troubles)
-        if self._course.trouble:
-            yield Reason(Cause.NO_LOAD, self._course.trouble)
         if self._events.error:
             yield Reason(Cause.EVENT, masked(self._events.error))
         yield from self._exceptions()
@@ -456,6 +463,8 @@ class CoordinatingRun(Run):
             wanted_users=self._wanted_users,
             own_exit_code=self.environment.process_exit_code,
             unfilled=self._unfilled,
+            given_up=self._course.trouble,
+            proxy=self.cluster.proxy,
         )
 
     def _judge(self) -> None:
@@ -466,6 +475,8 @@ class CoordinatingRun(Run):
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
         nodes = self._nodes_at_start
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
+        if self.cluster.conditions:
+            cluster += f" ({self.cluster.conditions})"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
         figures = verdict.ranked_figures(cluster, shares, rate_varies=self._edits.rate_varies)
         if not self.plan.rate_per_s and verdict.window.user_s:
@@ -505,9 +516,12 @@ class CoordinatingRun(Run):
         names = [user.__name__ for user in environment.user_classes]
         cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
+        manifest["conditions"] = self.cluster.conditions
         manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
         is_mixed = self.plan.rate_per_s and len(names) > 1 and not self.plan.workload
         manifest["load"] |= {"mix": "by weight"} if is_mixed else {}
+        if self.cluster.proxy:
+            manifest["load"]["through"] = "a proxy"
         manifest["definition"] = results.definition_of(
             options, self.plan, self._edits.rates if self._edits.rate_varies else ()
         )
@@ -555,7 +569,9 @@ class CoordinatingRun(Run):
             missed = verdict_lines(missed_so_far(self.plan.terms, rows))
             top = page.banner("Failing", [*map(str, self._crashes()), *missed])
         top += page.banner("Not applied", self._warnings, page.AMBER)
-        return top + page.section(self.timeline, rows, is_closed_loop=not self.plan.rate_per_s)
+        return top + page.section(
+            self.timeline, rows, is_closed_loop=not self.plan.rate_per_s, conditions=self.cluster.conditions
+        )
 
 
 class LocalRun(CoordinatingRun, SendingRun):

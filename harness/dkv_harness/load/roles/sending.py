@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 from gevent import get_hub, getcurrent, kill, sleep, spawn, spawn_later
 from gevent.event import Event
 
+from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.python_client import PythonClient
 from dkv_harness.load.clients.records import Records
@@ -31,6 +32,9 @@ from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, PROVIDE, Master
 from dkv_harness.workloads import ycsb
 
+ANSWERS_POLL_S = 0.01
+TIMEOUT_SLACK_S = 0.5
+"""How long after its timeout a request may take to report that."""
 PARENT_S = 1.0
 """How often a worker of ``--processes`` checks that its master lives. Locust by itself takes a minute to notice."""
 DISMISSAL_S = 3.0
@@ -47,6 +51,8 @@ class SendingRun(Run):
         self.python_client: PythonClient | None = None
         self._pools: WeakValueDictionary[object, Pool] = WeakValueDictionary()
         self._processors = Processors()
+        self.awaits_answers = False
+        """Whether the test has ended, and waits for its last answers. dkv's users begin no request meanwhile."""
 
     def _start(self) -> None:
         super()._start()
@@ -54,6 +60,7 @@ class SendingRun(Run):
         options = self.options
         CALLS.ledger = self.ledger
         CALLS.user_ended_s = time.time()
+        open_files.raise_limit()
         gc.freeze()  # A collection of the imported modules' objects would hold up all users for a tenth of a second.
         if plan.workload:
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
@@ -125,8 +132,22 @@ class SendingRun(Run):
     def _stop(self) -> None:
         self._hiccups = None
         if self.pacer:
-            self.pacer.stop()
+            self.pacer.end_rate()
         super()._stop()
+        self.awaits_answers = True
+        try:
+            self._await_answers()
+        finally:
+            self.awaits_answers = False
+            if self.pacer:
+                self.pacer.stop()
+
+    def _await_answers(self) -> None:
+        """Wait until each open request of dkv's users has its answer or has timed out. Locust would kill the users."""
+        awaited = {(user, call) for user, call in CALLS.open.items() if self.plan.awaits(wait_of(call).name)}
+        until_s = time.monotonic() + self.plan.await_s + TIMEOUT_SLACK_S
+        while not awaited.isdisjoint(CALLS.open.items()) and time.monotonic() < until_s:
+            sleep(ANSWERS_POLL_S)
 
     def end(self, **_: Any) -> None:
         super().end()

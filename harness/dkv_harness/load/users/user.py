@@ -9,23 +9,23 @@ from __future__ import annotations
 import random
 import sys
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from itertools import count
 from typing import Any
 
 import msgspec
-from gevent import getcurrent
+from gevent import getcurrent, sleep
 from locust import FastHttpUser, tag
 from locust.exception import CatchResponseError, StopUser
 
 from dkv.client.kernel.choice import HOPS_MAX
-from dkv.client.kernel.nodes import Nodes
+from dkv.client.kernel.nodes import parse_address
 from dkv.client.requests.arguments import credentials
 from dkv.errors import LeaderHint
 from dkv.protocol import invitations
 from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.pool import Pool
-from dkv_harness.load.clients.replies import Response, document, failure, found_nothing
+from dkv_harness.load.clients.replies import NO_FILES, Response, document, failure, found_nothing
 from dkv_harness.load.measurements.calls import CALLS
 from dkv_harness.load.options import flags
 from dkv_harness.load.patches.http_clients import PacedEvent
@@ -34,6 +34,10 @@ from dkv_harness.workloads import ycsb
 
 PAGE = 100
 """The number of keys that one scan reads."""
+SPARE_CONNECTIONS = 2
+"""A node of a balanced load gets this many times its share of the connections, since some nodes answer more slowly."""
+HOLD_S = 0.1
+"""How often a user that must not send looks whether the test still awaits its last answers."""
 _EXAMPLES = ("kv_mixed", "kv_read", "kv_write", "kv_wide", "kv_watch")
 
 _INVITED = {invitations.HEADER.lower(): "1"}
@@ -75,9 +79,10 @@ class KvUser(FastHttpUser):
         self._rmw_began_s: float | None = None
         """When the current read-modify-write began; None outside of one."""
         is_raw = not (self.proxy_host or run.python_client or run.foreign)
-        is_between_steps = run.plan.finds_limit and run.pacer is not None and run.pacer.is_paused
-        self._connects_ahead = is_raw and (access.tls is not None or is_between_steps)
-        self._follows_invitations = run.options.dkv_reads != flags.SPREAD
+        is_before_load = run.pacer is not None and run.pacer.is_paused
+        self._connects_ahead = is_raw and (access.tls is not None or is_before_load)
+        self._is_balanced = run.cluster.is_balanced
+        self._follows_invitations = run.options.dkv_reads != flags.SPREAD and not self._is_balanced
         if access.tls is not None:
             self.insecure = False  # By default Locust accepts any certificate.
             self.ssl_context_factory = lambda **_: access.tls
@@ -87,7 +92,7 @@ class KvUser(FastHttpUser):
         if run.records and self.takes_workload:
             self.tasks = [KvUser.ycsb]
         if run.plan.read_share is not None and self.takes_workload:
-            self.tasks = [KvUser._get_or_set]
+            self.tasks = [KvUser.get_or_set]
         super().__init__(environment)
         self._unpaced_request = self.client.request
         if run.pacer:
@@ -125,6 +130,8 @@ class KvUser(FastHttpUser):
     def _wait_until_due(self) -> float:
         pacer = self.run_of.pacer
         if pacer is None:
+            while self.run_of.awaits_answers:
+                sleep(HOLD_S)
             return time.perf_counter()
         if self._connects_ahead:
             self._connects_ahead = False
@@ -137,7 +144,11 @@ class KvUser(FastHttpUser):
         nodes = self.run_of.nodes
         pool = self._connections or self._join_pool()
         for node in nodes.known:
-            if not nodes.is_excluded(node, time.monotonic()):
+            if nodes.is_excluded(node, time.monotonic()):
+                continue
+            if self._is_balanced:
+                pool.open_ahead(node, SPARE_CONNECTIONS / len(nodes))
+            else:
                 pool.open_ahead(node, 1 if nodes.leader in (node, None) else 1 / len(nodes))
 
     @tag("get", "read")
@@ -173,7 +184,8 @@ class KvUser(FastHttpUser):
         else:
             self._send_raw("txn", "POST", "/v1/txn", document, at_leader=True, mutates=True, key=first)
 
-    def _get_or_set(self) -> None:
+    def get_or_set(self) -> None:
+        """Run one operation of ``--dkv-read-share``."""
         read_share = self.run_of.plan.read_share
         assert read_share is not None, "the task of --dkv-read-share runs without that flag"
         if self.rng.random() < read_share:
@@ -283,6 +295,7 @@ class KvUser(FastHttpUser):
         began_s = self._begin()
         nodes = run.nodes
         slot = nodes.slot(key)
+        at_leader = at_leader and not self._is_balanced
         may_be_invited = name == "get" and self._follows_invitations
         node = nodes.choose(
             time.monotonic(),
@@ -293,10 +306,10 @@ class KvUser(FastHttpUser):
         )
         self._open_call(method, name, began_s)
         try:
-            response = self._send(node, method, path, body)
+            response = self._send(node, method, path, body, mutates)
             hops = 0
-            while response.status_code == 307 and hops < HOPS_MAX and (leader := _redirect(nodes, node, response, key)):
-                response = self._send(leader, method, path, body)
+            while response.status_code == 307 and hops < HOPS_MAX and (leader := self._redirect(node, response, key)):
+                response = self._send(leader, method, path, body, mutates)
                 hops = hops + 1
                 node = leader
         except BaseException as error:
@@ -313,12 +326,26 @@ class KvUser(FastHttpUser):
         self._fire_request(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
         return code is None
 
-    def _send(self, node: str, method: str, path: str, body: bytes) -> Response:
+    def _redirect(self, node: str, response: Response, key: str | None) -> str | None:
+        """Return the leader that ``node`` has redirected to, and remember it unless the load is balanced."""
+        leader = document(response.content).get("leader") or {}
+        hint = LeaderHint(str(leader.get("id", "")), str(leader.get("rest", "")))
+        if self._is_balanced:
+            with suppress(ValueError):
+                return parse_address(hint.rest)
+            return None
+        nodes = self.run_of.nodes
+        nodes.forget_leader(node, nodes.slot(key))
+        return nodes.learn(hint, nodes.slot(key))
+
+    def _send(self, node: str, method: str, path: str, body: bytes, mutates: bool) -> Response:
         if self.proxy_host:
             response = self._send_by_client(node, method, path, body)
         else:
-            response = (self._connections or self._join_pool()).exchange(node, method, path, body)
-        if response.shards:
+            response = (self._connections or self._join_pool()).exchange(
+                node, method, path, body, may_repeat=not mutates
+            )
+        if response.shards and not self._is_balanced:
             self.run_of.nodes.routes.heard(node, response.shards)
         return response
 
@@ -346,9 +373,9 @@ class KvUser(FastHttpUser):
         if code is None:
             nodes.answered(node, at_leader=at_leader, slot=slot)
             self.run_of.ledger.timeline.shares.answered(node, time.time())
-            return
-        nodes.forget_leader(node, slot)
-        self.run_of.health.failed(node, status, code)
+        elif code != NO_FILES:
+            nodes.forget_leader(node, slot)
+            self.run_of.health.failed(node, status, code)
 
     def _open_call(self, kind: str, name: str, began_s: float) -> None:
         """Note a request as open, until it is reported."""
@@ -374,10 +401,3 @@ class KvUser(FastHttpUser):
             start_time=time.time() - took_s,
             url=url,
         )
-
-
-def _redirect(nodes: Nodes, node: str, response: Response, key: str | None) -> str | None:
-    """Remember the node that ``node`` redirected to as the leader, and return its address."""
-    nodes.forget_leader(node, nodes.slot(key))
-    leader = document(response.content).get("leader") or {}
-    return nodes.learn(LeaderHint(str(leader.get("id", "")), str(leader.get("rest", ""))), nodes.slot(key))

@@ -23,11 +23,10 @@ from dkv_harness.measures.event_costs import EventWindow
 from dkv_harness.measures.request_log import Request
 
 UNANSWERED_S = 2.0
-PACED_UNANSWERED_S = 1.0
 UNKNOWN_NAME_S = 10.0
 """An open request has failed if it is older than UNANSWERED_S, and than twice the slowest answer of its name or
 the longest pause of its streams. A name without any answer may be a slow one, so it gets half of the test, up to
-UNKNOWN_NAME_S. dkv's own requests at a rate take milliseconds, and get PACED_UNANSWERED_S, except in a search.
+UNKNOWN_NAME_S. A request of dkv's own users also gets its whole timeout.
 """
 RECONNECT_S = 1.0
 """How long after a change of the cluster is over failures still belong to that change."""
@@ -82,10 +81,8 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
 
     for began_s, age_s, method, name, may_be_asleep in ledger.open:
         row = ledger.row(method, name)
-        if plan.rate_per_s and not plan.finds_limit and row.name.startswith("kv:") and began_s < ledger.frozen_s:
-            is_late = age_s > PACED_UNANSWERED_S
-        else:
-            is_late = age_s > UNANSWERED_S and age_s > limit_s(row.name)
+        is_awaited = plan.awaits(row.name) and age_s <= plan.await_s
+        is_late = not is_awaited and age_s > UNANSWERED_S and age_s > limit_s(row.name)
         code = UNANSWERED if is_late and not may_be_asleep else ""
         yield row, Request(began_s, age_s, row.is_write, code, is_open=True, route=(row.name, method))
 

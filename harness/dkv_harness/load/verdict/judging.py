@@ -10,7 +10,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.load.measurements import requirement
+from dkv_harness.load.clients import open_files
+from dkv_harness.load.clients.replies import NO_FILES
+from dkv_harness.load.measurements import requirement, shortfall
 from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.load.measurements.requirement import FAILURES, Finding, Term
 from dkv_harness.load.measurements.window import BY_LOCUST, STREAMS, Window
@@ -55,6 +57,10 @@ class Happened:
     """When the cluster is known to have had no request of the application, in words; "" if it had one or may have."""
     unfilled: str = ""
     """Why the keys were not written before the test; "" if they were, or if nobody expects that."""
+    given_up: str = ""
+    """Why the load could not be made, if the test was given up for that before its events."""
+    proxy: str = ""
+    """The address of the balancer that was named, if any."""
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
@@ -69,7 +75,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         earlier = _missed_at_list_end(ledger, happened.events, plan)
         findings = [earlier.get(finding.term, finding) if finding.held else finding for finding in findings]
     reasons = [*happened.troubles, *_of_events(measured, costs, happened, plan)]
-    if any(reason.cause is Cause.USERS_STOPPED for reason in reasons):
+    if happened.given_up or any(reason.cause is Cause.USERS_STOPPED for reason in reasons):
         findings = [finding for finding in findings if finding.value is not None]
     if missed := [str(finding) for finding in findings if not finding.held]:
         reasons.append(Reason(Cause.TERM, ", ".join(missed)))
@@ -80,6 +86,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     reasons += _of_load(ledger, happened, plan)
     warnings = [*doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster)]
     warnings += _of_values(window, happened, plan)
+    warnings += _of_proxy(ledger, happened.proxy)
     if early := _stopped_early(measured, happened, plan):
         if plan.terms:
             reasons.append(Reason(Cause.USERS_STOPPED, early))
@@ -103,6 +110,14 @@ def _of_values(window: Window, happened: Happened, plan: Plan) -> Iterator[str]:
         yield f"values read may not have {plan.value_bytes:,} bytes, as the keys were not filled: {happened.unfilled}"
 
 
+def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
+    """Yield a warning if redirects have led requests around the balancer that was named."""
+    answered = ledger.timeline.shares.total()
+    around = answered.total() - answered[proxy]
+    if proxy and around:
+        yield f"redirects led {around:,} requests around {proxy}: start the nodes with --on-follower forward"
+
+
 def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
     """Return the terms on the whole test that were missed before the wait for answers, whose load dilutes shares."""
     if ledger.at_list_end is None:
@@ -116,7 +131,7 @@ def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dic
 def _of_events(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
     numbers: dict[str, list[int]] = {}
     for number, cost in enumerate(costs[1:], 1):
-        if cost.error:
+        if cost.error and not happened.given_up:
             numbers.setdefault(cost.error, []).append(number)
     for error, (first, *others) in numbers.items():
         yield Reason(Cause.EVENT, error, f"event {first}{f' and {len(others)} more' if others else ''} MISSED")
@@ -190,7 +205,13 @@ def _of_load(ledger: Ledger, happened: Happened, plan: Plan) -> Iterator[Reason]
             f"Locust counted {by_locust:,} as failed and dkv only {known:,}, so they cannot be judged: report each "
             "by events.request, and give every worker the same locustfile and the same dkv",
         )
-    if not plan.rate_per_s and _is_much_load(happened.lost_users_s, window):
+    if happened.given_up:
+        yield Reason(Cause.NO_LOAD, happened.given_up)
+    elif plan.finds_limit:
+        return
+    elif unsent := window.latencies.failed_with(NO_FILES):
+        yield Reason(Cause.NO_LOAD, f"Locust had too few open files for {unsent:,} requests: {open_files.REMEDY}")
+    elif not plan.rate_per_s and _is_much_load(happened.lost_users_s, window):
         yield Reason(Cause.NO_LOAD, LOST_USERS.format(happened.lost_users_s))
-    elif plan.rate_per_s and not plan.finds_limit and (shortfall := window.shortfall(plan.rate_per_s)):
-        yield Reason(Cause.NO_LOAD, shortfall)
+    elif plan.rate_per_s and (sentence := shortfall.of_test(window, plan.rate_per_s)):
+        yield Reason(Cause.NO_LOAD, sentence)

@@ -120,6 +120,8 @@ class Verdict:
         latencies = window.latencies
         head, *rows = latencies.success_lines(window.seconds)
         generator, *warnings = window.generator_lines()
+        if Cause.NO_LOAD in self.causes:  # That reason says it all.
+            warnings = []
         found = [
             *lines(Rank.FIGURES, f"{cluster}, {window.seconds:.1f} s, {loop}", head),
             *lines(Rank.NAMES, *rows[:-1]),
@@ -156,8 +158,10 @@ class Verdict:
             *map(Line, ranks, event_costs.grid(self.costs, zero_s)),
             *lines(Rank.ALWAYS, event_costs.LEGEND),
             *lines(Rank.CODES, *event_costs.wrapped(event_costs.cut_off(self.costs))),
-            *lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.remarks(self.costs))),
+            *lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.event_remarks(self.costs))),
         ]
+        if Cause.NO_LOAD not in self.causes:
+            found += lines(Rank.ALWAYS, *event_costs.wrapped(event_costs.generator_remarks(self.costs)))
         if not self.plan.rate_per_s:
             found += lines(Rank.ALWAYS, CLOSED_LOOP)
         if self.overtime_s:

@@ -1,0 +1,32 @@
+"""The limit on this process's open files, of which each connection takes one."""
+
+from __future__ import annotations
+
+import errno
+import os
+import resource
+from contextlib import suppress
+
+WANTED = 10_000
+"""What Locust asks for. If the hard limit is lower, Locust does not raise the soft one at all."""
+RESERVE = 32
+"""The files that raw users leave, so that the test can still poll the cluster and write its results."""
+MESSAGE = os.strerror(errno.EMFILE)
+REMEDY = f"raise the limit by `ulimit -n {WANTED}`, or divide the users by --processes"
+
+
+def raise_limit() -> None:
+    """Raise the limit towards WANTED, as far as that is allowed."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    if 0 < soft < hard < WANTED:
+        with suppress(OSError, ValueError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+
+
+def check_room() -> None:
+    """Raise OSError if only the RESERVE is left. A new file gets the lowest free number, which shows that."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    lowest_free = os.open(os.devnull, os.O_RDONLY)
+    os.close(lowest_free)
+    if 0 < soft <= lowest_free + RESERVE:
+        raise OSError(errno.EMFILE, MESSAGE)

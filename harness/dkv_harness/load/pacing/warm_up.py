@@ -1,0 +1,89 @@
+"""Prepares an open loop for measuring: it finds the latency, and starts the users that the rate needs at that latency.
+
+By Little's law, 600 requests a second that take 200 ms keep 120 users busy. If those connected only on demand, requests
+would queue for them, and the test would measure that queue.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, Protocol
+
+from gevent import sleep
+
+from dkv_harness.load.measurements.bottleneck import backlog_s
+from dkv_harness.load.measurements.ledger import Ledger
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.pacing.rates import Rates
+
+PROBE_S = 0.1
+PROBE_PER_S_MAX = 100
+"""The probe sends ten requests at most: enough to have reads and writes, and too few to queue."""
+PROBE_ANSWER_S_MAX = 2.0
+"""How long the probe waits for its answers. A cluster that does not serve should not hold up the test."""
+START_S_MAX = 30.0
+"""How long users may take to start: about the time of a thousand users' TLS handshakes."""
+POLL_S = 0.05
+
+
+class Paced(Protocol):
+    """What a warm-up and a search need of the run."""
+
+    options: Any
+    ledger: Ledger
+
+    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool: ...
+
+    def provide(self, users: Mapping[str, float]) -> None: ...
+
+    def collect(self) -> None: ...
+
+    def cut(self) -> Window: ...
+
+
+class WarmUp:
+    """The steps before a rate is measured. Each blocks, and leaves the load paused."""
+
+    def __init__(self, run: Paced, rates: Rates) -> None:
+        self._run = run
+        self._rates = rates
+
+    def probe_latency_s(self, rate_per_s: float) -> float:
+        """Have the users send a few requests, and return their mean latency; 0 if the rate is too low to need that."""
+        probe_per_s = min(rate_per_s, PROBE_PER_S_MAX)
+        requests = probe_per_s * PROBE_S
+        if requests < 1:
+            return 0.0
+        self._start(requests)
+        self._rates.hold(probe_per_s, PROBE_S)
+        self.drain(PROBE_ANSWER_S_MAX)
+        ledger = self._run.ledger
+        if mean_ms := ledger.window.latencies.mean_ms():
+            return mean_ms / 1e3
+        return max((wait.age_s for wait in ledger.open), default=0.0)
+
+    def start_users(self, rate_per_s: float, latency_s: float) -> None:
+        """Start and connect as many users as this rate needs until the cluster has a backlog."""
+        self._start(rate_per_s * backlog_s(latency_s))
+
+    def drain(self, timeout_s: float) -> None:
+        """Pause the load, and wait for its answers. Younger requests are from users that keep no rate."""
+        ledger = self._run.ledger
+        self._run.offer(0, {})
+        self._wait_while(lambda waited_s: any(wait.age_s > waited_s - POLL_S for wait in ledger.open), timeout_s)
+
+    def _start(self, users: float) -> None:
+        mix = self._rates.mix(time.monotonic())
+        self._run.provide({name: users * part / sum(mix.values()) for name, part in mix.items()})
+        self._wait_while(lambda _: any(each.starting for each in self._run.ledger.users.values()), START_S_MAX)
+
+    def _wait_while(self, is_busy: Callable[[float], bool], timeout_s: float) -> None:
+        """``is_busy`` gets the time that has passed."""
+        began_s = time.monotonic()
+        while (waited_s := time.monotonic() - began_s) < timeout_s:
+            self._run.ledger.users.clear()  # Only live processes report again. A dead worker's requests never end.
+            self._run.collect()
+            if not is_busy(waited_s):
+                return
+            sleep(POLL_S)
