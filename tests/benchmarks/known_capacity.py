@@ -30,15 +30,15 @@ class Server(ThreadingHTTPServer):
 
 
 @contextmanager
-def serving(queue):
-    """Serve on the loopback, and yield the URL."""
+def serving(queue, tls=None):
+    """Serve on the loopback, and yield the URL. ``tls`` is a server's context."""
     lock = threading.Lock()
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
 
         def handle(self):
-            with suppress(ConnectionError):
+            with suppress(OSError):
                 super().handle()
 
         def do_GET(self):
@@ -52,8 +52,10 @@ def serving(queue):
             self.wfile.write(OK)
 
     with Server(("127.0.0.1", 0), Handler) as server:
+        if tls:
+            server.socket = tls.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
         threading.Thread(target=server.serve_forever).start()
         try:
-            yield f"http://127.0.0.1:{server.server_port}"
+            yield f"{'https' if tls else 'http'}://127.0.0.1:{server.server_port}"
         finally:
             server.shutdown()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from argparse import Namespace
 from pathlib import Path
 from random import Random
@@ -12,8 +13,11 @@ from dkv_harness.bench import comparison
 from dkv_harness.errors import Refused
 from dkv_harness.load.options import flags
 from dkv_harness.load.pages import results
+from dkv_harness.load.pages.page import section
 from dkv_harness.load.verdict.verdict import Cause, Reason
 from dkv_harness.measures import recording
+from dkv_harness.measures.event_costs import EventWindow, costs
+from dkv_harness.measures.request_log import Request
 from dkv_harness.report import files as reports
 
 from tests import results_index
@@ -80,3 +84,17 @@ def test_workloads_skews_and_ramps_are_definitions_of_their_own() -> None:
     assert definition() == definition(dkv_zipf=0.5) == "{}", "as in runs that note none"
     others = definition(dkv_workload="ycsb-a"), definition(dkv_workload="ycsb-a", dkv_zipf=0.5), definition("5s:9")
     assert len({"{}", *others}) == 4
+
+
+def test_the_set_up_names_the_conditions_and_the_requests() -> None:
+    made = outcome(2, dkv_value_size="5000", dkv_keys=70)
+    made.manifest["conditions"] = "production, flush 2 ms"
+    set_up = results.page(made, {}).partition("Set-up")[2]
+    for fact in ("production, flush 2 ms", "100% &lt;script&gt;", "5,000 bytes", "70, with a skew of 0.99"):
+        assert f"<dd>{fact}</dd>" in set_up
+
+
+def test_only_failures_are_marked_as_failed() -> None:
+    requests = [Request(101, 0.01, True, ""), Request(105, 0.01, True, "BUSY")]
+    rows = costs(requests, [EventWindow("quiet", 100, 100, 104), EventWindow("kill", 104, 104, 108)])
+    assert re.findall(r'<td class="failed">(.*?)<', section(outcome(2).timeline, rows)) == ["1 BUSY"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import io
 import os
 import resource
 from contextlib import suppress
@@ -26,7 +27,7 @@ def raise_limit() -> None:
 def check_room() -> None:
     """Raise OSError if only the RESERVE is left. A new file gets the lowest free number, which shows that."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    lowest_free = os.open(os.devnull, os.O_RDONLY)
-    os.close(lowest_free)
+    with io.FileIO(os.devnull) as file:  # gevent's ``os.close`` would keep the file until the next turn of its loop.
+        lowest_free = file.fileno()
     if 0 < soft <= lowest_free + RESERVE:
         raise OSError(errno.EMFILE, MESSAGE)

@@ -9,6 +9,7 @@ import signal
 import time
 import uuid
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 from weakref import WeakValueDictionary
@@ -111,7 +112,8 @@ class SendingRun(Run):
     def collect(self) -> None:
         super().collect()
         before = self._processors
-        self._processors = Processors()
+        with suppress(OSError):  # A locustfile's users may have taken the last open file.
+            self._processors = Processors()
         if self.ledger.closed_s == math.inf:
             self._processors.count_since(before, self.window, self._process)
         self._note_users()
@@ -148,6 +150,8 @@ class SendingRun(Run):
         until_s = time.monotonic() + self.plan.await_s + TIMEOUT_SLACK_S
         while not awaited.isdisjoint(CALLS.open.items()) and time.monotonic() < until_s:
             sleep(ANSWERS_POLL_S)
+        if awaited:
+            sleep(ANSWERS_POLL_S)  # The users that were answered last go back to waiting, and so send no more.
 
     def end(self, **_: Any) -> None:
         super().end()

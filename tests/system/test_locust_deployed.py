@@ -1,0 +1,124 @@
+"""Load tests of a store as it is deployed: at a distance, over TLS, behind a proxy, and with production's settings."""
+
+from __future__ import annotations
+
+import re
+import ssl
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from dkv_harness.cli.bench import LOADTESTS
+from dkv_harness.measures import recording
+
+from tests.benchmarks.known_capacity import serving
+from tests.free_ports import free_pair
+from tests.pki import Pki
+from tests.system.locust_command import AFTER, LOCUST, run
+from tests.system.testbed import PATIENCE_S, Testbed
+
+pytestmark = pytest.mark.slow
+
+CONNECTED = """
+from dkv_harness.load.events.course import Course
+import psutil
+
+measure = Course._measure_from_now
+
+def count_and_measure(course):
+    print("connections:", len(psutil.Process().net_connections("tcp")))
+    measure(course)
+
+Course._measure_from_now = count_and_measure
+"""
+FEW_FILES = """
+import resource
+
+resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
+"""
+
+
+def load(folder: Path, flags: str, locustfile: str = "", **environ: str) -> tuple[int, str]:
+    (folder / "more.py").write_text(locustfile)
+    usual = ("-f", f"{LOADTESTS},more.py", "--headless", "--only-summary", "--dkv-timeout", str(PATIENCE_S))
+    return run(folder, *LOCUST, *usual, *flags.split(), **environ)
+
+
+def answering_after(seconds: float) -> SimpleNamespace:
+    return SimpleNamespace(answered_s=lambda now_s: now_s + seconds)
+
+
+def answers_by_address(out: str) -> dict[str, int]:
+    return {address: int(count) for address, count in re.findall(r"(127\S+) +(\d+) +[\d.]+%", out)}
+
+
+def test_users_connect_before_the_measured_time_and_get_their_last_answers(tmp_path: Path) -> None:
+    pki = Pki(tmp_path / "pki")
+    flags = pki.flags("n1")
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(flags[flags.index("--tls-cert") + 1], flags[flags.index("--tls-key") + 1])
+    with serving(answering_after(1.3), tls) as url:
+        _, out = load(
+            tmp_path, f"-H {url} -t 2s --dkv-rate 30 --dkv-require failures=0", CONNECTED, DKV_TLS_CA=str(pki.ca)
+        )
+    assert int(re.findall(r"connections: (\d+)", out)[0]) >= 30 * 1.3, out
+    assert "requirement held: failures=0" in out
+
+
+@pytest.mark.parametrize("processes", ["", "--processes 1"])
+def test_a_last_request_that_hangs_fails_by_its_timeout(processes: str, tmp_path: Path) -> None:
+    with serving(answering_after(PATIENCE_S)) as url:
+        code, out = load(
+            tmp_path, f"-H {url} --dkv-timeout 2 {processes}", AFTER % "env.dkv.collect() or env.dkv.ledger.open"
+        )
+    assert (code, "  TIMEOUT" in out) == (1, True), out
+
+
+def test_too_few_open_files_are_named_with_the_remedy(tmp_path: Path) -> None:
+    with serving(answering_after(0)) as url:
+        code, out = load(tmp_path, f"-H {url} -u 70 -r 70", FEW_FILES + AFTER % "env.stats.num_failures")
+    (missed,) = re.findall(r".*MISSED.*", out)
+    assert (code, "too few open files" in missed, "ulimit -n" in missed) == (1, True, True), out
+
+
+def test_a_worker_spreads_writes_over_a_production_cluster(testbed: Testbed, tmp_path: Path) -> None:
+    testbed.verb("up", "3", "-d", "--production", "--flush", "1ms")
+    testbed.healthy()
+    flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-read-share 0 --dkv-keys 9 --processes 1 --dkv-out out"
+    _, out = load(tmp_path, flags, AFTER % "len(env.dkv.timeline.shares.total()) == 3")
+    assert "dkv: 3 nodes (production, flush 1 ms), " in out
+    assert [count > 0 for count in answers_by_address(out).values()] == [True] * 3, out
+    assert recording.read(tmp_path / "out").manifest["conditions"] == "production, flush 1 ms"
+
+
+PROXY = """
+import socket
+from contextlib import suppress
+import gevent
+from gevent.server import StreamServer
+
+passed = []
+
+def carry(source, sink):
+    with suppress(OSError):
+        while data := source.recv(65536):
+            passed.append(data.startswith(b"POST"))
+            sink.sendall(data)
+
+def serve(caller, _):
+    with socket.create_connection(("127.0.0.1", %s)) as node:
+        gevent.spawn(carry, node, caller)
+        carry(caller, node)
+
+StreamServer(("127.0.0.1", %d), serve).start()
+"""
+
+
+def test_each_write_begins_at_the_named_proxy_even_if_it_is_redirected(testbed: Testbed, tmp_path: Path) -> None:
+    testbed.up(2)
+    follower = next(address for address in testbed.addresses if address != testbed.survey().leader.rest)
+    port, _ = free_pair()
+    proxy = PROXY % (follower.partition(":")[2], port)
+    _, out = load(tmp_path, f"-H 127.0.0.1:{port} --dkv-read-share 0", proxy + AFTER % "sum(passed) > 20")
+    assert f"loading 2 nodes behind --host: 127.0.0.1:{port}\n" in out
+    assert f"requests around 127.0.0.1:{port}: start the nodes with --on-follower forward" in out
