@@ -42,8 +42,17 @@ HANDSHAKES_EVERY_S = 0.02
 """The minimum interval between two users' TLS handshakes while requests are being sent. One user's handshakes take
 this process some milliseconds. Many at once would delay all other replies, and so cause still more users to be added.
 """
+HANDSHAKES_PAUSE_S_MAX = 0.2
+"""The longest pause after one user's handshakes. The pause is three times as long as the process was awake during them,
+so that a slow machine keeps time for its requests. Waiting for a distant node costs no pause.
+"""
 HANDSHAKING_USERS_MAX = 32
 """The most users that connect at once. Hundreds would wait for each other's handshakes until they time out."""
+
+
+def _awake_s() -> float:
+    """Return how long this process has run or waited for a core."""
+    return process_time() + linux.processor_wait_s()
 
 
 class Pacer:
@@ -58,7 +67,7 @@ class Pacer:
         self._schedule: Schedule | None = None
         self._rate_per_s = 0.0
         self._mix = Mix()
-        self._growth = Growth(lambda: process_time() + linux.processor_wait_s(), perf_counter())
+        self._growth = Growth(_awake_s, perf_counter())
         self._timer = ExitStack()
         self._idle: defaultdict[str, list[Any]] = defaultdict(list)
         """The gevent waiters of the users that are waiting to send, by class name."""
@@ -111,7 +120,10 @@ class Pacer:
         try:
             gevent.sleep(at_s - perf_counter())
             with self._handshaking:
+                before_s = _awake_s()
                 yield
+            pause_s = min(3 * (_awake_s() - before_s), HANDSHAKES_PAUSE_S_MAX)
+            self._handshakes_from_s = max(self._handshakes_from_s, perf_counter() + pause_s)
         finally:
             self._connecting -= 1
 
