@@ -115,7 +115,7 @@ def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
     answered = ledger.timeline.shares.total()
     around = answered.total() - answered[proxy]
     if proxy and around:
-        yield f"redirects led {around:,} requests around {proxy}: start the nodes with --on-follower forward"
+        yield f"redirects led {around:,} requests around {proxy}: start the nodes with DKV_ON_FOLLOWER=forward"
 
 
 def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
