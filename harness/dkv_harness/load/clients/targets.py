@@ -21,7 +21,7 @@ from dkv.client.kernel.nodes import parse_address, parse_addresses
 from dkv.client.requests.arguments import credentials
 from dkv.client.transport.trust import tls_for
 from dkv.protocol.auth import first_token_in
-from dkv_harness.cluster.access.exchange import Unanswered, exchange
+from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exchange
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.errors import HarnessError
@@ -60,13 +60,13 @@ class Access:
     def context(self) -> ssl.SSLContext | None:
         return self.tls
 
-    def get(self, address: str, path: str, timeout_s: float) -> dict[str, Any]:
+    def get(self, address: str, path: str, timeout_s: float, kept: KeptConnections | None = None) -> dict[str, Any]:
         """GET ``path`` and return the reply's JSON object, or {} if it has none. Raises Unanswered."""
-        return document(self.read(address, path, timeout_s))
+        return document(self.read(address, path, timeout_s, kept))
 
-    def read(self, address: str, path: str, timeout_s: float) -> bytes:
+    def read(self, address: str, path: str, timeout_s: float, kept: KeptConnections | None = None) -> bytes:
         """GET ``path`` and return the reply's body. Raises Unanswered."""
-        return exchange(address, "GET", path, timeout_s=timeout_s, credentials=self).raw
+        return exchange(address, "GET", path, timeout_s=timeout_s, credentials=self, kept=kept).raw
 
 
 OPEN = Access()

@@ -148,9 +148,9 @@ def _of_survey(survey: Survey, broken: Broken, serving: set[int], known_pids: se
     return Poll([_leading(leader), *faults], survey.voters if leader else None)
 
 
-def of_nodes(addresses: Sequence[str], access: Access) -> Poll:
+def of_nodes(addresses: Sequence[str], access: Access, kept: KeptConnections | None = None) -> Poll:
     """Poll ``/status`` on a cluster that the testbed does not run. This shows faults' effects, but not their causes."""
-    survey = observe.survey_nodes([Member(address, address, State.RUNNING) for address in addresses], access)
+    survey = observe.survey_nodes([Member(address, address, State.RUNNING) for address in addresses], access, kept=kept)
     answers = survey.answers
     silent = [address for address, its in answers.items() if its.status is None and its.error_code is None]
     faults = [Condition.of(address, SILENT) for address in silent]
@@ -180,12 +180,12 @@ def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
     return used
 
 
-def used_by_metrics(addresses: Sequence[str], access: Access) -> dict[str, Usage]:
+def used_by_metrics(addresses: Sequence[str], access: Access, kept: KeptConnections | None = None) -> dict[str, Usage]:
     """Return each node's resource use from its ``/metrics``, omitting nodes whose metrics cannot be read."""
 
     def usage(address: str) -> Usage | None:
         try:
-            found = dict(_USED.findall(access.read(address, "/metrics", STATUS_S)))
+            found = dict(_USED.findall(access.read(address, "/metrics", STATUS_S, kept)))
             return Usage(float(found[b"cpu_seconds_total"]), int(float(found[b"resident_memory_bytes"])))
         except (Unanswered, KeyError, ValueError):
             return None

@@ -18,7 +18,7 @@ import gevent
 from dkv.client import Client, DkvError
 from dkv.client.kernel.nodes import Nodes
 from dkv.client.requests import routes
-from dkv_harness.cluster.access.exchange import Unanswered
+from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.crashes import Exits
 from dkv_harness.experiment.event_list import Event
@@ -47,6 +47,8 @@ class DkvCluster(UnderLoad):
         self._own_urls: dict[str, str] = {}
         """For each node that the command line has led to: its URL, and the host (or "") by which it was found."""
         self._poller: conditions.ClusterPoller | None = None
+        self._kept = KeptConnections()
+        """The connections of polls. A TLS handshake for each would delay the load, in Locust and in the nodes."""
         self._target = targets.NO_NODES
         self._temporary: Temporary | None = None
 
@@ -114,6 +116,8 @@ class DkvCluster(UnderLoad):
         return self._temporary.target
 
     def _adopt(self, target: Target) -> None:
+        self._kept.close()
+        self._kept = KeptConnections()
         self._target = target
         self.access = target.access
         self.is_balanced = target.is_balanced
@@ -128,6 +132,7 @@ class DkvCluster(UnderLoad):
         return self.url
 
     def stop(self) -> None:
+        self._kept.close()
         self._close_poller()
         if self._temporary is not None:
             self._temporary.stop()
@@ -158,7 +163,7 @@ class DkvCluster(UnderLoad):
         """Adopt the members that the node at ``asked`` names, unless it is silent or no member itself."""
         old = self.nodes
         try:
-            members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S), old.known).values())
+            members = list(targets.advertised(self.access.get(asked, "/nodes", ASK_S, self._kept), old.known).values())
         except Unanswered:
             return
         if asked in members and set(members) != set(old.known):
@@ -193,7 +198,7 @@ class DkvCluster(UnderLoad):
                 self._poller = conditions.ClusterPoller(own)
             return self._poller.poll()
         self._close_poller()
-        return conditions.of_nodes(self._polled, self.access) if self._polled else Poll(())
+        return conditions.of_nodes(self._polled, self.access, self._kept) if self._polled else Poll(())
 
     def is_calm(self) -> bool:
         return self._poller is not None and self._poller.is_calm()
@@ -206,7 +211,7 @@ class DkvCluster(UnderLoad):
     def usage(self) -> dict[str, Usage]:
         if self.run_dir or not self._polled:
             return super().usage()
-        return conditions.used_by_metrics(self._polled, self.access)
+        return conditions.used_by_metrics(self._polled, self.access, self._kept)
 
     def served(self) -> dict[str, int]:
         counts = {}
