@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable, Sequence
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -12,12 +13,16 @@ from dkv.api.exchange import ACCEPT, Exchange
 from dkv.api.plans import WATCH_TARGET
 from dkv.api.replies import BASE64
 from dkv.api.response import EVENTS
+from dkv.api.unsent import LARGE_BYTES
 from dkv.errors import Compacted, DkvError
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, Change, row_of
 from dkv.watch.merge import Offsets, PlacedChange
 
 CHUNK_BYTES: Final = 64 * 1024
 """The size at which one write of events is cut off. A single event may be larger."""
+
+LARGE_EVENTS_MAX: Final = 4
+"""How many large events stay encoded. Their watchers read at different speeds, and so ask for them one by one."""
 
 RETRY_MS: Final = 500
 """How soon a browser reconnects after its connection has ended. By default it would wait for seconds."""
@@ -66,19 +71,24 @@ class EventStream:
 
     def __init__(self, token: Callable[[Offsets], str]) -> None:
         self._token = token
+        self._large_data_line = lru_cache(LARGE_EVENTS_MAX)(_data_line)
 
     def beginning(self, place: Offsets) -> bytes:
         return b"retry: %d\n%s" % (RETRY_MS, self.progress(place))
 
-    def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, int]:
+    def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, bytes, int]:
         parts: list[bytes] = []
         size_bytes = 0
         for change, cursor in changes:
-            parts.append(b"id: %s\ndata: %s\n\n" % (self._token(cursor).encode(), _encode(_event(change))))
+            id_line = b"id: %s\n" % self._token(cursor).encode()
+            if len(change.record) >= LARGE_BYTES:
+                parts.append(id_line)
+                return b"".join(parts), self._large_data_line(change), len(parts)
+            parts.append(id_line + _data_line(change))
             size_bytes += len(parts[-1])
             if size_bytes >= CHUNK_BYTES:
                 break
-        return b"".join(parts), len(parts)
+        return b"".join(parts), b"", len(parts)
 
     def progress(self, place: Offsets) -> bytes:
         return b": alive\nid: %s\n\n" % self._token(place).encode()
@@ -111,6 +121,10 @@ def put_off(why: DkvError) -> bytes:
     It is sent instead of an error status, because an ``EventSource`` never reconnects after any status but 200.
     """
     return b"retry: %d\n%s" % (max(RETRY_MS, round((why.retry_after_s or 0.0) * 1000)), end_event(why))
+
+
+def _data_line(change: Change) -> bytes:
+    return b"data: %s\n\n" % _encode(_event(change))
 
 
 def _event(change: Change) -> Event:

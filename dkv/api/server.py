@@ -62,8 +62,9 @@ from dkv.api.routes.shards import ShardRoutes
 from dkv.api.routes.tokens import TokenRoutes
 from dkv.api.routes.txn import TxnRoutes
 from dkv.api.routes.waits import WaitRoutes
-from dkv.api.routes.watches import WatchRoutes
+from dkv.api.routes.watches import Streams, WatchRoutes
 from dkv.api.routing import Need, Resource, Route, Routes
+from dkv.api.unsent import LARGE_BYTES, Unsent
 from dkv.api.write_ids import WriteIds
 from dkv.errors import (
     BadRequest,
@@ -84,19 +85,19 @@ from dkv.watch.feed import Feed
 from dkv.watch.waits import KeyWaits
 
 UNREAD_BYTES_MAX: Final = 64 * 1024
-"""How many bytes may be in the transport's write buffer before the server waits for the client to read. aiohttp uses
-the same limit.
-"""
+"""aiohttp stops reading a connection once twice this much of a body waits for its handler."""
 
 
 class AiohttpResponse(web.StreamResponse):
     """Adapts our ``Response`` to aiohttp, which calls ``prepare``, ``write_eof`` and ``keep_alive``.
 
-    ``prepare`` sends the whole response, and limits how long the client may take to read it.
+    ``prepare`` sends the whole response, and limits how long the client may take to read it. aiohttp keeps this
+    object and its request until the connection's next request, so ``prepare`` also drops both bodies.
     """
 
-    def __init__(self, response: Response, write_timeout_s: float) -> None:
+    def __init__(self, response: Response, unsent: Unsent, write_timeout_s: float) -> None:
         super().__init__(status=response.status)
+        self._unsent = unsent
         self._response = response
         self._write_timeout_s = write_timeout_s
 
@@ -111,13 +112,10 @@ class AiohttpResponse(web.StreamResponse):
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the client closed its connection before the reply")
         response = self._response
-        transport.write(
-            response.encode(
-                keep_alive=bool(request.keep_alive),
-                minor_version=request.version.minor,
-                without_body=request.method == "HEAD",
-            )
-        )
+        self._write(request, transport)
+        response.body = b""
+        if request.content.is_eof() and request.content.exception() is None:
+            request.content.read_nowait()
         if isinstance(response, StreamedResponse) and isinstance(request.protocol, Connection):
             response.begin(request.protocol.give_away())
             if request.protocol.has_ended:
@@ -125,9 +123,20 @@ class AiohttpResponse(web.StreamResponse):
         elif isinstance(request.protocol, Connection) and request.protocol.is_reserved:
             transport.set_write_buffer_limits(high=0)  # Closing would wait for the last bytes without a limit.
             await self._wait_until_read(request, transport, RESERVED_S)
-        elif transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
+        elif request.protocol.writing_paused:
             await self._wait_until_read(request, transport, self._write_timeout_s)
         return None
+
+    def _write(self, request: web.BaseRequest, transport: asyncio.Transport) -> None:
+        response = self._response
+        keep_alive = bool(request.keep_alive)
+        head = response.encode(keep_alive=keep_alive, minor_version=request.version.minor, without_body=True)
+        if request.method == "HEAD":
+            transport.write(head)
+        elif len(response.body) < LARGE_BYTES:
+            transport.write(head + response.body)
+        else:
+            self._unsent.write(transport, head, response.body)
 
     async def write_eof(self, data: bytes = b"") -> None:
         """Nothing is left to send."""
@@ -214,8 +223,10 @@ class ApiServer:
         guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
         self._ids = WriteIds(store, forwarding.is_forwardable)
         self._kv = KeyValueRoutes(store, guard, self._ids, self._envelope, self._limits, self._admission.bulk)
+        self._unsent = Unsent()
+        streams = Streams(guard, self._clock, long.room("watch", 0), self._unsent)
         self._watches = WatchRoutes(
-            store, guard, operations, self._envelope, self._limits, self._clock, egress, long, forwards=forwards
+            store, guard, operations, self._envelope, self._limits, self._clock, egress, streams, forwards=forwards
         )
         self._waits = KeyWaits(self._watches.ready_feed, self._clock)
         self._routes = Routes(self._resources(metrics), metrics)
@@ -279,7 +290,7 @@ class ApiServer:
             )
 
         lanes = self._lanes = Lanes(
-            self._hot, places, self._limits, loop, full, self._turn_away, self._no_place, intake
+            self._hot, places, self._limits, loop, full, self._turn_away, self._no_place, intake, self._unsent
         )
 
         def accept() -> asyncio.Protocol:
@@ -310,6 +321,10 @@ class ApiServer:
     def bodies_bytes(self) -> int:
         """The size of the large bodies that were admitted and are not answered yet."""
         return self._admission.body_bytes
+
+    def replies_bytes(self) -> int:
+        """The size of the large replies and events that wait for their readers."""
+        return self._unsent.size_bytes
 
     def serve_watches(self, feed: Feed) -> None:
         """Begin to serve watches from this feed."""
@@ -355,7 +370,7 @@ class ApiServer:
         except Exception as error:  # A bug becomes a 500, with its traceback in the log.
             response = self._handling.explain(exchange, error)
         response.closes |= is_reserved
-        return AiohttpResponse(self._handling.finish(exchange, response), self._limits.write_timeout_s)
+        return AiohttpResponse(self._handling.finish(exchange, response), self._unsent, self._limits.write_timeout_s)
 
     async def _serve(self, exchange: Exchange, failure: DkvError | None = None) -> Response:
         """Serve a request. One with a ``failure`` was admitted by the lane, whose attempt has ended so."""
@@ -456,7 +471,7 @@ class ApiServer:
         exchange.meter.observe(exchange.method, error.status, 0.0)
         response = self._envelope.error(exchange, error)
         response.closes = True
-        return AiohttpResponse(response, self._limits.write_timeout_s)
+        return AiohttpResponse(response, self._unsent, self._limits.write_timeout_s)
 
 
 def _check_framing(request: web.BaseRequest) -> None:

@@ -116,6 +116,13 @@ def give_up_after(sock: Any, unacknowledged_ms: int) -> None:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, unacknowledged_ms)
 
 
+def limit_unsent(sock: Any, size_bytes: int) -> None:
+    """Have the kernel take no more data while so much is unsent. Unlike a small buffer, this slows no long link."""
+    if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        with suppress(OSError):  # The connection was reset, which the next write will show.
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
+
+
 # ---- Clocks
 
 _BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)

@@ -10,6 +10,8 @@ was refused.
 
 For a short TLS record, CPU cache misses cost more than the cipher does. So the connections of a port share their
 buffers, and what they receive in one pass of the loop is decrypted in batches.
+
+What is written by ``writelines`` is encrypted only as the reader drains, so many connections can share its bytes.
 """
 
 from __future__ import annotations
@@ -42,6 +44,12 @@ SLICE_BYTES: Final = 4 * RECORD_BYTES
 """The maximum number of bytes encrypted at a time. OpenSSL's memory buffer never shrinks, so this limits what a large
 write leaves allocated.
 """
+
+BACKLOG_SLICE_BYTES: Final = 3 * RECORD_BYTES
+"""How much of a backlog is encrypted at a time. Each slow reader keeps this much: 100 MB for 2,000 of them."""
+
+WRITING_S: Final = 0.01
+"""A pass of the event loop goes on with no further backlog after this time, a tenth of a heartbeat."""
 
 STEPS_PER_PASS: Final = 4
 STEPS_S: Final = 0.002
@@ -101,6 +109,24 @@ class Pacer:
         self._waiting: dict[str, deque[Callable[[], None]]] = {}
         self._soon: asyncio.Handle | None = None
         self._readers: list[TlsLayer] = []
+        self._writers: deque[TlsLayer] = deque()
+
+    def write_soon(self, layer: TlsLayer) -> None:
+        """Go on with a connection's backlog, after those that have waited longer."""
+        if not self._writers:
+            asyncio.get_running_loop().call_soon(self._write)
+        self._writers.append(layer)
+
+    def _write(self) -> None:
+        until = time.monotonic() + WRITING_S
+        while self._writers and time.monotonic() < until:
+            layer = self._writers.popleft()
+            try:
+                layer.write_backlog()
+            except Exception as error:
+                layer.fail(error)
+        if self._writers:
+            asyncio.get_running_loop().call_soon(self._write)
 
     def read_soon(self, layer: TlsLayer) -> None:
         if not self._readers:
@@ -182,6 +208,9 @@ class TlsLayer(asyncio.Protocol):
         self._received = self._decrypted = b""
         """Bytes that are not yet decrypted, and bytes that are not yet delivered."""
         self._error: Exception | None = None
+        self._backlog: list[memoryview] = []
+        """What is written and not yet encrypted. While there is any, the protocol's writing is paused."""
+        self._is_socket_full = self._is_protocol_paused = self._closes_after_backlog = False
 
     # Methods that the socket's transport calls
 
@@ -229,7 +258,13 @@ class TlsLayer(asyncio.Protocol):
             self._read()
             if self._raw.is_closing():
                 return None
-        return self._protocol.eof_received() if self._is_secure or self._is_plain else None
+        if not (self._is_secure or self._is_plain):
+            return None
+        stays_open = self._protocol.eof_received()
+        if self._backlog and not stays_open:
+            self.close()
+            return True
+        return stays_open
 
     def connection_lost(self, error: Exception | None) -> None:
         if not (self._is_secure or self._is_given_up or self._error):
@@ -239,15 +274,23 @@ class TlsLayer(asyncio.Protocol):
                 )
             elif not self._tls.server_side:
                 self._error = NoTls("the other side hung up without a word of TLS: it may have no certificate")
+        self._backlog = []
         # Break the reference cycle with the protocol, since a node seldom runs the garbage collector.
         protocol, self._protocol = self._protocol, asyncio.Protocol()
         protocol.connection_lost(self._error or error)
 
     def pause_writing(self) -> None:
-        self._protocol.pause_writing()
+        self._is_socket_full = True
+        if not self._is_protocol_paused:
+            self._is_protocol_paused = True
+            self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        self._protocol.resume_writing()
+        self._is_socket_full = False
+        if self._backlog and self._pacer is not None:
+            self._pacer.write_soon(self)
+        else:
+            self.write_backlog()
 
     # TLS
 
@@ -307,13 +350,43 @@ class TlsLayer(asyncio.Protocol):
     def deliver(self) -> None:
         """Pass the decrypted bytes to the protocol, unless the connection was closed meanwhile."""
         data, self._decrypted = self._decrypted, b""
-        if self._raw.is_closing():
+        if self._closes_after_backlog or self._raw.is_closing():
             return
         has_ended, self._has_ended = self._has_ended, False
         if data:
             self._protocol.data_received(data)
         if has_ended and not self._protocol.eof_received():
             self.close()
+
+    def write_backlog(self) -> None:
+        """Encrypt as much of the backlog as the socket takes. At its end, close or let the protocol write again."""
+        while self._backlog and not self._is_socket_full and not self._raw.is_closing():
+            self._send(self._take_slice())
+        if self._backlog:
+            return
+        if self._closes_after_backlog:
+            self.close()
+        elif self._is_protocol_paused and not self._is_socket_full:
+            self._is_protocol_paused = False
+            self._protocol.resume_writing()
+
+    def _take_slice(self) -> bytes:
+        parts: list[memoryview] = []
+        room_bytes = BACKLOG_SLICE_BYTES
+        while self._backlog and room_bytes > 0:
+            part = self._backlog.pop(0)
+            parts.append(part[:room_bytes])
+            if len(part) > room_bytes:
+                self._backlog.insert(0, part[room_bytes:])
+            room_bytes -= len(part)
+        return b"".join(parts)
+
+    def _send(self, data: bytes | bytearray | memoryview) -> None:
+        try:
+            self._encrypt(data)
+        finally:
+            records = self._buffers.drain()
+        self._raw.write(records)
 
     def _flush(self) -> None:
         if self._buffers.outgoing.pending:
@@ -344,12 +417,10 @@ class TlsLayer(asyncio.Protocol):
             self._raw.write(data)
         elif not self._is_secure:
             self._early += data
+        elif self._backlog:
+            self.writelines((data,))
         elif len(data) <= SLICE_BYTES:
-            try:
-                self._encrypt(data)
-            finally:
-                records = self._buffers.drain()
-            self._raw.write(records)
+            self._send(data)
         else:
             whole = memoryview(data)
             for start in range(0, len(whole), SLICE_BYTES):
@@ -359,6 +430,10 @@ class TlsLayer(asyncio.Protocol):
         if self._raw.is_closing():
             return
         self._is_given_up = True
+        if self._backlog:
+            self._closes_after_backlog = True
+            self._raw.pause_reading()
+            return
         if self._is_secure:
             # ``unwrap`` raises to wait for the other side's close_notify, which is not needed.
             with suppress(ssl.SSLError):
@@ -388,9 +463,11 @@ class TlsLayer(asyncio.Protocol):
         return self._protocol
 
     def is_closing(self) -> bool:
-        return self._raw.is_closing()
+        return self._closes_after_backlog or self._raw.is_closing()
 
     def write_eof(self) -> None:
+        while self._backlog and not self._raw.is_closing():
+            self._send(self._take_slice())
         self._raw.write_eof()
 
     def is_reading(self) -> bool:
@@ -406,10 +483,23 @@ class TlsLayer(asyncio.Protocol):
         self._raw.set_write_buffer_limits(high, low)
 
     def writelines(self, parts: Iterable[bytes | bytearray | memoryview]) -> None:
-        self.write(b"".join(parts))
+        """Write the parts without copying those that are ``bytes``."""
+        if self.is_closing():
+            return
+        if self._is_plain:
+            self._raw.writelines(parts)
+        elif not self._is_secure:
+            self._early += b"".join(parts)
+        else:
+            self._backlog += [memoryview(bytes(part)) for part in parts if part]
+            if not self._is_protocol_paused:
+                self.write_backlog()
 
     def get_write_buffer_size(self) -> int:
-        return self._raw.get_write_buffer_size()
+        size_bytes = self._raw.get_write_buffer_size()
+        for part in self._backlog:
+            size_bytes += len(part)
+        return size_bytes
 
 
 def between_nodes(protocol: asyncio.Protocol, certificates: Certificates | None, *, dials: bool) -> asyncio.Protocol:

@@ -29,7 +29,8 @@ from dkv.store.cursors import NO_CUT, Cursor, Position, decode_cursor, encode_cu
 from dkv.store.group import GroupStore
 from dkv.watch.contact import CUT_OFF_S, Contact, Probe
 from dkv.watch.merge import Merge, Offsets, Track
-from dkv.watch.waits import Reading, Source
+from dkv.watch.shared_reads import Reading
+from dkv.watch.waits import Source
 
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica

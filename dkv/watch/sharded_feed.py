@@ -27,7 +27,7 @@ from dkv.watch.feed import Feed, ReplicaTrack, not_there_yet
 from dkv.watch.merge import START, Offsets, Track
 from dkv.watch.mirrors import HistoryServer, Mirror
 from dkv.watch.resume import Outline, completed, outline_of
-from dkv.watch.waits import Reading
+from dkv.watch.shared_reads import Reading
 
 LINGER_S: Final = 30.0
 """Mirrors are kept for at least this long after the last watcher has left, since it may come back."""

@@ -11,7 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Final, NamedTuple, Protocol
+from functools import partial
+from itertools import islice
+from typing import Final, Protocol
+from weakref import WeakValueDictionary
 
 from dkv.errors import DkvError
 from dkv.kv.commands import Row
@@ -20,20 +23,13 @@ from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
 from dkv.watch.contact import CUT_OFF_S
 from dkv.watch.merge import Track
+from dkv.watch.shared_reads import Reading, SharedReads
 
 CHECK_S: Final = 3.0
 """How often a wait reads its key although nothing changed, to notice that its node is cut off or its token revoked."""
 
 RETRY_S: Final = 0.05
 CHANGES_PER_READ: Final = 64
-
-
-class Reading(NamedTuple):
-    """A key's ``row``, as of the ``revision`` of its ``group``."""
-
-    group: GroupId
-    revision: int
-    row: Row | None
 
 
 class Source(Protocol):
@@ -73,7 +69,10 @@ def states_between(history: History, key: str, after: int, until: int) -> Iterat
 class _Wait:
     """One request. ``seen`` has the first state of its key that ``holds``, after the revision ``after``."""
 
-    def __init__(self, key: str, holds: Callable[[Row | None], bool], after: int, request: Sleeper) -> None:
+    def __init__(
+        self, key: str, holds: Callable[[Row | None], bool], after: int, request: Sleeper, reads: SharedReads
+    ) -> None:
+        self._reads = reads
         self.key = key
         self._holds = holds
         self._after = after
@@ -96,7 +95,8 @@ class _Wait:
         has_news = self._has_news and after < until and not self.seen
         self._has_news = False
         if has_news and history.reaches(Place(after)):
-            self.seen = list(filter(self._holds, states_between(history, self.key, after, until)))[:1]
+            holding = filter(self._holds, states_between(history, self.key, after, until))
+            self.seen = [self._reads.shared(row) for row in islice(holding, 1)]
         return bool(self.seen) or (has_news and _is_interrupted(history, after, until))
 
 
@@ -136,6 +136,7 @@ class KeyWaits:
         self._source = source
         self._clock = clock
         self._groups: dict[GroupId, _Group] = {}
+        self._reads: WeakValueDictionary[str, SharedReads] = WeakValueDictionary()
 
     async def wait(
         self,
@@ -151,31 +152,50 @@ class KeyWaits:
         No read lasts beyond ``deadline``, plus the time that the last one has waited for its slice. ``check`` is called
         after each read, and may end the wait by raising.
         """
-        reading = await self._read(request, key, deadline)
+        reads = self._reads_of(key)
+        reading = await self._read(request, reads, deadline)
         while not holds(reading.row) and self._clock.now() < until:
             group = reading.group
-            wait = _Wait(key, holds, reading.revision, request)
+            wait = _Wait(key, holds, reading.revision, request, reads)
             with self._following(wait, reading) as track:
                 while reading.group == group and not holds(reading.row) and self._clock.now() < until:
                     check()
-                    read_at = min(until, self._clock.now() + CHECK_S)
-                    while not wait.look(track) and self._clock.now() < read_at:
-                        await request.sleep(read_at)
-                    queued_s = max(0.0, self._clock.now() - until)  # Behind other waits that have ended together.
-                    reading = await self._read(request, key, deadline + queued_s)
+                    has_news = await self._sleep(request, wait, track, until)
+                    now = self._clock.now()
+                    if not has_news and now < until and (recent := reads.recent()):
+                        reading = recent
+                    else:
+                        queued_s = max(0.0, now - until)  # Behind other waits that have ended together.
+                        reading = await self._read(request, reads, deadline + queued_s)
                     if wait.seen and not holds(reading.row):
                         return wait.seen[0]
                 if not holds(reading.row) and wait.look(track) and wait.seen:  # It held during the last read.
                     return wait.seen[0]
         return reading.row
 
-    async def _read(self, request: Sleeper, key: str, deadline: float) -> Reading:
+    def _reads_of(self, key: str) -> SharedReads:
+        reads = self._reads.get(key)
+        if reads is None:
+            source = self._source()
+            reads = self._reads[key] = SharedReads(partial(source.read_key, key), self._clock)
+        return reads
+
+    async def _sleep(self, request: Sleeper, wait: _Wait, track: Track, until: float) -> bool:
+        """Sleep until the key is to be read again. Return whether the reason is news of the history."""
+        read_at = min(until, self._clock.now() + CHECK_S)
+        while not wait.look(track):
+            if self._clock.now() >= read_at:
+                return False
+            await request.sleep(read_at)
+        return True
+
+    async def _read(self, request: Sleeper, reads: SharedReads, deadline: float) -> Reading:
         """Read the key. Like a watch, a wait outlasts an election, and ends after ``CUT_OFF_S`` without a leader."""
         deadline = min(deadline, self._clock.now() + CUT_OFF_S)
         while True:
-            source = self._source()
+            self._source()  # It raises once the store is closed.
             try:
-                return await source.read_key(key, deadline)
+                return await reads.read(deadline)
             except DkvError as error:
                 if not error.retryable or self._clock.now() + RETRY_S >= deadline:
                     raise

@@ -59,8 +59,11 @@ class Watcher(Protocol):
 
     cohort: Cohort | None
 
-    def write(self, data: bytes) -> bool:
-        """Write ``data``. Return False if it was buffered, and no more may be written until ``Watchers.resume``."""
+    def write(self, data: bytes, shared: bytes = b"") -> bool:
+        """Write ``data`` and then ``shared``, which is not copied.
+
+        Return False if they were buffered, and no more may be written until ``Watchers.resume``.
+        """
         ...
 
     def end(self, data: bytes) -> None:
@@ -75,8 +78,11 @@ class Watcher(Protocol):
 class Wording(Protocol):
     """Encodes the events that are sent to watchers."""
 
-    def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, int]:
-        """Encode as many of ``changes`` as fit one write, at least one. Return the bytes and the number encoded."""
+    def changes(self, changes: Sequence[PlacedChange]) -> tuple[bytes, bytes, int]:
+        """Encode as many of ``changes`` as fit one write, at least one.
+
+        Return the two parts for ``Watcher.write``, and the number encoded.
+        """
         ...
 
     def progress(self, place: Offsets) -> bytes:
@@ -98,12 +104,12 @@ class Wording(Protocol):
 class Cohort:
     """The watchers of one prefix that are at the same place, and so are all sent the same bytes.
 
-    All changes up to ``place`` were sent. ``chunk`` is the data being sent, ``left`` are the watchers that have not got
-    it yet, and ``until`` is the place after it. ``ends`` says that the chunk is the last event of these watches. If
-    ``is_exact``, they watch only the key that equals ``prefix``.
+    All changes up to ``place`` were sent. ``chunk`` and ``shared`` are the data being sent, ``left`` are the watchers
+    that have not got them yet, and ``until`` is the place after them. ``ends`` says that the chunk is the last event of
+    these watches. If ``is_exact``, they watch only the key that equals ``prefix``.
     """
 
-    __slots__ = ("chunk", "ends", "is_exact", "is_idle", "left", "place", "prefix", "until", "watchers")
+    __slots__ = ("chunk", "ends", "is_exact", "is_idle", "left", "place", "prefix", "shared", "until", "watchers")
 
     def __init__(self, prefix: str, is_exact: bool, place: Offsets, watcher: Watcher) -> None:
         self.prefix = prefix
@@ -111,7 +117,7 @@ class Cohort:
         self.place = place
         self.watchers = {watcher}
         self.left: list[Watcher] = []
-        self.chunk = b""
+        self.chunk = self.shared = b""
         self.until = place
         self.ends = self.is_idle = False
         watcher.cohort = self
@@ -305,7 +311,7 @@ class Watchers:
         if cohort.is_exact:  # What is left are the key's own changes, and deleted prefixes of it.
             changes = [each for each in changes if cohort.prefix.startswith(each.change.key)]
         if changes:
-            cohort.chunk, count = self._wording.changes(changes)
+            cohort.chunk, cohort.shared, count = self._wording.changes(changes)
             if count < len(changes):
                 cohort.until = changes[count - 1].cursor
             cohort.left = list(cohort.watchers)
@@ -332,10 +338,10 @@ class Watchers:
                 if cohort.ends:
                     self.end(watcher, cohort.chunk)
                 else:
-                    self._write(watcher, cohort.chunk, cohort.until)
+                    self._write(watcher, cohort.chunk, cohort.until, cohort.shared)
         if not cohort.left:
             cohort.place = cohort.until
-            cohort.chunk = b""
+            cohort.chunk = cohort.shared = b""
 
     def _send_heartbeat(self, watcher: Watcher) -> None:
         cohort = watcher.cohort
@@ -343,9 +349,9 @@ class Watchers:
             place = self._last_published if cohort.is_idle else cohort.place
             self._write(watcher, self._progress_at(place), place)
 
-    def _write(self, watcher: Watcher, data: bytes, until: Offsets) -> None:
+    def _write(self, watcher: Watcher, data: bytes, until: Offsets, shared: bytes = b"") -> None:
         self._budget -= 1
-        if not watcher.write(data) and watcher.cohort is not None:
+        if not watcher.write(data, shared) and watcher.cohort is not None:
             prefix = watcher.cohort.prefix
             is_exact = watcher.cohort.is_exact
             self._leave_cohort(watcher)

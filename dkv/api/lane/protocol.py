@@ -25,6 +25,7 @@ from dkv.api.lane.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.lane.hot import HotExchange, HotRoutes
 from dkv.api.lane.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
+from dkv.api.unsent import LARGE_BYTES, Unsent
 from dkv.errors import Busy
 from dkv.protocol import pipelining
 from dkv.runtime.connection_errors import contained, end_connection
@@ -83,6 +84,7 @@ class Lanes:
         turn_away: Callable[[], bytes],
         no_place: Callable[[], Busy],
         intake: Intake,
+        unsent: Unsent,
     ) -> None:
         """Store what the connections share.
 
@@ -97,6 +99,7 @@ class Lanes:
         self.turn_away = turn_away
         self.no_place = no_place
         self.intake = intake
+        self.unsent = unsent
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.reserved: dict[Lane, float] = {}
@@ -404,9 +407,15 @@ class Lane(asyncio.Protocol):
             response.closes = False
         if head.asks_for_pipelining and head.keep_alive and not response.closes:
             response.head += _ANNOUNCEMENT
-        data = response.encode(keep_alive=head.keep_alive, minor_version=head.minor_version)
-        self._replies.append(data)
-        self._replies_bytes += len(data)
+        is_large = len(response.body) >= LARGE_BYTES
+        data = response.encode(keep_alive=head.keep_alive, minor_version=head.minor_version, without_body=is_large)
+        if is_large:
+            self._write()
+            if not self._transport.is_closing():
+                self._lanes.unsent.write(self._transport, data, response.body)
+        else:
+            self._replies.append(data)
+            self._replies_bytes += len(data)
         if response.closes:
             self._close_after(response)
         elif self._replies_bytes > UNREAD_BYTES_MAX:

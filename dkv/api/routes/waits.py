@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import lru_cache
 from typing import Final
 
 from dkv.api.admission.limits import Limits
@@ -34,6 +35,9 @@ WAIT_S_MAX: Final = 3600.0
 LAST_READ_S: Final = 0.25
 """A wait ends this much before the request's ``X-DKV-Timeout``, which leaves time to read the key once more."""
 
+BODIES_MAX: Final = 4
+"""How many replies stay encoded. The waits for one key end together, with the same row."""
+
 
 class WaitRoutes:
     """The handler of ``GET /v1/wait/{key}``."""
@@ -47,6 +51,7 @@ class WaitRoutes:
         self._timeout_s = limits.request_timeout_s
         self._long_requests = long_requests
         self._room = long_requests.room("wait for keys", WAITS_MAX)
+        self._body = lru_cache(BODIES_MAX)(_body)
 
     def resource(self) -> Resource:
         return Resource("/v1/wait/{key}", {"GET": self._get}, need=Need.TOKEN)
@@ -69,7 +74,11 @@ class WaitRoutes:
             error = WaitTimeout(f"The time is over, and key {quoted(key)} still {present(_revision(row))}.")
             error.details["revision"] = _revision(row)
             raise error
-        return self._envelope.reply(exchange, encode(row_reply(row, TYPED)))
+        return self._envelope.reply(exchange, self._body(row))
+
+
+def _body(row: Row | None) -> bytes:
+    return encode(row_reply(row, TYPED))
 
 
 def _revision(row: Row | None) -> int:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
 from dkv.api.admission.limits import Limits
-from dkv.api.admission.long_requests import LongRequests, Room, stopping
+from dkv.api.admission.long_requests import Room, stopping
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
 from dkv.api.events import EventStream, end_event, is_event_source
@@ -31,6 +31,7 @@ from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes.operations import Operations
 from dkv.api.routing import Need, Resource
+from dkv.api.unsent import Unsent
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere
 from dkv.kv.history import last_whole_entry
 from dkv.raft.contracts import Ticket
@@ -82,10 +83,17 @@ class Stream(asyncio.Protocol):
         self._is_writable = True
         self.cohort: Cohort | None = None
 
-    def write(self, data: bytes) -> bool:
+    def write(self, data: bytes, shared: bytes = b"") -> bool:
+        if self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
+            return self._is_writable
         try:
-            if not self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
+            if not shared:
                 self._transport.write(self._framed(data))
+            elif self._is_chunked:
+                head = b"%x\r\n%b" % (len(data) + len(shared), data)
+                self._streams.unsent.write(self._transport, head, shared, b"\r\n")
+            else:
+                self._streams.unsent.write(self._transport, data, shared)
         except Exception as error:
             end_connection(self._transport, error)
         return self._is_writable
@@ -119,7 +127,8 @@ class Stream(asyncio.Protocol):
 class Streams:
     """All streams of one node. It schedules their writes and heartbeats on the event loop, in short slices."""
 
-    def __init__(self, guard: Guard, clock: Clock, room: Room[Stream]) -> None:
+    def __init__(self, guard: Guard, clock: Clock, room: Room[Stream], unsent: Unsent) -> None:
+        self.unsent = unsent
         self._guard = guard
         self._grants = guard.grants()
         self._clock = clock
@@ -325,7 +334,7 @@ class WatchRoutes:
         limits: Limits,
         clock: Clock,
         egress: Egress,
-        long_requests: LongRequests,
+        streams: Streams,
         *,
         forwards: bool,
     ) -> None:
@@ -337,7 +346,7 @@ class WatchRoutes:
         self._clock = clock
         self._egress = egress
         self._forwards = forwards
-        self.streams = Streams(guard, clock, long_requests.room("watch", 0))
+        self.streams = streams
         self.feed: Feed | None = None
         """The node's feed of changes, which is set before its store is opened."""
 

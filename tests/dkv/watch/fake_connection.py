@@ -23,10 +23,10 @@ class Connection:
         self.last = token(place)
         self.reads, self.is_halted, self.has_ended = True, False, False
 
-    def write(self, data: bytes) -> bool:
+    def write(self, data: bytes, shared: bytes = b"") -> bool:
         assert not self.is_halted, "who reads nothing is sent nothing"
         assert not self.has_ended, "who was sent away is sent nothing"
-        for last, event in self.reader.feed(data):
+        for last, event in self.reader.feed(data + shared):
             self.last = last
             if event is not None:
                 self.events.append(event)

@@ -1,0 +1,100 @@
+"""Lets the waits for one key share its linearizable reads, and the copies of its value.
+
+Each read decodes the value anew, or fetches it from another node. So one read of a key runs at a time, and serves all
+who asked before it began.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from typing import Final, NamedTuple
+
+from msgspec.structs import replace
+
+from dkv.errors import DkvError, Outcome, Timeout
+from dkv.kv.commands import Row, Value
+from dkv.raft.contracts import GroupId
+from dkv.runtime.clock import NEVER, Clock
+
+RECENT_S: Final = 0.25
+"""A reading of this age still serves a routine check. Thousands of waits then cause four reads a second."""
+
+VALUES_MAX: Final = 3
+"""How many values are kept for sharing: the old one, a brief one, and the new one."""
+
+
+class Reading(NamedTuple):
+    """A key's ``row``, as of the ``revision`` of its ``group``."""
+
+    group: GroupId
+    revision: int
+    row: Row | None
+
+
+class SharedReads:
+    """The reads of one key. ``read_key(deadline)`` makes one. They are numbered as they begin."""
+
+    def __init__(self, read_key: Callable[[float], Awaitable[Reading]], clock: Clock) -> None:
+        self._read_key = read_key
+        self._clock = clock
+        self._values: deque[Value] = deque(maxlen=VALUES_MAX)
+        self._running: asyncio.Event | None = None
+        self._begun_number = 0
+        self._ended_number = 0
+        self._outcome: Reading | DkvError | None = None
+        self._recent_until = -NEVER
+
+    def recent(self) -> Reading | None:
+        """Return the last reading, if it began within ``RECENT_S``."""
+        if isinstance(self._outcome, Reading) and self._clock.now() < self._recent_until:
+            return self._outcome
+        return None
+
+    async def read(self, deadline: float) -> Reading:
+        """Return the result of a read that began after this call, or raise its error."""
+        needed_number = self._begun_number + 1
+        while self._ended_number < needed_number:
+            if self._running is None:
+                await self._run(deadline)
+            else:
+                await self._wait_for(self._running, deadline)
+        if isinstance(self._outcome, DkvError):
+            raise self._outcome.with_traceback(None)
+        assert self._outcome is not None, "a read has ended without an outcome"
+        return self._outcome
+
+    def shared(self, row: Row | None) -> Row | None:
+        """Return an equal row, whose value is the copy that other waits hold."""
+        if row is None:
+            return None
+        for value in self._values:
+            if value == row.value:
+                return replace(row, value=value)
+        self._values.appendleft(row.value)
+        return row
+
+    async def _run(self, deadline: float) -> None:
+        """Read for everybody. If this task is cancelled, one of the others begins the next read."""
+        running = self._running = asyncio.Event()
+        self._begun_number += 1
+        began_at = self._clock.now()
+        try:
+            reading = await self._read_key(deadline)
+            self._outcome = reading._replace(row=self.shared(reading.row))
+        except DkvError as error:
+            self._outcome = error
+        finally:
+            self._running = None
+            running.set()
+        self._ended_number = self._begun_number
+        self._recent_until = began_at + RECENT_S
+
+    async def _wait_for(self, running: asyncio.Event, deadline: float) -> None:
+        try:
+            async with asyncio.timeout(self._clock.until(deadline)):
+                await running.wait()
+        except TimeoutError:
+            text = "The key could not be read within the deadline; nothing was changed. Try again."
+            raise Timeout(text, outcome=Outcome.NOT_APPLIED) from None
