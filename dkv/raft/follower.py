@@ -12,6 +12,7 @@ from typing import Final, Generic, TypeVar
 from dkv.raft.contracts import NodeId, StateMachine
 from dkv.raft.election import Candidate
 from dkv.raft.guard import Guard, Judged
+from dkv.raft.lag import Lag
 from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, Message, SnapshotNotice
@@ -61,6 +62,7 @@ class Follower(Generic[M]):
         self._send = send
         self._answering: Judged | None = None
         self.heard_at = float("-inf")
+        self.lag = Lag()
         self.first_commit_index = -1
         """The commit index in the first append that this process got from a leader, or -1 before that."""
         self.was_read = False
@@ -186,6 +188,7 @@ class Follower(Generic[M]):
         self._library.install(sender, ready.header)
         self._answering = None
         self._state.install(ready)
+        self.lag.installed_snapshot(self.heard_at)
 
     def judge(self, reply: AppendReply) -> AppendReply | None:
         """Return the library's reply to the current append as corrected by the guard, or None if none is needed."""
@@ -217,6 +220,7 @@ class Follower(Generic[M]):
         if self.first_commit_index < 0:
             self.first_commit_index = message.commit_index
         self._heard_leader()
+        self.lag.heard(message.commit_index, self._library.applied_index, self.heard_at)
 
     def _heard_leader(self) -> None:
         self.heard_at = self._clock.now()

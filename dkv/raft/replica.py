@@ -563,6 +563,7 @@ class Replica(Generic[M]):
             self._readers.became_leader()
         elif old == LEADER:
             self._following.heard_at = now
+            self._following.lag.heard(self._library.commit_index, self.applied_index, self._last_tick_at)
             self._leading.deposed()
             self._readers.deposed(now)
             self._changes.deposed()
@@ -646,6 +647,14 @@ class Replica(Generic[M]):
             return self.applied_index >= self._library.commit_index
         return 0 <= self._following.first_commit_index <= self.applied_index
 
+    @property
+    def state_age_s(self) -> float:
+        """How long ago this replica heard the newest commit index that it has applied. It is 0 at a working leader."""
+        now = self._clock.now()
+        if not self.is_leader or self._log.term_at(self.applied_index) != self.term:  # A new leader may lag too.
+            return now - self._following.lag.current_at(self.applied_index)
+        return 0.0 if self.leader == self.me else now - self._last_tick_at
+
     def wants_small_entry(self) -> bool:
         """Whether one or two more entries would let a checkpoint free much of the disk."""
         return self._state.has_large_base(self.applied_index)
@@ -722,4 +731,5 @@ class Replica(Generic[M]):
             applied_count=self._state.applied_count,
             is_receiving=self._state.is_receiving,
             snapshot_progress_bytes=self._state.snapshot_progress_bytes,
+            futile_snapshots=0 if library.is_leader else self._following.lag.futile_snapshots(self.applied_index, now),
         )

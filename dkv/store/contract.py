@@ -195,7 +195,7 @@ class Keys(Protocol):
     ) -> ReadReply:
         """Read all keys from one state, whose index is at least ``min_index``.
 
-        With ``Level.NONE``, ``freshness_s`` limits how long ago this node may have last heard from the leader.
+        With ``Level.NONE``, ``freshness_s`` limits the age of this node's state (``dkv.store.freshness``).
         """
         ...
 

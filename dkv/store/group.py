@@ -14,7 +14,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dkv.directory import Directory
-from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome, Timeout
+from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, NotLeader, Outcome
 from dkv.kv import features
 from dkv.kv.batches import check_values, form_payloads, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Batch, Command, Op, Result, Row, encode_batch
@@ -32,6 +32,7 @@ from dkv.runtime.clock import Clock
 from dkv.slots import HOME
 from dkv.store.batch_delay import BatchDelay
 from dkv.store.contract import Inspector, InspectReply, ReadReply, Scan, ScanReply, View
+from dkv.store.freshness import FreshReads
 from dkv.store.locks import LockWaiters
 from dkv.store.quota import KEY_OVERHEAD_BYTES, Quota, grows
 from dkv.store.scans import Scans
@@ -115,6 +116,7 @@ class GroupStore:
         self._commit_duration = commit_duration
         self._timekeeper = Timekeeper(clock, wall_ms)
         self._mark_clock = MarkClock()
+        self._fresh = FreshReads(replica, clock, self._await_index)
         self._group: GroupId = replica.group
         self._writes: list[Write] = []
         self._readers: list[Waiter] = []
@@ -451,16 +453,9 @@ class GroupStore:
         if needed > applied_index:
             self._host.begin_wait_applied(self._group, needed, read.deadline, read)
             return
-        if read.level is _NONE and read.freshness_s is not None:
-            self._require_fresh(read.freshness_s)
+        if read.level is _NONE and read.freshness_s is not None and not self._fresh.admit(read, read.freshness_s):
+            return
         read.answer(self._replica.machine, applied_index, self._invites_reads)
-
-    def _require_fresh(self, freshness_s: float) -> None:
-        age_s = self._replica.status().leader_contact_s
-        if age_s > freshness_s:
-            since = f"{age_s:.3f} s ago" if age_s < float("inf") else "too long ago"
-            text = f"This node last heard of a leader {since}; its state may be older than the {freshness_s} s"
-            raise Timeout(f"{text} that the read allows. Ask another node, or allow more.", outcome=Outcome.NOT_APPLIED)
 
     # ---- Source: called once per turn
 

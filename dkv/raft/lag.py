@@ -1,0 +1,55 @@
+"""Tells how far a follower's state is behind its leader's, by the commit indexes that it hears. Does no I/O.
+
+A follower hears commit index 90 at the time 1, and 100 at the time 2. Once it has applied 90, its state is *current as
+of* the time 1. The time that a message took to arrive is not known here (``dkv.store.freshness``).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dkv.runtime.clock import NEVER
+
+BEHIND_S: Final = 2.0
+"""A follower whose state is older than this has not caught up."""
+
+RECOVERED_S: Final = 60.0
+"""A snapshot has helped if the follower needs no other for this long, and has caught up by then."""
+
+
+class Lag:
+    """Keeps two commit indexes, each with its time: the one that is awaited, and the latest."""
+
+    def __init__(self) -> None:
+        self._current_at = -NEVER
+        self._awaited_index = self._latest_index = 0
+        self._awaited_at = self._latest_at = -NEVER
+        self._snapshots = 0
+        """How many snapshots were installed since one has helped."""
+        self._installed_at = -NEVER
+
+    def heard(self, commit_index: int, applied_index: int, now: float) -> None:
+        self._current_at = self.current_at(applied_index)
+        self._latest_index = max(self._latest_index, commit_index)  # A new leader may not know all that is committed.
+        self._latest_at = now
+        if self._awaited_index <= applied_index:
+            self._awaited_index = self._latest_index
+            self._awaited_at = now
+        if self._snapshots and self._current_at > max(now - BEHIND_S, self._installed_at + RECOVERED_S):
+            self._snapshots = 0
+
+    def current_at(self, applied_index: int) -> float:
+        """The time as of which a state with this index is current."""
+        if applied_index >= self._latest_index:
+            return self._latest_at
+        if applied_index >= self._awaited_index:
+            return self._awaited_at
+        return self._current_at
+
+    def installed_snapshot(self, now: float) -> None:
+        self._snapshots += 1
+        self._installed_at = now
+
+    def futile_snapshots(self, applied_index: int, now: float) -> int:
+        """How many snapshots in a row have left this follower behind."""
+        return self._snapshots if now - self.current_at(applied_index) > BEHIND_S else 0
