@@ -1,7 +1,8 @@
-"""Follows a node's replicas after its start, until they have loaded and caught up.
+"""Follows a node's replicas after its start, until they have loaded, have caught up and vote.
 
 A rolling restart stops the next node when this one is ready. A replica that still loads or lags cannot acknowledge new
-entries, so that stop would take the majority of its group away.
+entries, so that stop would take the majority of its group away. A new member gets its replicas only once it votes in
+the home group, so it also waits for the groups in which the planner has yet to give it a place.
 
 Invariant: a start that is over stays over. Otherwise one group that lags or moves would take the node, with all its
 other groups, out of a load balancer.
@@ -10,11 +11,12 @@ other groups, out of a load balancer.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from math import inf
 from typing import Final
 
-from dkv.raft.contracts import GroupId
+from dkv.directory import name_in
+from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.sharding.reconciler import StoredReplicas
 from dkv.sharding.routing import Routing
@@ -22,6 +24,9 @@ from dkv.slots import HOME
 
 POLL_S: Final = 0.05
 """How often the replicas are looked at until the start is over: half a heartbeat."""
+
+UNLED_S: Final = 2.5
+"""No vote is awaited in a group for which the table has named no leader for this long: two elections."""
 
 
 class Startup:
@@ -34,6 +39,8 @@ class Startup:
         self._is_over = False
         self._in_contact_since = inf
         """Since when the home group's leader is heard. Before that the node may be cut off, which excuses no group."""
+        self._led_at: dict[GroupId, float] = {}
+        """When the table last named a leader of each group in which a vote is awaited."""
 
     async def run(self, on_loaded: Callable[[], None]) -> None:
         """Call ``on_loaded`` once the replicas on the disk have loaded. Then end the start, also if no probe asks."""
@@ -50,11 +57,43 @@ class Startup:
             return []
         hears_leader = self._routing.home.replica.leader is not None
         self._in_contact_since = min(self._in_contact_since, self._routing.clock.now()) if hears_leader else inf
-        awaited = [f"group {group} {lack}" for group in self._hosted() if (lack := self._lack(group))]
+        lacks = {group: self._lack_of_data(group) for group in self._hosted()}
+        for group in self._routing.table.groups:
+            lacks[group] = lacks.get(group) or self._lack_of_vote(group)
+        awaited = [f"group {group} {lack}" for group, lack in sorted(lacks.items()) if lack]
         self._is_over = not awaited
         return awaited
 
-    def _lack(self, group: GroupId) -> str | None:
+    def _lack_of_vote(self, group: GroupId) -> str | None:
+        routing = self._routing
+        if group == HOME:
+            voters = routing.home.replica.voters
+            is_awaited = routing.me not in voters or self._has_former_identity(voters)
+        else:
+            is_awaited = self._is_joining(group) and self._may_be_led(group)
+        return "is still taking this node in" if is_awaited else None
+
+    def _is_joining(self, group: GroupId) -> bool:
+        """Whether this node is being added to the group, or may be chosen for a place that is vacant there."""
+        routing = self._routing
+        placement = routing.table.groups[group]
+        if routing.me in placement.replicas:
+            return routing.me in placement.adding or self._has_former_identity(placement.hosts)
+        members = set(placement.replicas).intersection(routing.home.replica.voters)
+        return len(members) < routing.table.settings.replicas or self._has_former_identity(placement.hosts)
+
+    def _has_former_identity(self, nodes: Iterable[NodeId]) -> bool:
+        """Whether the node that this one replaces is among them. Its vote counts as that of a node that is down."""
+        me = self._routing.me
+        return any(node != me and name_in(node) == name_in(me) for node in nodes)
+
+    def _may_be_led(self, group: GroupId) -> bool:
+        now = self._routing.clock.now()
+        if group not in self._led_at or self._routing.table.groups[group].leader is not None:
+            self._led_at[group] = now
+        return now - self._led_at[group] < UNLED_S
+
+    def _lack_of_data(self, group: GroupId) -> str | None:
         if not self._is_loaded(group):
             return "is loading"
         replica = self._routing.local[group].replica
