@@ -73,7 +73,22 @@ def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
         runners.setdefault(version, []).append(name)
     if len(runners) > 1:
         lines.append("versions differ: " + "; ".join(f"{each} at {', '.join(at)}" for each, at in runners.items()))
-    return lines
+    return list(dict.fromkeys(lines))
+
+
+def clusters_differ(answers: Iterable[Mapping[str, Any]]) -> str | None:
+    """Return the message of the trouble ``clusters_differ``, which no node can see by itself, or None."""
+    nodes: dict[str, list[str]] = {}
+    for answer in answers:
+        if cluster := answer.get("cluster"):
+            nodes.setdefault(cluster, []).append(f"{answer['id']} ({answer['node']})")
+    if len(nodes) <= 1:
+        return None
+    which = "; ".join(f"{cluster} at {', '.join(names)}" for cluster, names in nodes.items())
+    return (
+        f"these nodes belong to {len(nodes)} clusters, which do not share their data: {which}. "
+        'Keep clients away from all but one, and see the runbook "The nodes form two clusters"'
+    )
 
 
 def _gossiped_fields(member: Mapping[str, Any]) -> dict[str, str]:
@@ -114,7 +129,8 @@ def _counted(members: Mapping[str, int]) -> str:
 def _status(options: Options) -> None:
     """Show the health of nodes, and how many the cluster can lose.
 
-    Each of --nodes is shown as it sees itself: role, indices, memory, version and troubles.
+    Each of --nodes is shown as it sees itself: role, indices, memory, version and troubles. The command fails if they
+    belong to different clusters.
 
     \b
     Example:
@@ -129,16 +145,22 @@ def _status(options: Options) -> None:
             except DkvError as error:
                 errors.append(error)
                 rows.append({"node": node, "error": error.message})
+    if split := clusters_differ(rows):
+        for row in rows:
+            row.setdefault("troubles", []).insert(0, {"code": "clusters_differ", "message": split, "check": None})
     options.show(rows, rows=status_rows, only=STATUS_COLUMNS)
     if not options.json:
         for line in remarks(rows):
             print_line(line)
-        if members := [row for row in rows if row.get("voters")]:
+        members = [row for row in rows if row.get("voters")]
+        if members and not split:
             witness = max(members, key=rank)
             with replace(options, nodes=[witness["node"]]).client(retry=Retry(max_attempts=1)) as client:
                 print_line(ask_tolerance(client))
             if not witness.get("leader"):
                 warn_of_view(witness["id"])
+    if split:
+        raise click.exceptions.Exit(1)
     if len(errors) == len(rows):
         if options.where_else and all(isinstance(error, Unreachable) for error in errors):
             click.echo(options.where_else.strip(), err=True)
