@@ -11,7 +11,8 @@ from multidict import CIMultiDict, CIMultiDictProxy, istr
 
 from dkv.api.admission import costs
 from dkv.api.admission.bulk import Bulk
-from dkv.api.admission.fair_queue import Job
+from dkv.api.admission.fair_queue import FairQueue, Job
+from dkv.api.admission.intake import LARGE_BYTES, unread_bytes
 from dkv.api.admission.limits import AFTER_WAIT_S, Admission, Limits
 from dkv.api.connection import Connection
 from dkv.api.parameters import (
@@ -31,6 +32,7 @@ from dkv.kv.commands import BeyondCeiling
 from dkv.protocol import auth, cluster_header, marks, pipelining
 from dkv.protocol.levels import Level
 from dkv.protocol.progress import Progress
+from dkv.runtime.clock import Clock
 from dkv.runtime.counters import RouteMeter
 
 # With istr, header lookups need not fold the name's case again.
@@ -79,6 +81,9 @@ SMALL_BODY_BYTES: Final = 64 * 1024
 requests in flight then holds only 64 MiB of uncounted bodies.
 """
 
+SLOW_BODY_S: Final = 0.25
+"""A body that has not arrived after this time gives its place in the queue for memory to the next one."""
+
 _UTF_8: Final = frozenset({"", "utf-8", "utf8"})
 _OTHER_THAN_ASCII: Final = ("utf-16", "utf16", "utf-32", "utf32", "utf-7", "utf7", "ucs-", "iso-10646")
 """Prefixes of the names of charsets that are not supersets of ASCII. A body in one of them may consist of ASCII bytes
@@ -118,6 +123,7 @@ class Exchange:
     - ``scheme``: "http" or "https", as the client connected. A redirect uses the same scheme.
     - ``may_wait_s``: how long the request asks to wait for a key or a lock.
     - ``waited_s``: only for metrics and the log, where that wait does not count as this node's latency.
+    - ``upload_s``: how long the body took to arrive. ``is_slow``: it is counted among the slow ones.
     - ``grant``: what the request's access token allows.
     - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.admission.bulk``.
     """
@@ -130,6 +136,7 @@ class Exchange:
         "grant",
         "headers",
         "implied_cas",
+        "is_slow",
         "may_wait_s",
         "memory",
         "meter",
@@ -141,6 +148,7 @@ class Exchange:
         "scheme",
         "started",
         "target",
+        "upload_s",
         "waited_s",
         "work",
     )
@@ -161,6 +169,8 @@ class Exchange:
         self.attempt = Attempt(None)
         self.content: bytes | None = None
         self.reserved_bytes = 0
+        self.is_slow = False
+        self.upload_s = 0.0
         self.waited_s = 0.0
         self.may_wait_s = 0.0
         self.scheme = "http"
@@ -208,11 +218,14 @@ class Exchange:
         return None if text is None else parse_freshness(text)
 
     def deadline(self, default_s: float) -> float:
-        """The monotonic time by which the request must be answered. Raises ``BadRequest``."""
+        """The monotonic time by which the request must be answered. Raises ``BadRequest``.
+
+        A caller's own timeout includes its upload. The default does not, so ask again once the body is read.
+        """
         text = self.headers.get(TIMEOUT)
         if text is not None:
             return self.started + parse_timeout(text)
-        return self.started + (self.may_wait_s + AFTER_WAIT_S if self.may_wait_s else default_s)
+        return self.started + self.upload_s + (self.may_wait_s + AFTER_WAIT_S if self.may_wait_s else default_s)
 
     def min_index(self) -> int:
         """The value of ``X-DKV-Min-Index``, or 0. Raises ``BadRequest``."""
@@ -238,9 +251,15 @@ class Exchange:
             deadline = self.deadline(timeout_s)
             self.work = job
             if not bulk.try_start(job):
-                await bulk.wait(bulk.work, job, self.started, deadline, self.caller())
-                if self.is_disconnected:
-                    raise ConnectionResetError("the client has stopped waiting")
+                await self.wait_in(bulk, bulk.work, job, deadline)
+
+    async def wait_in(self, bulk: Bulk, queue: FairQueue, job: Job, deadline: float) -> None:
+        """Wait in a queue for work, with the body read. Raises as ``wait_for_share`` does."""
+        holds_much = len(self.content or b"") > SMALL_BODY_BYTES and not self.reserved_bytes
+        arrived_at = min(deadline, self.started + self.upload_s)
+        await bulk.wait(queue, job, arrived_at, deadline, self.caller(), holds_much=holds_much)
+        if self.is_disconnected:
+            raise ConnectionResetError("the client has stopped waiting")
 
     def reached_at(self) -> str:
         """``host:port`` of this node, as the client wrote it."""
@@ -285,13 +304,13 @@ class Exchange:
 class StreamedExchange(Exchange):
     """A request that aiohttp has parsed. Its body may still be arriving."""
 
-    __slots__ = ("_admission", "_limits", "request")
+    __slots__ = ("_admission", "_clock", "_limits", "_slow_timer", "request")
 
     def __init__(
         self,
         request: web.BaseRequest,
         request_id: str,
-        started: float,
+        clock: Clock,
         limits: Limits,
         admission: Admission,
         meter: RouteMeter,
@@ -299,7 +318,9 @@ class StreamedExchange(Exchange):
         raw = request.raw_path
         # The absolute form (RFC 9112 §3.2.2) is for proxies. Only the part after the host counts.
         target = raw if raw.startswith("/") else str(request.rel_url)
-        super().__init__(request.method, target, _combined(request.headers), request_id, started, meter)
+        super().__init__(request.method, target, _combined(request.headers), request_id, clock.now(), meter)
+        self._clock = clock
+        self._slow_timer: asyncio.TimerHandle | None = None
         self.request = request
         self.scheme = scheme_of(request.transport)
         self._limits = limits
@@ -391,6 +412,9 @@ class StreamedExchange(Exchange):
         self._check_size(declared)
         if is_held_back:
             self._invite_body()
+        began_at = self._clock.now()
+        if self.memory is not None:
+            self._time_body(self.memory)
         body = bytearray()
         try:
             async with asyncio.timeout(self._limits.body_timeout_s):
@@ -404,13 +428,32 @@ class StreamedExchange(Exchange):
             ) from None
         except web.RequestPayloadError as error:
             raise BadRequest(f"The body is not well-formed HTTP: {str(error).rstrip('.')}. Nothing was done.") from None
+        finally:
+            if self._slow_timer is not None:
+                self._slow_timer.cancel()
+        self.upload_s = self._clock.now() - began_at
         return bytes(body)
+
+    def _time_body(self, memory: Job) -> None:
+        self._slow_timer = asyncio.get_running_loop().call_later(SLOW_BODY_S, self._make_way, memory)
+
+    def _make_way(self, memory: Job) -> None:
+        """Let the next body in, if it is the sender that delays this one, and not a node that is too busy to read."""
+        transport = self.request.transport
+        if transport is None or transport.is_closing():
+            return
+        if unread_bytes(transport) < LARGE_BYTES and self._admission.count_as_slow(self.reserved_bytes):
+            self.is_slow = True
+            bulk = self._admission.bulk
+            bulk.leave(bulk.memory, memory)
+        else:
+            self._time_body(memory)
 
     async def _wait_for_memory(self, size_bytes: int) -> None:
         bulk = self._admission.bulk
         deadline = self.deadline(self._limits.request_timeout_s)
         self.memory = costs.of_length(size_bytes)
-        await bulk.wait(bulk.memory, self.memory, self.started, deadline, self.caller())
+        await bulk.wait(bulk.memory, self.memory, self.started, deadline, self.caller(), holds_much=True)
 
     def _check_size(self, size_bytes: int) -> None:
         limit = self._limits.body_bytes_max

@@ -67,7 +67,7 @@ class Handling:
         cors: Cors,
         value_bytes_max: Callable[[], int],
     ) -> None:
-        bulk = Bulk(limits.queued_body_bytes(), clock, metrics.queue, limits.waiting_share)
+        bulk = Bulk(limits.queued_body_bytes(), clock, metrics.queue, limits.waiting_fraction)
         self.admission = Admission(limits, bulk)
         self.drained = asyncio.Event()
         self._envelope = envelope
@@ -95,7 +95,7 @@ class Handling:
     def leave(self, exchange: Exchange, *, has_succeeded: bool = False) -> None:
         """Count a request as finished. Called for each request that ``admission`` let in."""
         admission = self.admission
-        admission.leave(exchange.reserved_bytes)
+        admission.leave(exchange.reserved_bytes, exchange.is_slow)
         if exchange.work is not None:
             self.release_share(exchange, has_succeeded=has_succeeded)
         elif has_succeeded:

@@ -320,7 +320,7 @@ class ApiServer:
 
     def bodies_bytes(self) -> int:
         """The size of the large bodies that were admitted and are not answered yet."""
-        return self._admission.body_bytes
+        return self._admission.body_bytes + self._admission.slow_body_bytes
 
     def replies_bytes(self) -> int:
         """The size of the large replies and events that wait for their readers."""
@@ -453,7 +453,7 @@ class ApiServer:
         unmatched = self._routes.unmatched
         if cast(Connection, request.protocol).is_reserved:
             limits = replace(limits, body_timeout_s=RESERVED_S)
-        return StreamedExchange(request, request_id, self._clock.now(), limits, self._admission, unmatched)
+        return StreamedExchange(request, request_id, self._clock, limits, self._admission, unmatched)
 
     def _malformed(self, request: web.BaseRequest, cause: BaseException | None, reason: str) -> web.StreamResponse:
         exchange = self._exchange(request)

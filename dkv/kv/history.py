@@ -67,6 +67,9 @@ _unpack: Final = msgspec.msgpack.Decoder(tuple[list[str], list[bytes]]).decode
 SEGMENTS_PER_READ: Final = 4
 """A read returns after this many segments, because each may have to be sorted first, in 0.2 ms."""
 
+SAMPLED_CHANGES: Final = 4
+"""So many changes of a segment stand for all when its shared memory is estimated."""
+
 SCANNED_MAX = 64
 """To find the changes with a prefix, a range of fewer changes than this is searched linearly instead of being
 sorted.
@@ -173,6 +176,18 @@ class Segment:
         self._keys, self._records = _unpack(self._packed)
         self._packed = b""
 
+    def shared_bytes(self, is_shared: Callable[[str, bytes], bool]) -> int:
+        """See ``History.shared_bytes``. Small changes share nothing, since packing copies them."""
+        count = len(self._keys)
+        if not count or self.size_bytes <= PACKED_CHANGE_BYTES_MAX * count:
+            return 0
+        sampled = list(range(0, count, max(1, count // SAMPLED_CHANGES)))
+        found_bytes = 0
+        for at in sampled:
+            if is_shared(self._keys[at], self._records[at]):
+                found_bytes += len(self._records[at])
+        return min(self.size_bytes, found_bytes * count // len(sampled))
+
     def offset(self, place: Place) -> int:
         """The offset of the first change after ``place``."""
         at = bisect_left(self.entries, place.index)
@@ -271,6 +286,10 @@ class History:
     def size_bytes(self) -> int:
         """The estimated memory of all changes."""
         return self._size_bytes + self._open.size_bytes
+
+    def shared_bytes(self, is_shared: Callable[[str, bytes], bool]) -> int:
+        """Estimate the part of ``size_bytes`` in records that others keep too, as ``is_shared(key, record)`` tells."""
+        return sum([segment.shared_bytes(is_shared) for segment in (self._open, *self._closed)])
 
     # Writing
 

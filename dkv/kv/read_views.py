@@ -11,7 +11,7 @@ that state.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from dkv.kv.deletions import Deletion, find
 from dkv.kv.key_order import KeyOrder
@@ -34,18 +34,32 @@ class ReadView:
     """The old records of the keys that have changed since the view was opened.
 
     ``clock_ms``, ``deletions`` and ``visible`` are the state's clock, the pending deletions and ``Shard.visible`` at
-    that moment. They decide which rows were expired or hidden then.
+    that moment. They decide which rows were expired or hidden then. ``older`` are the views that are open already.
     """
 
-    __slots__ = ("_deletions", "_names", "_notes", "clock_ms", "is_lost", "size_bytes", "visible")
+    __slots__ = (
+        "_deletions",
+        "_names",
+        "_notes",
+        "_older_bytes",
+        "_records_bytes",
+        "clock_ms",
+        "is_lost",
+        "size_bytes",
+        "visible",
+    )
 
-    def __init__(self, clock_ms: int, deletions: tuple[Deletion, ...] = (), visible: bytes = b"") -> None:
+    def __init__(
+        self, clock_ms: int, deletions: tuple[Deletion, ...] = (), visible: bytes = b"", older: Sequence[ReadView] = ()
+    ) -> None:
         self.visible = visible
         self.clock_ms = clock_ms
         self._deletions = deletions
         self.is_lost = False
         """Whether the view is unusable: its notes exceeded the limit, or its state was replaced."""
         self.size_bytes = 0
+        self._records_bytes = 0
+        self._older_bytes: dict[ReadView, int] = {view: view._records_bytes for view in older}
         self._notes: dict[str, bytes | None] = {}
         self._names = KeyOrder()
         """The sorted index of the changed keys that had a record. The view needs it because the state's own index
@@ -60,10 +74,15 @@ class ReadView:
         self.size_bytes += NOTE_BYTES
         if record is not None:
             self.size_bytes += len(record)
+            self._records_bytes += len(record)
             self._names.fresh.append(key)
             self._names.settle(self._noted)
         if self.size_bytes > HELD_BYTES_MAX:
             self.is_lost = True
+
+    def shared_bytes(self, older: ReadView) -> int:
+        """The size of the records that both views keep: all that ``older`` has noted since this one was opened."""
+        return older._records_bytes - self._older_bytes[older]
 
     def _noted(self, keys: list[str]) -> list[str]:
         return [key for key in keys if key in self._notes]
@@ -83,6 +102,7 @@ class ReadView:
     def release(self) -> Iterator[None]:
         """Drop the notes in steps. Dropping all at once would stall the event loop."""
         self.is_lost = True
+        self._older_bytes = {}
         notes = self._notes
         while notes:
             for _ in range(min(RELEASE_STEP, len(notes))):

@@ -422,7 +422,7 @@ class KeyValue:
 
     def open_view(self) -> ReadView:
         """Open a read view of the current state (``read_views``). The caller must close it with ``close_view``."""
-        view = ReadView(self.clock_ms, tuple(self._rows.deletions), self._visible)
+        view = ReadView(self.clock_ms, tuple(self._rows.deletions), self._visible, self._rows.views)
         self._rows.views.append(view)
         return view
 
@@ -436,6 +436,10 @@ class KeyValue:
     def views(self) -> list[ReadView]:
         """The open read views."""
         return self._rows.views
+
+    def current_history_bytes(self) -> int:
+        """Estimate how much of the history is values that the keys still have."""
+        return self.history.shared_bytes(lambda key, record: self._rows.record(key) is record)
 
     @property
     def ids_bytes(self) -> int:

@@ -21,6 +21,7 @@ import msgspec
 from dkv.cluster.discovery import Gossip, Sighting, sighting
 from dkv.cluster.membership import Call
 from dkv.cluster.precedence import Judgement, Nodes, Ours, Step, judge
+from dkv.directory import name_in
 from dkv.errors import DkvError
 from dkv.net.handshake import HandshakeRefused
 from dkv.net.options import Options
@@ -172,3 +173,16 @@ class OlderClusterFinder:
                 log.info("%s cannot say whether this node belongs to cluster %s: %s", rest, cluster, error)
             return None
         return theirs
+
+
+async def warn_of_founding_anew(me: str, gossip: Gossip, voters: Callable[[], Sequence[str]]) -> None:
+    """Warn once that a node without ``--join`` may found a second cluster, as soon as its own has other voters."""
+    while len(voters()) < 2:  # noqa: ASYNC110 - nothing depends on how soon it warns
+        await asyncio.sleep(WATCH_S)
+    others = {name_in(voter) for voter in voters()} - {me}
+    addresses = [str(Address(*view.address)) for view in gossip.members() if view.name in others]
+    log.warning(
+        "this node has no --join, so it may found a second cluster if it loses its disk. To prevent that, add "
+        "--join %s to its command line. A new cluster is best started with --initial-members",
+        ",".join(sorted(addresses)) or "GOSSIP_ADDRESS",
+    )

@@ -20,6 +20,14 @@ UNUSED_S: Final = 10.0
 SHORT_SHARE: Final = 0.75
 """Beyond this share of its memory a node does not wait, since Python cannot put small objects into freed blocks."""
 
+LONG_PAUSE_BYTES: Final = 768 * 1024 * 1024
+"""A process of this size may pause for 0.2 s, a third of the election timeout; one of 3 GB took up to 0.8 s. Unless
+memory is short, a leader postpones such a pause for as long as it leads.
+"""
+
+STAGGER_S: Final = 5.0
+"""Followers make long pauses this far apart. They free memory at the same time, and the leader needs a majority."""
+
 
 class FreedMemory:
     """Follows the *excess*: the resident memory that no part accounts for. Its growth is taken for freed memory."""
@@ -29,8 +37,13 @@ class FreedMemory:
         self._least_excess_bytes: int | None = None
         self._due = NEVER
 
-    def should_return(self, now: float, resident_bytes: int, used_bytes: int, keys_bytes: int) -> bool:
-        """Note a measurement, unless ``resident_bytes`` is 0 for unknown. After True, ``returned`` must follow."""
+    def should_return(
+        self, now: float, resident_bytes: int, used_bytes: int, keys_bytes: int, rank: int | None = 0
+    ) -> bool:
+        """Note a measurement, unless ``resident_bytes`` is 0 for unknown. After True, ``returned`` must follow.
+
+        ``rank`` is the node's place among the voters, or None at a leader.
+        """
         if not resident_bytes:
             return False
         excess_bytes = resident_bytes - used_bytes
@@ -41,8 +54,15 @@ class FreedMemory:
         if freed_bytes < max(FREED_BYTES_MIN, 0 if is_short else keys_bytes):
             self._due = NEVER
             return False
-        self._due = min(self._due, now if is_short else now + UNUSED_S)
-        return now >= self._due
+        self._due = min(self._due, now + UNUSED_S)
+        if is_short:
+            return True
+        if resident_bytes < LONG_PAUSE_BYTES:
+            return now >= self._due
+        if rank is None:
+            self._due = NEVER  # Nor does it pause during the election of its successor.
+            return False
+        return now >= self._due + rank * STAGGER_S
 
     def returned(self, resident_bytes: int, used_bytes: int) -> None:
         """Note the excess that could not be returned, and is not tried again."""

@@ -7,14 +7,14 @@ alike, and have equal digests.
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable
-from typing import Final
+from itertools import pairwise
+from typing import Final, NamedTuple, Protocol
 
 from dkv.kv.history import History
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.node.freed_memory import FreedMemory
-from dkv.node.memory_budget import Budget, divide, history_bytes_max, is_short, memory_bytes
+from dkv.node.memory_budget import HISTORY_BYTES_MIN, Budget, divide, history_bytes_max, is_short, memory_bytes
 from dkv.raft.replica import Replica
 from dkv.runtime import linux
 from dkv.runtime.clock import NEVER, Clock
@@ -29,13 +29,32 @@ the turn, which may have applied more than a history's share, and a watch that h
 """
 
 
+class Requests(Protocol):
+    """The memory of the HTTP server."""
+
+    def bodies_bytes(self) -> int: ...
+
+    def replies_bytes(self) -> int: ...
+
+
+class _Changes(NamedTuple):
+    """The ``histories`` that hold the same values: a replica's and its mirrors, or one mirror of another node's.
+
+    ``own_bytes`` is the memory that they take together. ``current_bytes`` more are values that count among the keys.
+    """
+
+    histories: list[History]
+    own_bytes: int
+    current_bytes: int
+
+
 class MemoryParts:
     """The parts of all groups of a node. ``quota_bytes`` is the node's own limit, not the smallest of the members."""
 
-    def __init__(self, routing: Routing, quota_bytes: int, bodies_bytes: Callable[[], int], clock: Clock) -> None:
+    def __init__(self, routing: Routing, quota_bytes: int, requests: Requests, clock: Clock) -> None:
         self._routing = routing
         self._quota_bytes = quota_bytes
-        self._bodies_bytes = bodies_bytes
+        self._requests = requests
         self._clock = clock
         self._freed = FreedMemory(memory_bytes(quota_bytes))
         self._due = -NEVER
@@ -43,22 +62,26 @@ class MemoryParts:
         """Each ``History.count`` at the last measurement."""
 
     def used_bytes(self) -> dict[str, int]:
-        """Estimate each part. A value that is both current and in the history counts in both."""
+        """Estimate each part. A value that is both current and in a history counts only among the keys."""
+        return self._used_bytes(self._changes())
+
+    def _used_bytes(self, changes: list[_Changes]) -> dict[str, int]:
         machines = self._machines()
         return {
             "keys": sum(map(estimate_bytes, machines)),
             "ids": sum(machine.ids_bytes for machine in machines),
             "log": sum(replica.log_memory_bytes - replica.catch_up_bytes for replica in self._replicas()),
             "catch_up": sum(replica.catch_up_bytes for replica in self._replicas()),
-            "history": sum(history.size_bytes for history in self._histories(machines)),
-            "scans": sum(view.size_bytes for view in _views(machines)),
-            "bodies": self._bodies_bytes(),
+            "history": sum(each.own_bytes for each in changes),
+            "scans": _views_bytes(machines),
+            "bodies": self._requests.bodies_bytes(),
+            "replies": self._requests.replies_bytes(),
         }
 
     def budget(self) -> Budget:
         machines = self._machines()
         ids_bytes = sum(machine.ids_bytes for machine in machines)
-        return divide(self._quota_bytes, sum(map(estimate_bytes, machines)), ids_bytes)
+        return divide(self._quota_bytes, sum(map(estimate_bytes, machines)), ids_bytes, self._requests.replies_bytes())
 
     def follow(self) -> None:
         """Bring the parts within their shares, if that is due. The Raft host calls this regularly, after a turn."""
@@ -67,23 +90,35 @@ class MemoryParts:
             return
         self._due = now + PERIOD_S
         budget = self.budget()
-        machines = self._machines()
-        used = self.used_bytes()
+        changes = self._changes()
+        used = self._used_bytes(changes)
         _limit_logs(self._replicas(), budget, is_short=is_short(self._quota_bytes, used["keys"] + used["ids"]))
-        self._trim_longest(self._histories(machines), budget.history_bytes)
-        _end_largest(_views(machines), budget.scans_bytes)
-        if self._freed.should_return(now, linux.resident_bytes(), sum(used.values()), used["keys"]):
+        self._trim_longest(changes, budget.history_bytes)
+        _end_largest(self._machines(), budget.scans_bytes)
+        if self._freed.should_return(now, linux.resident_bytes(), sum(used.values()), used["keys"], self._rank()):
             linux.return_freed_memory()  # A thread would not help: the event loop's next allocation would wait for it.
             self._freed.returned(linux.resident_bytes(), sum(used.values()))
             log.info("returned freed memory to the system", extra={"duration_s": round(self._clock.now() - now, 3)})
 
-    def _trim_longest(self, histories: list[History], share_bytes: int) -> None:
-        sizes_bytes = [history.size_bytes for history in histories]
-        if sum(sizes_bytes) > share_bytes:
-            limit_bytes = history_bytes_max(sizes_bytes, share_bytes)
+    def _rank(self) -> int | None:
+        """This node's place among the voters, from 0, or None if it leads other nodes."""
+        if any(replica.is_leader and len(replica.voters) > 1 for replica in self._replicas()):
+            return None
+        return sum(voter < self._routing.me for voter in self._routing.home.replica.voters)
+
+    def _trim_longest(self, changes: list[_Changes], share_bytes: int) -> None:
+        sizes_bytes = [each.own_bytes for each in changes]
+        limit_bytes = history_bytes_max(sizes_bytes, share_bytes)
+        counts, self._counts = self._counts, {}
+        for histories, own_bytes, current_bytes in changes:
+            longest_bytes = max(history.size_bytes for history in histories)
             for history in histories:
-                history.trim(limit_bytes, history.count - self._counts.get(history, 0))
-        self._counts = {history: history.count for history in histories}
+                if own_bytes > limit_bytes:
+                    kept_bytes = (longest_bytes - current_bytes) * limit_bytes // own_bytes
+                    history.trim(
+                        current_bytes + max(HISTORY_BYTES_MIN, kept_bytes), history.count - counts.get(history, 0)
+                    )
+                self._counts[history] = history.count
 
     def _replicas(self) -> list[Replica[KeyValue]]:
         return [local.replica for local in self._routing.local.values()]
@@ -91,27 +126,52 @@ class MemoryParts:
     def _machines(self) -> list[KeyValue]:
         return [replica.machine for replica in self._replicas()]
 
-    def _histories(self, machines: list[KeyValue]) -> list[History]:
-        return [machine.history for machine in machines] + [mirror.history for mirror in self._routing.mirrors]
+    def _changes(self) -> list[_Changes]:
+        mirrors = self._routing.mirrors
+        changes = []
+        for group, local in self._routing.local.items():
+            copies = [mirror.history for mirror in mirrors if mirror.group == group]
+            changes.append(_changes_of(local.replica.machine, copies))
+        remote = [mirror.history for mirror in mirrors if mirror.group not in self._routing.local]
+        return changes + [_Changes([history], history.size_bytes, 0) for history in remote]
+
+
+def _changes_of(machine: KeyValue, mirrors: list[History]) -> _Changes:
+    """A mirror has the replica's own records, as far back as the replica's history goes."""
+    current_bytes = machine.current_history_bytes()
+    own_bytes = machine.history.size_bytes - current_bytes
+    for mirror in mirrors:
+        shared_bytes = min(machine.history.size_bytes, mirror.shared_bytes(lambda key, record: True))
+        own_bytes += mirror.size_bytes - shared_bytes
+    return _Changes([machine.history, *mirrors], own_bytes, current_bytes)
 
 
 def _limit_logs(replicas: list[Replica[KeyValue]], budget: Budget, *, is_short: bool) -> None:
     """Logs get their share in proportion to their states. For a catch-up, a group may take what the others leave."""
     overhead = sum(each.log_memory_bytes for each in replicas) / max(1, sum(each.log_bytes for each in replicas))
     held_bytes = sum(each.catch_up_bytes for each in replicas)
-    share = budget.log_share(sum(each.machine.size_bytes for each in replicas), overhead, may_borrow=not held_bytes)
+    fraction = budget.log_fraction(
+        sum(each.machine.size_bytes for each in replicas), overhead, may_borrow=not held_bytes
+    )
     left_bytes = budget.catch_up_bytes - held_bytes
     for replica in replicas:
-        replica.limit_log(share, left_bytes + replica.catch_up_bytes, is_short=is_short)
+        replica.limit_log(fraction, left_bytes + replica.catch_up_bytes, is_short=is_short)
 
 
-def _views(machines: list[KeyValue]) -> list[ReadView]:
-    return [view for machine in machines for view in machine.views if not view.is_lost]
+def _views(machine: KeyValue) -> list[ReadView]:
+    return [view for view in machine.views if not view.is_lost]
 
 
-def _end_largest(views: list[ReadView], share_bytes: int) -> None:
-    total_bytes = 0
-    for view in sorted(views, key=lambda view: view.size_bytes):
-        total_bytes += view.size_bytes
-        if total_bytes > share_bytes:
-            view.is_lost = True
+def _views_bytes(machines: list[KeyValue]) -> int:
+    """An old value that several scans keep counts once."""
+    size_bytes = 0
+    for views in map(_views, machines):
+        size_bytes += sum(view.size_bytes for view in views)
+        size_bytes -= sum(newer.shared_bytes(older) for older, newer in pairwise(views))
+    return size_bytes
+
+
+def _end_largest(machines: list[KeyValue], share_bytes: int) -> None:
+    while _views_bytes(machines) > share_bytes:
+        views = [view for machine in machines for view in _views(machine)]
+        max(views, key=lambda view: view.size_bytes).is_lost = True

@@ -56,11 +56,11 @@ from dkv.net.peers import Peers
 from dkv.net.strangers import callers, prove
 from dkv.node import announcements
 from dkv.node.credentials import Credentials
-from dkv.node.founding import LISTENING_S, OlderClusterFinder
+from dkv.node.founding import LISTENING_S, OlderClusterFinder, warn_of_founding_anew
 from dkv.node.group_flags import apply_flags
 from dkv.node.join import REMOVED, Joiner
 from dkv.node.listeners import Listeners, listen
-from dkv.node.memory_budget import bodies_bytes_max, waiting_share
+from dkv.node.memory_budget import bodies_bytes_max, waiting_fraction
 from dkv.node.mending import Mending, former_self
 from dkv.node.rejoining import Rejoining
 from dkv.node.replacement import ReplacementNotifier, SuccessorDetector
@@ -129,6 +129,7 @@ class Node:
         directory.
         """
         self._config = config
+        self._has_join_flag = bool(config.join)
         self._manager = manager
         self._raft_socket = raft
         self._listened_s = listened_s
@@ -171,7 +172,7 @@ class Node:
                 shutdown_delay_s=config.shutdown_delay,
                 connections_max=config.connections_max,
                 in_flight_body_bytes_max=bodies_bytes_max(config.state_bytes_max),
-                waiting_share=waiting_share(config.state_bytes_max),
+                waiting_fraction=waiting_fraction(config.state_bytes_max),
             ),
             clock=self._clock,
             egress=egress,
@@ -321,6 +322,8 @@ class Node:
         self._spawn(components.scrubber.run())
         self._spawn(components.comparer.run())
         self._spawn(apply_flags(self._config, components.sharding))
+        if not self._has_join_flag:
+            self._spawn(warn_of_founding_anew(config.id, gossip_agent, lambda: components.replica.voters))
         if identity.alone:
             self._spawn(self._watch_for_older_cluster(finder, components, founded))
         with suppress(TimeoutError):
@@ -392,7 +395,7 @@ class Node:
             hints=self._hints,
             call=self._calls.call,
             gossip=gossip_agent,
-            bodies_bytes=self._server.bodies_bytes,
+            requests=self._server,
             fail=self._fail,
             certificates=self._certificates,
         )

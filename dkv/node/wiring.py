@@ -30,7 +30,7 @@ from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
 from dkv.net.peers import Peers
 from dkv.node.large_pages import LargePages
-from dkv.node.memory_parts import MemoryParts
+from dkv.node.memory_parts import MemoryParts, Requests
 from dkv.node.memory_watch import MemoryWatch
 from dkv.node.scrubbing import Scrubber
 from dkv.node.status import Components
@@ -63,7 +63,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
     hints: Path
     call: Call
     gossip: Gossip
-    bodies_bytes: Callable[[], int]
+    requests: Requests
     fail: Callable[[BaseException], object] = die
     """Called with a fatal error of the Raft host or of a task: ``Damaged`` (corrupt data), or a broken invariant."""
     certificates: Certificates | None = None
@@ -114,7 +114,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         parts = (host, replica, store, feed, directory, membership, pilot, peers, sharding)
         slow = self._slow_leader(host, replica, peers, membership, sharding)
         checks = self._integrity(storage, identity, host, sharding)
-        memory = MemoryParts(sharding.routing, self.config.state_bytes_max, self.bodies_bytes, self.clock)
+        memory = MemoryParts(sharding.routing, self.config.state_bytes_max, self.requests, self.clock)
         host.now_and_then.append(memory.follow)
         return Components(identity.cluster, *parts, self._wall_ms, storage, *checks, slow, memory, self.certificates)
 

@@ -63,6 +63,7 @@ class HasFrozen(GroupRequest, frozen=True):
 class Mirrored(Protocol):
     """A copy of a group's history, which this node keeps for watches or waits."""
 
+    group: GroupId
     history: History
 
 

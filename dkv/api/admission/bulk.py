@@ -2,6 +2,8 @@
 
 A request with a large body passes two queues. It waits for memory with its body unread, which slows its sender at no
 cost. Then it waits for a share of the work. So a slow upload holds memory, but delays no other request's work.
+
+A request that another node is to serve gives its share of this node's work back, and waits for one of that node's.
 """
 
 from __future__ import annotations
@@ -22,8 +24,11 @@ TICK_S: Final = 0.05
 UNREAD_MAX: Final = 512
 READ_MAX: Final = 1024
 """How many requests may wait for memory, and for work. The first kind holds up to 400 KB in buffers, and
-the second up to 128 KB that are not counted as memory.
+the second up to 128 KB that are not counted as memory. A small node lets fewer wait, but only of those that hold much.
 """
+
+PEER_SPARE_SHARE: Final = 0.4
+"""A request is forwarded only while it has this much of its timeout left, since it waits again at the other node."""
 
 SPARE_SHARE: Final = 0.1
 SPARE_FACTOR: Final = 4.0
@@ -43,17 +48,35 @@ REPORT_S: Final = 10.0
 _logger = logging.getLogger("dkv.api")
 
 
-class Bulk:
-    """The two queues of one node. ``memory_bytes`` is the room for bodies."""
+class Work(FairQueue):
+    """The queue for one node's work, whose capacity follows its ``window``."""
 
-    def __init__(self, memory_bytes: int, clock: Clock, meter: QueueMeter, waiting_share: float = 1.0) -> None:
+    def __init__(self) -> None:
+        super().__init__(WINDOW_MIN, READ_MAX)
         self.window = Window()
+        self.full_at = -NEVER
+        """When a job last found no room."""
+
+
+class Bulk:
+    """The queues of one node. ``memory_bytes`` is the room for bodies, and ``waiting_fraction`` as in ``Limits``."""
+
+    def __init__(self, memory_bytes: int, clock: Clock, meter: QueueMeter, waiting_fraction: float = 1.0) -> None:
         self._clock = clock
         self._meter = meter
-        self.memory = FairQueue(memory_bytes, int(UNREAD_MAX * waiting_share))
-        self.work = FairQueue(WINDOW_MIN, int(READ_MAX * waiting_share))
+        self._waiting_fraction = waiting_fraction
+        self.memory = FairQueue(memory_bytes, UNREAD_MAX)
+        self.work = Work()
+        self.window = self.work.window
+        self._peers: dict[str, Work] = {}
         self._is_ticking = False
-        self._full_at = self._reported_at = -NEVER
+        self._reported_at = -NEVER
+
+    def work_at(self, node: str) -> Work:
+        """Return the queue of the requests that are forwarded to this member."""
+        if node not in self._peers:
+            self._peers[node] = Work()
+        return self._peers[node]
 
     @property
     def waiting(self) -> int:
@@ -64,19 +87,30 @@ class Bulk:
         now = self._clock.now()
         if self.work.try_start(job, now):
             return True
-        self._full_at = now
+        self.work.full_at = now
         return False
 
-    async def wait(self, queue: FairQueue, job: Job, arrived_at: float, deadline: float, caller: str) -> None:
-        """Wait until the job has started, or raise ``Busy``. In either case ``leave`` must follow."""
+    async def wait(
+        self, queue: FairQueue, job: Job, arrived_at: float, deadline: float, caller: str, *, holds_much: bool
+    ) -> None:
+        """Wait until the job has started, or raise ``Busy``. In either case ``leave`` must follow.
+
+        ``holds_much`` says that the request meanwhile holds a large buffer, which is not counted as memory.
+        """
         now = self._clock.now()
         if queue.try_start(job, now):
             return
         timeout_s = deadline - arrived_at
-        spare_s = max(SPARE_SHARE * timeout_s, SPARE_FACTOR * self.window.usual_s(job))
+        fraction = self._waiting_fraction if holds_much else 1.0
+        if queue is self.work or queue is self.memory:
+            spare_s = max(SPARE_SHARE * timeout_s, SPARE_FACTOR * self.window.usual_s(job))
+        else:
+            spare_s = PEER_SPARE_SHARE * timeout_s
+            if holds_much:  # The queues of all peers share the memory.
+                fraction /= len([peer for peer in self._peers.values() if peer.running])
         job.start_by = deadline - min(timeout_s / 2, spare_s)
         job.caller = caller
-        if queue.add(job, now, round(timeout_s, 3)):
+        if queue.add(job, now, round(timeout_s, 3), fraction):
             await self._until_woken(job)
         waited_s = self._clock.now() - now
         self._meter.waits.observe(waited_s)
@@ -106,9 +140,9 @@ class Bulk:
     def leave(self, queue: FairQueue, job: Job, *, has_succeeded: bool = False) -> None:
         """End a job. Only a success tells how long such work takes."""
         now = self._clock.now()
-        if has_succeeded:
-            self.window.record(job, now, is_full=bool(queue.waiting) or self._full_at >= job.started_at)
-            queue.capacity = self.window.size(now)
+        if has_succeeded and isinstance(queue, Work):
+            queue.window.record(job, now, is_full=bool(queue.waiting) or queue.full_at >= job.started_at)
+            queue.capacity = queue.window.size(now)
         for started in queue.remove(job, now):
             started.wake()
 
@@ -119,7 +153,10 @@ class Bulk:
 
     def _tick(self) -> None:
         now = self._clock.now()
-        for job in self.work.take_refused(now) + self.memory.take_refused(now, self.work.drain_s):
+        works = [self.work, *self._peers.values()]
+        refused = [job for work in works for job in work.take_refused(now)]
+        refused += self.memory.take_refused(now, max([work.drain_s for work in works]))
+        for job in refused:
             job.wake()
         for job in list(self.work.running):
             if now - job.started_at > max(STALLED_S_MIN, SPARE_FACTOR * self.window.usual_s(job)):
@@ -132,7 +169,8 @@ class Bulk:
         if now - self._reported_at < REPORT_S:
             return
         costs = {caller: 0}
-        for queue, unit in ((self.memory, BYTES_PER_UNIT), (self.work, 1)):
+        for queue in [self.memory, self.work, *self._peers.values()]:
+            unit = BYTES_PER_UNIT if queue is self.memory else 1
             for job in queue.waiting:
                 costs[job.caller] = costs.get(job.caller, 0) + job.cost // unit
         self._meter.heaviest_caller = max(costs, key=lambda each: costs[each])

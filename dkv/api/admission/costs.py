@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dkv.api.admission.fair_queue import Job
+from dkv.api.admission.fair_queue import WINDOW_MIN, Job
 
 BYTES_PER_UNIT: Final = 800
 """A value of 1 MB takes a cluster about as long as a batch of 1,000 keys of 100 bytes."""
@@ -17,6 +17,11 @@ CHEAP_MAX: Final = 8
 
 CHEAP_BYTES: Final = 256
 """A body up to this size is cheap, whatever it holds."""
+
+FORWARDED_MIN: Final = WINDOW_MIN // 64
+"""The least cost of a request that is forwarded, since each takes a connection. So a follower opens 64 for small
+batches, 21 for values of 100 KB and two for those of 1 MB, and more only where a long link makes the window grow.
+"""
 
 _RENEWALS: Final = -1
 _READS: Final = -2
@@ -46,6 +51,11 @@ def of_reply(keys: int, size_bytes: int) -> Job | None:
     """The job of reading so many keys and bytes, or None if it is cheap."""
     cost = (keys + size_bytes // BYTES_PER_UNIT) // READS_PER_UNIT
     return Job(_READS - _class_of(cost), cost) if cost > CHEAP_MAX else None
+
+
+def of_forwarding(job: Job) -> Job:
+    """The job of having another node do ``job``."""
+    return Job(job.kind, max(job.cost, FORWARDED_MIN))
 
 
 def _class_of(cost: int) -> int:

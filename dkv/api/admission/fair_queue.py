@@ -143,8 +143,11 @@ class FairQueue:
         self._start(job, now)
         return True
 
-    def add(self, job: Job, now: float, timeout_s: float) -> bool:
-        """Let a job wait that ``try_start`` did not start, or refuse it and return False."""
+    def add(self, job: Job, now: float, timeout_s: float, fraction: float = 1.0) -> bool:
+        """Let a job wait that ``try_start`` did not start, or refuse it and return False.
+
+        For this job the queue is full at ``fraction`` of its length.
+        """
         flows = self._classes[job.kind].flows
         job.flow = f"{job.caller} {math.frexp(timeout_s)[1]}"
         job.queued_at = now
@@ -153,7 +156,7 @@ class FairQueue:
             self._flows_count += 1
         flow = self.waiting[job] = flows[job.flow]
         flow.jobs[job] = None
-        if min(len(self.waiting), len(flow.jobs) * self._flows_count) > self._waiting_max:
+        if min(len(self.waiting), len(flow.jobs) * self._flows_count) > fraction * self._waiting_max:
             self._refuse(job, 0.0)
             job.retry_after_s += flow.put_off(now, timeout_s)
         return job in self.waiting

@@ -111,7 +111,7 @@ class Intake:
         for transport in self._transports():
             if transport.is_closing() or not transport.is_reading():
                 continue
-            waiting_bytes = _waiting_bytes(transport)
+            waiting_bytes = unread_bytes(transport)
             if waiting_bytes >= LARGE_BYTES:
                 queue = self._begun if cast(Reader, transport.get_protocol()).has_begun else self._new
             elif waiting_bytes and small_too and transport not in self._released:
@@ -149,7 +149,7 @@ def _release(queue: dict[asyncio.Transport, int], chosen: Iterable[asyncio.Trans
             transport.resume_reading()
 
 
-def _waiting_bytes(transport: asyncio.Transport) -> int:
+def unread_bytes(transport: asyncio.Transport) -> int:
     """How much the kernel has received on this connection, or 0 if it is broken, which its next read will show."""
     try:
         count = fcntl.ioctl(transport.get_extra_info("socket").fileno(), termios.FIONREAD, bytes(4))

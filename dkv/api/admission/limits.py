@@ -32,6 +32,11 @@ LOGGED_VALUE_BYTES_MAX: Final = 1024
 value when it applies the entry, and the reply cannot be postponed if the client is slow.
 """
 
+SLOW_BODY_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The announced size of all bodies that arrive slowly, and have given their places to others. Most of it has not come
+yet. Further slow bodies keep their places, so that none is refused halfway.
+"""
+
 URL_BYTES_MAX: Final = 16 * 1024
 """The maximum length of a URL. A key of 4 KiB takes up to 12 KiB when percent-encoded, and the rest is for the query.
 
@@ -58,8 +63,8 @@ class Limits:
     """
     in_flight_body_bytes_max: int = 64 * 1024 * 1024
     """The total size of the large bodies in memory."""
-    waiting_share: float = 1.0
-    """The share of ``bulk.UNREAD_MAX`` and ``bulk.READ_MAX`` for which the node has memory."""
+    waiting_fraction: float = 1.0
+    """The fraction of ``bulk.UNREAD_MAX`` and ``bulk.READ_MAX`` that holds for requests with large buffers."""
     connections_max: int = CONNECTIONS_MAX
     """Open connections. Fewer are allowed if the process has fewer descriptors."""
     watchers_max: int = 10_000
@@ -111,6 +116,7 @@ class Admission:
         """The long requests that are not ``in_flight``, but are still to be answered."""
         self._pipelined = 0
         self.body_bytes = 0
+        self.slow_body_bytes = 0
         self.draining = False
         self.stops_announced = 0
         """While this is not 0, the node still serves, but fails ``/readyz`` and closes connections after a reply."""
@@ -163,6 +169,14 @@ class Admission:
             )
         self.body_bytes += size_bytes
 
+    def count_as_slow(self, size_bytes: int) -> bool:
+        """Move a body's reservation to ``slow_body_bytes`` if there is room, and return whether there was."""
+        if self.slow_body_bytes + size_bytes > SLOW_BODY_BYTES_MAX:
+            return False
+        self.body_bytes -= size_bytes
+        self.slow_body_bytes += size_bytes
+        return True
+
     @contextmanager
     def uncounted(self) -> Iterator[None]:
         """Do not count a request while it waits for a lock or a key. Such waits have limits of their own."""
@@ -178,9 +192,12 @@ class Admission:
     def is_idle(self) -> bool:
         return not self.in_flight and not self.waiting
 
-    def leave(self, reserved_bytes: int) -> None:
+    def leave(self, reserved_bytes: int, is_slow: bool = False) -> None:
         """Stop counting a request, and release the bytes reserved for it."""
         self.in_flight -= 1
-        self.body_bytes -= reserved_bytes
+        if is_slow:
+            self.slow_body_bytes -= reserved_bytes
+        else:
+            self.body_bytes -= reserved_bytes
         assert self.in_flight >= 0, "more requests left than entered: an error path calls leave twice"
         assert self.body_bytes >= 0, "more body bytes were released than reserved"

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from http import HTTPStatus
 from typing import Final
 
+from dkv.api.admission import costs
 from dkv.api.admission.limits import Limits
 from dkv.api.admission.long_requests import hung_up
 from dkv.api.exchange import Attempt, Exchange
@@ -14,7 +16,7 @@ from dkv.api.handling import Handling
 from dkv.api.response import Response
 from dkv.api.routing import Handler
 from dkv.cluster.leader_changes import LeaderChanges
-from dkv.errors import AnswerLost, DkvError, NotLeader, Outcome
+from dkv.errors import AnswerLost, DkvError, LeaderHint, NoLeader, NotLeader, Outcome
 from dkv.runtime.clock import Clock
 from dkv.store.contract import HeldElsewhere
 from dkv.store.store import Store
@@ -103,17 +105,43 @@ class Failover:
 
     async def _forward(self, exchange: Exchange, error: DkvError, timeout_s: float) -> Relayed:
         """Send the request to the node that ``error`` names, or raise the error if it is not to be forwarded."""
-        node = self._store.keys.view().node
         if isinstance(error, HeldElsewhere):  # A load balancer may send each page of a scan to another node.
             if not may_ask_holder(exchange):
                 raise error
+            node = self._store.keys.view().node
             return await self._forwarder.forward(exchange, error.holder, node, exchange.deadline(timeout_s))
         if not isinstance(error, NotLeader) or error.leader is None or not self._forwards(exchange, error):
             raise error
-        reply = self._forwarder.forward(exchange, error.leader, node, exchange.deadline(timeout_s), error.group)
+        deadline = exchange.deadline(timeout_s)
+        if exchange.work is None:
+            return await self._ask_leader(exchange, error.leader, error.group, deadline)
+        return await self._ask_in_turn(exchange, error.leader, error.group, deadline)
+
+    async def _ask_in_turn(self, exchange: Exchange, leader: LeaderHint, group: int, deadline: float) -> Relayed:
+        """Forward a large request once it has a share of the leader's work. Raises ``Busy`` if that takes too long."""
+        assert exchange.work is not None, "a cheap request waits for its turn"
+        bulk = self._handling.admission.bulk
+        bulk.leave(bulk.work, exchange.work)
+        queue = bulk.work_at(leader.id)
+        job = costs.of_forwarding(exchange.work)
+        known_leader = self._store.keys.leader_of(group)
+        has_succeeded = False
+        try:
+            await exchange.wait_in(bulk, queue, job, deadline)
+            if self._store.keys.leader_of(group) != known_leader:
+                self._handling.release_share(exchange)  # The next attempt may be this node's own work.
+                raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=PAUSE_S)
+            relayed = await self._ask_leader(exchange, leader, group, deadline)
+            has_succeeded = relayed.reply.status == HTTPStatus.OK
+            return relayed
+        finally:
+            bulk.leave(queue, job, has_succeeded=has_succeeded)
+
+    async def _ask_leader(self, exchange: Exchange, leader: LeaderHint, group: int, deadline: float) -> Relayed:
+        reply = self._forwarder.forward(exchange, leader, self._store.keys.view().node, deadline, group)
         if exchange.attempt.stamp is None and exchange.attempt.is_submitted and not exchange.may_wait_s:
             return await reply  # Only this leader can tell the outcome.
-        return await self._leader_changes.while_leading(error.group, error.leader.id, reply)
+        return await self._leader_changes.while_leading(group, leader.id, reply)
 
     def _next_attempt(self, exchange: Exchange, end: End, repeats: Repeats) -> Attempt | None:
         """Return the attempt that is to follow the current one, if any. Raises ``Timeout``."""
@@ -122,7 +150,7 @@ class Failover:
             return None
         now = self._clock.now()
         expects_leader = self._store.keys.expects_leader()
-        age_s = now - exchange.started
+        age_s = now - exchange.started - exchange.upload_s
         left_s = exchange.deadline(self._timeout_s) - now
         return repeats.next_attempt(exchange, error, age_s=age_s, left_s=left_s, expects_leader=expects_leader)
 

@@ -37,9 +37,9 @@ from dkv.api.forwarding.repeats import loses_token
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, TXN_TARGET
 from dkv.api.response import JSON, Response
 from dkv.client.requests.protocol import Reply, Request, parse_refusal
-from dkv.client.requests.steps import Failed, Failure, Send
-from dkv.errors import DkvError, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
-from dkv.runtime.clock import Clock
+from dkv.client.requests.steps import CONNECT_TIMEOUT_S, TIMED_OUT, Failed, Failure, Send
+from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
+from dkv.runtime.clock import NEVER, Clock
 from dkv.store.locks import MAY_BE_YOURS
 
 WAITING_MAX: Final = 256
@@ -54,6 +54,9 @@ LAST_REPLY_S: Final = 0.2
 """How long a request for a lock still waits for the leader after a hang-up or a stop. The lock may be free, and the
 caller may have closed only its sending side.
 """
+
+ANSWERING_S: Final = 2.0
+"""A node that has replied within this time is busy, and not out of reach, if a new connection to it takes too long."""
 
 _PASSED_BACK: Final = (
     "Date",
@@ -101,6 +104,7 @@ class Forwarder:
     def __init__(self, clock: Clock, egress: Egress, long_requests: LongRequests) -> None:
         self._clock = clock
         self._pools = PeerPools(egress)
+        self._answered_at: dict[str, float] = {}
         self._long_requests = long_requests
         self._room = long_requests.room("wait for locks at the leader", WAITING_MAX)
 
@@ -109,7 +113,7 @@ class Forwarder:
     ) -> Relayed:
         """Forward the request, and return the reply. ``group`` is the Raft group that ``leader`` is to serve it in.
 
-        Raises ``NoLeader``, ``LeadershipLost`` or ``Timeout``, or what ends a long request.
+        Raises ``Busy``, ``NoLeader``, ``LeadershipLost`` or ``Timeout``, or what ends a long request.
         """
         body = await exchange.body()
         waits = exchange.may_wait_s > 0
@@ -136,7 +140,13 @@ class Forwarder:
         except TimeoutError:
             end = Failed(Failure.SILENT, "timed out")
         if isinstance(end, Failed):
-            raise _error_of(end, leader)
+            if not self._is_slow_to_accept(leader, end):
+                raise _error_of(end, leader)
+            if self._clock.until(deadline) > 2 * CONNECT_TIMEOUT_S:  # That leaves time to dial, and then to be served.
+                return await self.forward(exchange, leader, node, deadline, group)
+            text = f"Node {leader.id} is too busy to accept another connection. Nothing was sent; ask again later."
+            raise Busy(text, retry_after_s=CONNECT_TIMEOUT_S)
+        self._answered_at[leader.id] = self._clock.now()
         # The node is no longer the leader. Pass its redirect on only to a client that is known to be able to follow it:
         # one that asked for forwarding itself, and will not lose its token.
         if end.status == HTTPStatus.TEMPORARY_REDIRECT and (loses_token(exchange) or not exchange.forward):
@@ -146,6 +156,11 @@ class Forwarder:
     async def close(self) -> None:
         """Drop all connections."""
         await self._pools.close()
+
+    def _is_slow_to_accept(self, leader: LeaderHint, failed: Failed) -> bool:
+        if failed.failure is not Failure.NOT_SENT or failed.reason != TIMED_OUT:
+            return False
+        return self._clock.now() - self._answered_at.get(leader.id, -NEVER) < ANSWERING_S
 
     def _request(self, exchange: Exchange, node: str, body: bytes, remaining_s: float) -> Request:
         leader_s = min(TIMEOUT_S_MAX, max(TIMEOUT_S_MIN, remaining_s - REPLY_MARGIN_S))

@@ -257,9 +257,10 @@ class LockRoutes:
     async def _renew_several(self, exchange: Exchange) -> Response:
         """``POST /v1/locks``. A lock that is lost does not keep the others from being renewed."""
         exchange.parse_parameters(RENEW_PARAMETERS)
-        deadline = exchange.deadline(self._timeout_s)
+        exchange.deadline(self._timeout_s)  # A wrong timeout is refused before the body is read.
         key = exchange.header(IDEMPOTENCY_KEY) or ""
         renewals = _parse_renewals(await exchange.body(self._store.keys.check_leader))
+        deadline = exchange.deadline(self._timeout_s)
         await exchange.wait_for_share(self._bulk, costs.of_renewals(len(renewals)), self._timeout_s)
         commands = [
             locks.renew_lock(each.name, each.id, to_ttl_ms(each.ttl), each.token, numbered_id(key, place))

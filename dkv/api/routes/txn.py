@@ -190,8 +190,9 @@ class TxnRoutes:
     async def _transact(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
         has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
-        deadline = exchange.deadline(self._timeout_s)
+        exchange.deadline(self._timeout_s)  # A wrong timeout is refused before the body is read.
         body = await exchange.body(self._store.keys.check_leader)
+        deadline = exchange.deadline(self._timeout_s)
         await exchange.wait_for_share(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         commands = [*transaction.then, *(transaction.otherwise or ())]

@@ -13,7 +13,7 @@ from dkv.kv.history import HISTORY_BYTES_MAX, Place
 from dkv.kv.state_machine import KeyValue
 from dkv.node import memory_budget
 from dkv.node.freed_memory import FreedMemory
-from dkv.node.memory_budget import LOG_SHARE_MIN, MIB, PROCESS_BYTES, divide, history_bytes_max
+from dkv.node.memory_budget import LOG_FRACTION_MIN, MIB, PROCESS_BYTES, divide, history_bytes_max
 from dkv.node.memory_parts import MemoryParts
 from dkv.raft.options import LOG_SHARE
 
@@ -33,11 +33,11 @@ def test_the_shares_fit_beside_two_copies_of_the_keys(memory_bytes, fullness):
 
 def test_a_node_with_much_memory_keeps_the_usual_amounts():
     budget = divide(8 * GIB, 6 * GIB, 60 * MIB)
-    assert budget.log_share(6 * GIB) == LOG_SHARE
+    assert budget.log_fraction(6 * GIB) == LOG_SHARE
     assert budget.catch_up_bytes >= 6 * GIB
     assert not memory_budget.is_short(8 * GIB, 5 * GIB)
     assert memory_budget.is_short(GIB // 3, 200 * MIB)
-    assert memory_budget.waiting_share(8 * GIB) == 1
+    assert memory_budget.waiting_fraction(8 * GIB) == 1
     assert budget.history_bytes >= 16 * HISTORY_BYTES_MAX
     assert budget.bodies_bytes == Limits().in_flight_body_bytes_max
 
@@ -45,7 +45,7 @@ def test_a_node_with_much_memory_keeps_the_usual_amounts():
 def test_the_smallest_quota_fits_the_largest_request_and_bounds_the_checkpoints():
     budget = divide(MIB, GIB, 0)
     assert min(astuple(budget)) >= 2 * Limits().body_bytes_max
-    assert budget.log_share(GIB) == LOG_SHARE_MIN
+    assert budget.log_fraction(GIB) == LOG_FRACTION_MIN
 
 
 @pytest.mark.parametrize(("sizes", "limit"), [([10, 10], 32), ([64, 0, 2], 30), ([64, 2, 20], 15), ([9] * 16, 4)])
@@ -105,13 +105,13 @@ def test_a_group_may_keep_for_a_catch_up_what_the_others_leave():
 
 def test_a_log_that_borrows_the_share_of_the_catch_up_can_be_kept_for_a_follower():
     budget = divide(GIB // 3, GIB // 3, 0)
-    share = budget.log_share(GIB // 3, may_borrow=True)
-    assert budget.log_share(GIB // 3) < share < budget.catch_up_bytes / 1.5 / (GIB // 3)
+    share = budget.log_fraction(GIB // 3, may_borrow=True)
+    assert budget.log_fraction(GIB // 3) < share < budget.catch_up_bytes / 1.5 / (GIB // 3)
 
 
 def test_a_log_of_small_entries_gets_fewer_bytes():
     budget = divide(GIB // 3, GIB // 3, 0)
-    assert budget.log_share(150 * MIB, overhead=2) < budget.log_share(150 * MIB) == LOG_SHARE
+    assert budget.log_fraction(150 * MIB, overhead=2) < budget.log_fraction(150 * MIB) == LOG_SHARE
 
 
 @pytest.mark.parametrize(
