@@ -21,7 +21,7 @@ from dkv import slots
 from dkv.api.events import is_event_source, put_off
 from dkv.api.exchange import Exchange
 from dkv.api.response import EVENTS, JSON, Response
-from dkv.errors import DkvError, LeaderHint, NoLeader, NotLeader, Unauthorized, WrongCluster
+from dkv.errors import Busy, DkvError, LeaderHint, NoLeader, NotLeader, Unauthorized, WrongCluster
 from dkv.kv.log_clock import MARK_STEP_MS
 from dkv.protocol import marks
 from dkv.protocol.error_body import document_of
@@ -137,7 +137,9 @@ class Envelope:
             self._seen = None
             self._marked = 0.0
         # The unread rest of a refused body must not be taken for the next request.
-        close = error.code in _CLOSING or not exchange.is_read
+        # A busy node drops it and keeps the connection, since the caller's return would cost it a handshake.
+        stays_in_step = exchange.is_read or (isinstance(error, Busy) and exchange.is_arriving)
+        close = error.code in _CLOSING or not stays_in_step
         return self.reply(exchange, _encode(document), status=error.status, extra=extra, close=close)
 
     def _leads_elsewhere(self, leader: LeaderHint | None) -> bool:

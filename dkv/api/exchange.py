@@ -285,6 +285,11 @@ class Exchange:
         return True
 
     @property
+    def is_arriving(self) -> bool:
+        """Whether a body of known length is on its way. After a refusal, aiohttp reads it to its end."""
+        return _CONTENT_LENGTH in self.headers and _EXPECT not in self.headers
+
+    @property
     def is_disconnected(self) -> bool:
         """Whether the connection is known to be lost."""
         return False

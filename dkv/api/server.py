@@ -29,6 +29,7 @@ from dkv.api.connection import Connection, Places, new_request, pass_eof_on
 from dkv.api.cors import Cors, is_preflight
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import (
+    FORWARDED_BY,
     HOST,
     IF_MATCH,
     IF_NONE_MATCH,
@@ -232,6 +233,7 @@ class ApiServer:
         self._routes = Routes(self._resources(metrics), metrics)
         parts = self._kv, self._watches, self._handling, forwarding, guard, store, metrics
         self._hot = HotRoutes(*parts, self._clock, self._serve) if fast_lane else None
+        self._intake = Intake(self._clock, self._transports)
         self._lanes: Lanes | None = None
         self._server: web.Server | None = None
         self._listeners: list[asyncio.Server] = []
@@ -270,13 +272,12 @@ class ApiServer:
             )
             _logger.warning(text, places.limit)
         server = self._server = web.Server(self._handle, request_factory=new_request, access_log=None)
-        intake = Intake(self._clock, self._transports)
 
         def full(is_reserved: bool) -> Connection:
             return Connection(
                 server,
                 places=places,
-                intake=intake,
+                intake=self._intake,
                 on_malformed=self._malformed,
                 is_reserved=is_reserved,
                 loop=loop,
@@ -290,7 +291,7 @@ class ApiServer:
             )
 
         lanes = self._lanes = Lanes(
-            self._hot, places, self._limits, loop, full, self._turn_away, self._no_place, intake, self._unsent
+            self._hot, places, self._limits, loop, full, self._turn_away, self._no_place, self._intake, self._unsent
         )
 
         def accept() -> asyncio.Protocol:
@@ -362,6 +363,8 @@ class ApiServer:
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         exchange = self._exchange(request)
         is_reserved = cast(Connection, request.protocol).is_reserved
+        if FORWARDED_BY in exchange.headers and request.body_exists and request.transport is not None:
+            self._intake.exempt(request.transport)
         try:
             if is_reserved:
                 self._admit_to_reserve(exchange)

@@ -6,6 +6,7 @@ import asyncio
 import json
 import random
 import shlex
+import ssl
 import statistics
 import subprocess
 import sys
@@ -37,10 +38,36 @@ class Cluster:
         assert done.returncode == 0 or words[0] == "status", f"{words}: {done.stdout}{done.stderr}"
         return json.loads(done.stdout)
 
+    def credentials(self):
+        """The ``ca`` and ``token`` for a client of a cluster with TLS and tokens, and otherwise nothing."""
+        secrets = self.directory / "run" / "cluster.secrets"
+        if not secrets.exists():
+            return {}
+        return {"ca": str(secrets / "ca.pem"), "token": (secrets / "root.token").read_text().split()[0]}
+
     def nodes(self):
         """The nodes as ``status`` shows them, the leader first."""
         nodes = [{**node, "rest": node["url"].partition("://")[2]} for node in self.run("status")["nodes"]]
         return sorted(nodes, key=lambda node: node["role"] != "leader")
+
+
+def tls_of(credentials):
+    return ssl.create_default_context(cafile=credentials["ca"]) if credentials else None
+
+
+def head_of(line, credentials, body_bytes=0):
+    """The head of a request such as ``GET /status``."""
+    token = f"Authorization: Bearer {credentials['token']}\r\n" if credentials else ""
+    length = f"Content-Length: {body_bytes}\r\n" if body_bytes else ""
+    return f"{line} HTTP/1.1\r\nHost: localhost\r\n{token}{length}\r\n".encode()
+
+
+async def in_groups(calls, size=50):
+    """Await the calls, so many at a time, and return their results."""
+    results = []
+    for first in range(0, len(calls), size):
+        results += await asyncio.gather(*(call() for call in calls[first : first + size]))
+    return results
 
 
 def three_nodes(*flags):

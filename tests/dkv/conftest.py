@@ -40,7 +40,7 @@ class MemoryReplica:
         self.last_index = 1
         self.contact_s: dict[NodeId, float] = {}
         self.match_index: dict[NodeId, int] = {}
-        self.leader_contact_s = 0.0
+        self.leader_contact_s = self.state_age_s = 0.0
         self.hold = False
         self.refusal: DkvError | None = None
         self.entries: list[tuple[bytes, Any]] = []

@@ -70,10 +70,14 @@ class Process:
     def output(self) -> str:
         return (self.directory / f"{self.name}.log").read_text()
 
+    def connect(self) -> tuple[http.client.HTTPConnection, dict[str, str]]:
+        """A new connection, and the headers that its requests need."""
+        return http.client.HTTPConnection(self.ready["rest"], timeout=PATIENCE_S), {}
+
     def ask(self, method: str, path: str, body: Any = None) -> Reply:
-        connection = http.client.HTTPConnection(self.ready["rest"], timeout=PATIENCE_S)
+        connection, headers = self.connect()
         try:
-            headers = {"Content-Type": "application/json"}
+            headers["Content-Type"] = "application/json"
             connection.request(method, path, None if body is None else json.dumps(body), headers)
             return Reply(connection.getresponse())
         finally:

@@ -172,3 +172,28 @@ def test_a_first_start_at_the_address_of_a_stranger(hand: Hand) -> None:
     assert other.ready["cluster"] != hand.nodes["n1"].ready["cluster"]
     other.put("a", "1")
     assert other.voters() == ["n9"]
+
+
+def test_a_member_that_would_found_anew_names_the_flag_against_it(start: Start, tmp_path: Path) -> None:
+    hand = Hand(start, tmp_path)
+    founder, joiner = hand.start("n1"), hand.start("n2")
+    eventually(lambda: f"add --join {hand.places['n2'][1]} " in founder.output(), True)
+    assert "second cluster" not in joiner.output()
+
+
+def test_a_replaced_sharded_node_is_ready_only_when_it_votes_everywhere(start: Start, tmp_path: Path) -> None:
+    hand = Hand(start, tmp_path, "--groups", "3")
+    first = hand.cluster()[0]
+
+    def placements(node: Process) -> list[tuple[list[str], list[str]]]:
+        groups = node.ask("GET", "/v1/shards").json["groups"]
+        return [(sorted(group["replicas"]), group["adding"] + group["removing"]) for group in groups[1:]]
+
+    whole = [(["n1", "n2", "n3"], [])] * 2
+    eventually(lambda: placements(first), whole)
+    hand.lose("n3")
+    new = hand.start("n3", wait=False)
+    new.ready = {"rest": hand.places["n3"][0]}
+    eventually(lambda: bool(word(new)) and new.ask("GET", "/readyz").status, 200)
+    assert [group["role"] != "learner" for group in word(new)["groups"]] == [True] * 3
+    assert placements(new) == whole

@@ -18,9 +18,11 @@ CHEAP_MAX: Final = 8
 CHEAP_BYTES: Final = 256
 """A body up to this size is cheap, whatever it holds."""
 
+FORWARDED_FACTOR: Final = 3
 FORWARDED_MIN: Final = WINDOW_MIN // 64
-"""The least cost of a request that is forwarded, since each takes a connection. So a follower opens 64 for small
-batches, 21 for values of 100 KB and two for those of 1 MB, and more only where a long link makes the window grow.
+FORWARDED_MAX: Final = WINDOW_MIN // 2
+"""A follower fills a third of the leader's window, since other nodes send too, with 2 to 64 requests. Each takes a
+connection: seven for values of 100 KB. A long link makes the window grow.
 """
 
 _RENEWALS: Final = -1
@@ -55,7 +57,8 @@ def of_reply(keys: int, size_bytes: int) -> Job | None:
 
 def of_forwarding(job: Job) -> Job:
     """The job of having another node do ``job``."""
-    return Job(job.kind, max(job.cost, FORWARDED_MIN))
+    cost = FORWARDED_FACTOR * job.cost
+    return Job(job.kind, max(FORWARDED_MIN, min(cost, FORWARDED_MAX)))
 
 
 def _class_of(cost: int) -> int:

@@ -6,6 +6,9 @@ than followers wait for a heartbeat. So once a pass has read for long, the conne
 with small requests, such as probes and renewals of locks, are read as ever. They are held only if small requests
 themselves make a pass long, and are then released by the hundreds.
 
+The connections on which other nodes forward are not held. Their requests have waited there already, and their timeouts
+run, so holding them would leave writes in doubt.
+
 Invariant: a held connection is released after a bounded number of passes, and is then read only if its protocol wants.
 """
 
@@ -44,6 +47,9 @@ SMALL_RELEASES_PER_PASS: Final = 512
 SMALL_BYTES_PER_PASS: Final = 2 * 1024 * 1024
 """A pass releases small requests up to both limits. Serving or refusing so many takes about ``SMALL_READING_S``."""
 
+EXEMPT_MAX: Final = 128
+"""So many connections that have last forwarded large requests are not held. Any caller can claim to be a node."""
+
 
 class Reader(Protocol):
     """The protocol of a connection on which requests arrive."""
@@ -76,6 +82,7 @@ class Intake:
         """Each queue has its connections, oldest first, with the bytes that waited when they were held."""
         self._released: set[asyncio.Transport] = set()
         """The small ones that this pass has released. They are not held again, or busier ones could starve them."""
+        self._exempt: dict[asyncio.Transport, None] = {}
         self._large_reads = 0
         self._large_began_at = 0.0
         self._small_reads = 0
@@ -84,6 +91,13 @@ class Intake:
 
     def holds(self, transport: asyncio.Transport) -> bool:
         return transport in self._new or transport in self._begun or transport in self._small
+
+    def exempt(self, transport: asyncio.Transport) -> None:
+        """Note that another node has forwarded a large request on this connection."""
+        self._exempt.pop(transport, None)
+        self._exempt[transport] = None
+        if len(self._exempt) > EXEMPT_MAX:
+            del self._exempt[next(iter(self._exempt))]
 
     def note_read(self, size_bytes: int) -> None:
         """Count a read, after its protocol has taken the data."""
@@ -109,7 +123,7 @@ class Intake:
 
     def _hold(self, *, small_too: bool) -> None:
         for transport in self._transports():
-            if transport.is_closing() or not transport.is_reading():
+            if transport.is_closing() or not transport.is_reading() or transport in self._exempt:
                 continue
             waiting_bytes = unread_bytes(transport)
             if waiting_bytes >= LARGE_BYTES:

@@ -4,7 +4,7 @@ A write is forwarded to the leader if it has ``?forward=1`` or an access token t
 node runs with ``--on-follower forward``. A request for a page of a snapshot scan is forwarded to the node that keeps
 the snapshot.
 
-Invariant: each call sends its request at most once, over one hop, within its deadline. If it fails before it is sent,
+Invariant: each call sends its request at most once, over one hop. If it fails before it is sent,
 its outcome is ``not_applied``, and afterwards ``unknown``.
 
 The connections are those of the Python client, which tell these two cases apart and pipeline small writes. So the
@@ -55,7 +55,12 @@ LAST_REPLY_S: Final = 0.2
 caller may have closed only its sending side.
 """
 
-ANSWERING_S: Final = 2.0
+LATE_REPLY_S: Final = 5.0
+"""How much longer the reply to a large request is awaited, unless its caller has set a timeout. The leader's time
+begins only when it reads the request, which a burst delays. To give up before its answer would leave a write in doubt.
+"""
+
+ANSWERING_S: Final = 5.0
 """A node that has replied within this time is busy, and not out of reach, if a new connection to it takes too long."""
 
 _PASSED_BACK: Final = (
@@ -82,6 +87,14 @@ _KEY_ROUTES: Final = (COMMAND_TARGET, f"{KEY_PREFIX}{{key}}")
 
 class _TxnAnswer(msgspec.Struct):
     replies: list[DetailedReply]
+
+
+class _LargeSend(Send, frozen=True):
+    """Large requests come in bursts, which delay handshakes. To give one up and dial again would add to the burst."""
+
+    @property
+    def connect_timeout_s(self) -> float:
+        return self.timeout_s / 2
 
 
 class Relayed:
@@ -126,7 +139,11 @@ class Forwarder:
             exchange.attempt.stamp is not None and exchange.meter.template in _KEY_ROUTES and not body.startswith(b"[")
         )
         request = self._request(exchange, node, body, remaining_s)
-        send = Send(
+        is_large = exchange.work is not None
+        if is_large and TIMEOUT not in exchange.headers:
+            remaining_s += LATE_REPLY_S
+        kind = _LargeSend if is_large else Send
+        send = kind(
             node=leader.rest,
             request=request,
             timeout_s=remaining_s,
@@ -140,12 +157,12 @@ class Forwarder:
         except TimeoutError:
             end = Failed(Failure.SILENT, "timed out")
         if isinstance(end, Failed):
-            if not self._is_slow_to_accept(leader, end):
+            if not self._is_slow_to_accept(leader, end, is_large=is_large):
                 raise _error_of(end, leader)
             if self._clock.until(deadline) > 2 * CONNECT_TIMEOUT_S:  # That leaves time to dial, and then to be served.
                 return await self.forward(exchange, leader, node, deadline, group)
-            text = f"Node {leader.id} is too busy to accept another connection. Nothing was sent; ask again later."
-            raise Busy(text, retry_after_s=CONNECT_TIMEOUT_S)
+            text = f"Node {leader.id} at {leader.rest} has not accepted another connection in time. Nothing was sent."
+            raise Busy(f"{text} Send fewer requests at once, or ask again later.", retry_after_s=CONNECT_TIMEOUT_S)
         self._answered_at[leader.id] = self._clock.now()
         # The node is no longer the leader. Pass its redirect on only to a client that is known to be able to follow it:
         # one that asked for forwarding itself, and will not lose its token.
@@ -157,10 +174,11 @@ class Forwarder:
         """Drop all connections."""
         await self._pools.close()
 
-    def _is_slow_to_accept(self, leader: LeaderHint, failed: Failed) -> bool:
+    def _is_slow_to_accept(self, leader: LeaderHint, failed: Failed, *, is_large: bool) -> bool:
+        """Whether a dial has run out of time, and the likely cause is a burst."""
         if failed.failure is not Failure.NOT_SENT or failed.reason != TIMED_OUT:
             return False
-        return self._clock.now() - self._answered_at.get(leader.id, -NEVER) < ANSWERING_S
+        return is_large or self._clock.now() - self._answered_at.get(leader.id, -NEVER) < ANSWERING_S
 
     def _request(self, exchange: Exchange, node: str, body: bytes, remaining_s: float) -> Request:
         leader_s = min(TIMEOUT_S_MAX, max(TIMEOUT_S_MIN, remaining_s - REPLY_MARGIN_S))

@@ -17,10 +17,11 @@ from typing import Final, cast
 
 from aiohttp import web
 
+from dkv.api.admission.intake import LARGE_BYTES as LARGE_READ_BYTES
 from dkv.api.admission.intake import Intake
 from dkv.api.admission.limits import Limits
 from dkv.api.connection import Places, pass_eof_on
-from dkv.api.exchange import scheme_of
+from dkv.api.exchange import FORWARDED_BY, scheme_of
 from dkv.api.lane.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.lane.hot import HotExchange, HotRoutes
 from dkv.api.lane.pipeline import Pipeline, Pipelined
@@ -329,6 +330,8 @@ class Lane(asyncio.Protocol):
         head = self._lanes.heads.read(buffer[at:body_at]) if body_at - at <= HEAD_BYTES_MAX else None
         if head is None or head.content_length > BODY_BYTES_MAX:
             return self._leave_lane()
+        if head.content_length >= LARGE_READ_BYTES and FORWARDED_BY in head.headers:
+            self._lanes.intake.exempt(self._transport)
         end = body_at + head.content_length
         if len(buffer) < end:
             return False

@@ -85,7 +85,7 @@ async def test_a_burst_of_small_requests_is_read_over_many_passes(path, start_ed
 
 
 async def test_a_small_request_is_not_held_again_in_the_pass_of_its_release(few_small_reads, monkeypatch):
-    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: 100)
+    monkeypatch.setattr(intake, "unread_bytes", lambda transport: 100)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(6)]
     gate = intake.Intake(MonotonicClock(), lambda: transports)
     for free in ([], [0, 1], [2, 3], [4, 5]):
@@ -97,7 +97,7 @@ async def test_a_small_request_is_not_held_again_in_the_pass_of_its_release(few_
 
 @pytest.mark.parametrize(("size_bytes", "released"), [(100, 2), (15_000, 1)])
 async def test_small_requests_are_released_by_count_and_size(size_bytes, released, few_small_reads, monkeypatch):
-    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: size_bytes)
+    monkeypatch.setattr(intake, "unread_bytes", lambda transport: size_bytes)
     monkeypatch.setattr(intake, "SMALL_BYTES_PER_PASS", intake.LARGE_BYTES)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(6)]
     gate = intake.Intake(MonotonicClock(), lambda: transports)
@@ -108,8 +108,8 @@ async def test_small_requests_are_released_by_count_and_size(size_bytes, release
 
 
 async def test_held_uploads_over_tls_arrive_whole(start_edge, tmp_path, monkeypatch):
-    waiting = mock.Mock(side_effect=intake._waiting_bytes)
-    monkeypatch.setattr(intake, "_waiting_bytes", waiting)
+    waiting = mock.Mock(side_effect=intake.unread_bytes)
+    monkeypatch.setattr(intake, "unread_bytes", waiting)
     pki = Pki(tmp_path)
     context = pki.trusting()
     values = [str(digit) * size for digit in range(4) for size in (100_000, 600_000)]
@@ -127,7 +127,7 @@ async def test_held_uploads_over_tls_arrive_whole(start_edge, tmp_path, monkeypa
 
 @pytest.mark.parametrize("meanwhile", ["nothing", "closed", "paused"])
 async def test_a_released_connection_is_read_only_if_its_protocol_wants(meanwhile, monkeypatch):
-    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: intake.LARGE_BYTES)
+    monkeypatch.setattr(intake, "unread_bytes", lambda transport: intake.LARGE_BYTES)
     transport = mock.Mock(is_closing=lambda: False)
     gate = intake.Intake(MonotonicClock(), lambda: [transport])
     for _ in range(2):
@@ -141,7 +141,7 @@ async def test_a_released_connection_is_read_only_if_its_protocol_wants(meanwhil
 
 
 async def test_begun_requests_and_the_newest_do_not_wait_for_a_whole_burst(monkeypatch):
-    monkeypatch.setattr(intake, "_waiting_bytes", lambda transport: intake.LARGE_BYTES)
+    monkeypatch.setattr(intake, "unread_bytes", lambda transport: intake.LARGE_BYTES)
     transports = [mock.Mock(is_closing=lambda: False) for _ in range(9)]
     for number, transport in enumerate(transports):
         transport.get_protocol().has_begun = number == 5

@@ -1,5 +1,7 @@
 """Whose view the commands show that describe the cluster."""
 
+import json
+
 import click
 import pytest
 from click.testing import CliRunner
@@ -19,14 +21,14 @@ def nodes(node, other_node):
     third.stop()
 
 
-def give_view(node, name, leader, term):
+def give_view(node, name, leader, term, cluster="c1"):
     hint = leader and {"id": leader, "rest": node.address}
     voters = ["n1", "n2", "n3"]
     members = [{"id": each, "leader": each == leader, "reachable": True} for each in voters]
     group = {"id": 1, "leader": hint, "replicas": voters, "adding": [], "removing": []}
     role = "leader" if name == leader else "follower"
     documents = {
-        "/status": {"id": name, "leader": hint, "term": term, "role": role, "voters": voters},
+        "/status": {"id": name, "cluster": cluster, "leader": hint, "term": term, "role": role, "voters": voters},
         "/nodes": {"node": name, "members": members, "voters": voters},
         "/leader": hint,
         "/v1/shards": {"node": name, "groups": [group], "slots": [1] * SLOTS},
@@ -56,3 +58,16 @@ def test_a_view_without_a_leader_is_named(node, command):
     result = run(command, [node])
     assert result.exit_code == 0
     assert "the view of 'n1', which hears no leader" in result.stderr
+
+
+def test_status_fails_for_nodes_of_two_clusters_and_names_both(nodes):
+    give_view(nodes[0], "n1", "n1", term=1, cluster="c2")
+    give_view(nodes[1], "n2", "n2", term=2)
+    give_view(nodes[2], "n3", "n2", term=2)
+    result = run("status", nodes)
+    assert (result.exit_code, result.stdout.count("clusters_differ")) == (1, 1)
+    assert f"c2 at n1 ({nodes[0].address}); c1 at n2" in result.stdout
+    assert "can lose" not in result.stdout
+    result = run("status -o json", nodes)
+    assert result.exit_code == 1
+    assert [row["troubles"][0]["code"] for row in json.loads(result.stdout)] == ["clusters_differ"] * 3

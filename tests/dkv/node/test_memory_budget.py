@@ -9,7 +9,7 @@ from msgspec.structs import astuple
 
 from dkv.api.admission.limits import Limits
 from dkv.kv.commands import VALUE_BYTES_MOST, Batch, Command, Op, encode_batch
-from dkv.kv.history import HISTORY_BYTES_MAX, Place
+from dkv.kv.history import HISTORY_BYTES_MAX, History, Place
 from dkv.kv.state_machine import KeyValue
 from dkv.node import memory_budget
 from dkv.node.freed_memory import FreedMemory
@@ -60,29 +60,66 @@ def write(machine, keys, size_bytes=MIB):
 
 
 def replica_of(machine, catch_up_bytes=0):
-    return mock.Mock(machine=machine, log_bytes=1, log_memory_bytes=1, catch_up_bytes=catch_up_bytes)
+    return mock.Mock(machine=machine, log_bytes=1, log_memory_bytes=1, catch_up_bytes=catch_up_bytes, voters=())
 
 
 def parts_of(replicas, mirrors=()):
     local = {group: SimpleNamespace(replica=replica) for group, replica in enumerate(replicas)}
-    return MemoryParts(SimpleNamespace(local=local, mirrors=mirrors), MIB, int, SimpleNamespace(now=count().__next__))
+    routing = SimpleNamespace(local=local, home=local[0], mirrors=mirrors)
+    requests = SimpleNamespace(bodies_bytes=int, replies_bytes=int)
+    return MemoryParts(routing, MIB, requests, SimpleNamespace(now=count().__next__))
 
 
 def test_trimmed_histories_keep_the_largest_change_and_change_no_digest(monkeypatch):
     monkeypatch.setattr(memory_budget, "PART_BYTES_MIN", MIB)
     trimmed, mirror, whole = machines = [KeyValue() for _ in range(3)]
     for machine in machines:
-        write(machine, "aaa", VALUE_BYTES_MOST)
-    parts = parts_of([replica_of(trimmed)], [mirror])
+        write(machine, "aaaa", VALUE_BYTES_MOST)
+    parts = parts_of([replica_of(trimmed)], [SimpleNamespace(group=7, history=mirror.history)])
     parts.follow()
     assert trimmed.history.reaches(Place(0)), "no watch has had the time to read these changes"
     parts.follow()  # A second later.
     assert [machine.history.reaches(Place(0)) for machine in machines] == [False, False, True]
-    assert trimmed.history.reaches(Place(2))
+    assert trimmed.history.reaches(Place(3))
     for machine in (trimmed, whole):
         write(machine, "b", 1)
     assert trimmed.digest() == whole.digest()
     assert trimmed.ids_bytes == whole.ids_bytes > 0
+
+
+def test_a_value_counts_once_among_the_keys_their_history_and_its_mirrors():
+    machine = KeyValue()
+    write(machine, "a" * 20 + "bcdefghijklmnopqrstu")
+    mirror = History()
+    for index in range(40):
+        mirror.append(machine.history.excerpt(index, index + 1))
+    parts = parts_of([replica_of(machine)], [SimpleNamespace(group=0, history=mirror)])
+    assert (parts.used_bytes()["keys"] // MIB, parts.used_bytes()["history"] // MIB) == (21, 19)
+    parts.follow()
+    parts.follow()
+    assert len(mirror) == len(machine.history) == 40
+
+
+def test_an_old_value_that_several_scans_keep_counts_once():
+    machine = KeyValue()
+    write(machine, "abc")
+    views = []
+    for keys in ("a", "a", "bc"):
+        views.append(machine.open_view())
+        write(machine, keys)
+    parts = parts_of([replica_of(machine)])
+    assert parts.used_bytes()["scans"] // MIB == 4
+    machine.close_view(views[1])
+    assert parts.used_bytes()["scans"] // MIB == 3
+
+
+@pytest.mark.parametrize(
+    ("keys_bytes", "replies_bytes", "shares"),
+    [(0, 0, [64, 576, 112, 112, 32]), (GIB // 3, 0, [117, 228, 32, 32, 32]), (0, 400 * MIB, [64, 276, 62, 62, 32])],
+    ids=["empty", "full", "unsent replies"],
+)
+def test_the_shares_of_a_node_of_one_gib(keys_bytes, replies_bytes, shares):
+    assert [round(share / MIB) for share in astuple(divide(GIB // 3, keys_bytes, 0, replies_bytes))] == shares
 
 
 def test_the_largest_snapshot_of_all_groups_scans_is_given_up(monkeypatch):
@@ -133,3 +170,15 @@ def test_when_freed_memory_is_returned(measured, returns_at):
         assert freed.should_return(5.0 * at, resident * MIB, used * MIB, keys * MIB) == (at in returns_at)
         if at in returns_at:
             freed.returned(resident * MIB, used * MIB)
+
+
+@pytest.mark.parametrize(
+    ("resident", "rank", "returns_at"),
+    [(3000, None, None), (7000, None, 0), (600, None, 10), (3000, 0, 10), (3000, 2, 20)],
+    ids=["a large leader", "memory is short", "a small leader", "the first follower", "the third"],
+)
+def test_a_long_pause_is_made_by_one_follower_at_a_time(resident, rank, returns_at):
+    freed = FreedMemory(8 * GIB)
+    assert not freed.should_return(-1, resident * MIB, resident * MIB, 0, rank)
+    times = [now for now in range(100) if freed.should_return(now, resident * MIB, 0, 0, rank)]
+    assert min(times, default=None) == returns_at

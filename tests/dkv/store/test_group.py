@@ -305,19 +305,46 @@ async def test_read_your_writes(inside: Inside, level: Level) -> None:
 
 
 @pytest.mark.parametrize(
-    ("leader", "contact_s", "fresh"),
+    ("leader", "age_s", "fresh"),
     [(N2, 0.1, True), (N2, 0.6, False), (None, 0.1, True), (None, float("inf"), False)],
-    ids=["heard just now", "too long ago", "its leader died just now", "never heard one"],
+    ids=["healthy", "catching up", "its leader died just now", "never heard one"],
 )
 @pytest.mark.asyncio
-async def test_freshness(inside: Inside, leader: str | None, contact_s: float, fresh: bool) -> None:
+async def test_freshness(inside: Inside, leader: str | None, age_s: float, fresh: bool) -> None:
     inside.replica.follow(leader)
-    inside.replica.leader_contact_s = contact_s
+    inside.replica.state_age_s = age_s
     if fresh:
         assert (await read(inside, "a", level=Level.NONE, freshness_s=0.5)).rows == [None]
     else:
         with pytest.raises(Timeout, match=r"older than the 0\.5 s"):
             await read(inside, "a", level=Level.NONE, freshness_s=0.5)
+
+
+@pytest.mark.asyncio
+async def test_one_confirmation_serves_fresh_reads_and_is_renewed_without_a_wait(inside: Inside) -> None:
+    inside.replica.follow(N2)
+    for _ in range(3):
+        await read(inside, "a", level=Level.NONE, freshness_s=1000)
+    assert inside.replica.rounds == 1
+    inside.replica.hold = True
+    inside.pass_time(500)
+    await read(inside, "a", level=Level.NONE, freshness_s=1000)
+    await inside.turn()
+    assert inside.replica.rounds == 2
+
+
+@pytest.mark.parametrize(("contact_s", "fresh"), [(0, False), (900, True)], ids=["messages come late", "leader froze"])
+@pytest.mark.asyncio
+async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contact_s: float, fresh: bool) -> None:
+    inside.replica.follow(N2)
+    inside.replica.hold = True
+    inside.replica.leader_contact_s = contact_s
+    reading = inside.store.read(["a"], Level.NONE, deadline=inside.soon(0.02), freshness_s=1000)
+    if fresh:
+        assert (await reading).rows == [None]
+    else:
+        with pytest.raises(Timeout, match="older than"):
+            await reading
 
 
 @pytest.mark.asyncio

@@ -7,12 +7,14 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
+from dkv.errors import Timeout
 from dkv.kv.commands import Op
 from dkv.placement.orders import MoveOrder
+from dkv.protocol.levels import Level
 from dkv.raft.messages import AppendEntries, SnapshotChunk, decode
 from dkv.slots import slot_of
 from tests.sim.shards import peace
-from tests.sim.shards.process import Process
+from tests.sim.shards.process import NODES, Process
 from tests.sim.shards.world import World
 
 pytestmark = pytest.mark.plain
@@ -115,3 +117,40 @@ def test_the_time_in_which_a_node_was_cut_off_excuses_no_group() -> None:
         await world.until(lambda: not startup.check())
 
     play(plot)
+
+
+@pytest.mark.parametrize("missed_writes", [2, 50], ids=["entries", "snapshot"])
+def test_a_replica_that_hears_its_leader_is_not_fresh_before_it_has_what_it_missed(missed_writes: int) -> None:
+    async def read(process: Process, deadline: float) -> str:
+        try:
+            await process.sharding.store.read([KEY], Level.NONE, deadline=deadline, freshness_s=1.0)
+        except Timeout as error:
+            return error.message
+        return "answered"
+
+    async def plot(world: World, node: str) -> None:
+        process = await restarted(world, node, has_data_of_group_2)
+        await world.until(lambda: process.sharding.startup.check() == ["group 2 is catching up"])
+        assert "may be older" in await world.call(node, read, 5.0)
+        del process.receive
+        await world.until(lambda: not process.sharding.startup.check())
+        await asyncio.sleep(0.5)
+        assert await world.call(node, read, 5.0) == "answered"
+
+    play(plot, missed_writes)
+
+
+@pytest.mark.parametrize(("replicas", "is_needed"), [(5, True), (3, False)])
+def test_the_start_of_a_new_member_waits_for_its_vote_where_it_is_needed(replicas: int, is_needed: bool) -> None:
+    world = World(0, nodes=3, delay_s=0.01, copy_rows=400, failed_after_s=60.0, storm_s=30.0)
+    node = NODES[3]
+
+    async def plot() -> None:
+        await world.operator.configure(groups=2, replicas=replicas)
+        await world.until(lambda: not any(peace.wrongs(world)), 0.2)
+        world.spawn(world.operator.join())
+        await world.until(lambda: node in world.processes and not world.processes[node].sharding.startup.check())
+        assert node in world.processes[node].home.voters
+        assert (node in world.replicas(2)[world.leader(2).me].voters) == is_needed
+
+    world.run(plot)

@@ -1,0 +1,117 @@
+"""Many readers of one large value share one copy of it, and an idle connection holds none."""
+
+import asyncio
+import socket
+import tracemalloc
+from contextlib import asynccontextmanager
+
+import pytest
+
+from tests.dkv.api.raw_requests import request
+from tests.dkv.api.watching import Watched, eventually
+from tests.pki import Pki
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.slow]
+
+READERS = 20
+VALUE_BYTES = 1_000_000
+
+
+@pytest.fixture
+def pki(tmp_path):
+    return Pki(tmp_path)
+
+
+@pytest.fixture
+def traced():
+    yield tracemalloc
+    tracemalloc.stop()
+
+
+@asynccontextmanager
+async def connected(edge, tls, count=READERS):
+    """Blocking sockets with small buffers, which read nothing by themselves."""
+    sockets = []
+    try:
+        for _ in range(count):
+            sock = socket.socket()
+            sock.settimeout(60)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
+            sockets.append(tls.wrap_socket(sock, server_hostname="127.0.0.1") if tls else sock)
+            await asyncio.to_thread(sockets[-1].connect, ("127.0.0.1", edge.port))
+        yield sockets
+    finally:
+        for sock in sockets:
+            sock.close()
+
+
+async def read_until(sock, end):
+    def read():
+        data = bytearray()
+        while end not in data and (more := sock.recv(1 << 20)):
+            data += more
+        return data
+
+    return await asyncio.to_thread(read)
+
+
+def waits_of(edge):
+    return sum(len(group.waits["k"]) for group in edge.server._waits._groups.values())
+
+
+@pytest.mark.parametrize("has_tls", [True, False], ids=["tls", "plain"])
+@pytest.mark.parametrize("kind", ["wait", "watch"])
+async def test_slow_readers_of_one_change_share_its_value(start_edge, inside, pki, traced, kind, has_tls):
+    watched = Watched(inside)
+    await watched.set("k", value="x" * VALUE_BYTES)
+    targets = {"wait": f"/v1/wait/k?revision={inside.replica.last_index}&timeout=600", "watch": "/v1/watch?key=k"}
+    tls = pki.trusting() if has_tls else None
+    async with start_edge(watched, certificates=pki.of("n1")) as edge, connected(edge, tls) as readers:
+        traced.start()
+        for reader in readers:
+            reader.sendall(request("GET", targets[kind]))
+        await eventually(lambda: waits_of(edge) + len(edge.server._watches.streams) == READERS)
+        await watched.set("k", value="~" * VALUE_BYTES)
+        await eventually(lambda: len(edge.server._unsent._by_transport) == READERS)
+        assert traced.get_traced_memory()[1] < READERS * VALUE_BYTES
+        traced.stop()
+        assert edge.server.replies_bytes() == pytest.approx(VALUE_BYTES, abs=100)
+        for reader in readers[1:]:
+            assert (await read_until(reader, b'~"')).count(b"~") == VALUE_BYTES
+        readers[0].close()
+        await eventually(lambda: not edge.server.replies_bytes())
+
+
+async def test_replies_that_differ_only_in_the_middle_stay_apart_and_outlast_a_close(start_edge, inside, pki):
+    values = {key: f"{'x' * 450_000}{key}{'x' * 450_000}" for key in "ab"}
+    watched = Watched(inside)
+    async with start_edge(watched, certificates=pki.of("n1")) as edge, connected(edge, pki.trusting(), 2) as readers:
+        for reader, key in zip(readers, values, strict=True):
+            await watched.set(key, value=values[key])
+            reader.sendall(request("GET", f"/v1/kv/{key}?raw", b"", "Connection: close"))
+        await eventually(lambda: edge.server.replies_bytes() == 2 * 900_001)
+        for reader, value in zip(readers, values.values(), strict=True):
+            assert (await read_until(reader, b"the end")).partition(b"\r\n\r\n")[2] == value.encode()
+
+
+async def test_a_watch_that_is_ended_gets_its_large_event_first(start_edge, inside, pki):
+    watched = Watched(inside)
+    async with start_edge(watched, certificates=pki.of("n1")) as edge, connected(edge, pki.trusting(), 1) as [reader]:
+        reader.sendall(request("GET", "/v1/watch", version="1.0"))
+        await read_until(reader, b"retry:")
+        await watched.set("k", value="~" * VALUE_BYTES)
+        await eventually(edge.server.replies_bytes)
+        edge.server.drain()
+        event, _, end = (await read_until(reader, b"never")).partition(b"event: end")
+        assert (event.count(b"~"), b"SHUTTING_DOWN" in end) == (VALUE_BYTES, True)
+
+
+async def test_an_idle_connection_holds_no_body(start_edge, traced):
+    async with start_edge() as edge, connected(edge, None) as readers:
+        await edge.ask("PUT", "/v1/kv/k", "~" * VALUE_BYTES)
+        traced.start()
+        for reader in readers:
+            reader.sendall(request("GET", "/v1/kv/k"))
+            await read_until(reader, b'~"')
+        await eventually(lambda: not edge.server.replies_bytes())
+        assert traced.get_traced_memory()[0] < READERS * VALUE_BYTES / 4
