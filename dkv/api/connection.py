@@ -173,6 +173,12 @@ class Connection(ContainedHandler):
         super().data_received(data)
         self._intake.note_read(len(data))
 
+    def _process_keepalive(self) -> None:
+        """Do not take the connection for idle while its request waits for this node to read it."""
+        if self.transport is not None and self._intake.holds(self.transport):
+            self._next_keepalive_close_time = self._loop.time() + self._keepalive_timeout
+        super()._process_keepalive()
+
     def eof_received(self) -> bool:  # type: ignore[override]
         """Return whether to keep the connection open for outstanding replies. Reading an incomplete body now fails."""
         self.has_ended = True
@@ -190,6 +196,8 @@ class Connection(ContainedHandler):
     ) -> tuple[web.StreamResponse, bool]:
         """Send a reply for aiohttp, and close a half-closed connection after its last reply."""
         sent = await super().finish_response(request, resp, start_time)
+        if resp.keep_alive and not request.content.is_eof():  # The caller may send its next request behind this body.
+            self._lingering_time = self._keepalive_timeout
         self._answered += 1
         if self.has_ended and self._answered == self._request_count:
             self.close()

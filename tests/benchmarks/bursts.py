@@ -89,8 +89,9 @@ def connect_all(rests, credentials, senders):
     del connected[senders:]
     connected += [Sender(sorted(rests)[number % len(rests)], tls) for number in range(len(connected), senders)]
     request = callers.head_of("GET /v1/kv/none", credentials)
-    for _ in range(2):  # The first round may take as long as a connection may be idle.
-        loop.run_until_complete(callers.in_groups([partial(sender.greet, request) for sender in connected]))
+    greetings = [partial(sender.greet, request) for sender in connected]
+    for count in range(1000, senders + 2000, 1000):  # Handshakes may take longer than the first senders may be idle.
+        loop.run_until_complete(callers.in_groups(greetings[:count], 200))
 
 
 def burst(credentials, value_bytes):
@@ -137,6 +138,8 @@ async def beside(begin, nodes, credentials, locks):
                 for number in range(locks):
                     await stack.enter_async_context(client.lock(f"modest/{number}", ttl=5))
                 renew = await forwarded_lock(holder, nodes[-1], credentials)
+                for calls in (1, 8, 8):  # It has been running, and has its connections.
+                    await asyncio.gather(*(client.set("modest", "v") for _ in range(calls)))
                 ends = begin()
                 tallies = asyncio.gather(
                     callers.steadily(lambda _: client.set("modest", "v"), 50, ends.done),
