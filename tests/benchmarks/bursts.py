@@ -137,9 +137,10 @@ async def beside(begin, nodes, credentials, locks):
             async with AsyncExitStack() as stack:
                 for number in range(locks):
                     await stack.enter_async_context(client.lock(f"modest/{number}", ttl=5))
-                renew = await forwarded_lock(holder, nodes[-1], credentials)
-                for calls in (1, 8, 8):  # It has been running, and has its connections.
+                for calls in (1, 8, 8):  # It has been running and renewing, and so has its connections.
                     await asyncio.gather(*(client.set("modest", "v") for _ in range(calls)))
+                    await asyncio.sleep(0.7)
+                renew = await forwarded_lock(holder, nodes[-1], credentials)
                 ends = begin()
                 tallies = asyncio.gather(
                     callers.steadily(lambda _: client.set("modest", "v"), 50, ends.done),

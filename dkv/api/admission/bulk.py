@@ -41,6 +41,11 @@ STALLED_S_MIN: Final = 0.2
 for something else, such as a group without a leader, and must not hold up the requests for other groups.
 """
 
+LATE_TICK_S: Final = 0.02
+"""A tick that is this late shows that the node lacks processor time. Its requests are then slow and not stalled, and to
+start more would only lengthen the log ahead of renewals.
+"""
+
 OVERLOAD_S: Final = 1.0
 REPORT_S: Final = 10.0
 """A node is *overloaded* for ``REPORT_S`` after a refusal or a wait of ``OVERLOAD_S``, and logs that once as often."""
@@ -70,7 +75,7 @@ class Bulk:
         self.window = self.work.window
         self._peers: dict[str, Work] = {}
         self._is_ticking = False
-        self._reported_at = -NEVER
+        self._busy_at = self._reported_at = -NEVER
 
     def work_at(self, node: str) -> Work:
         """Return the queue of the requests that are forwarded to this member."""
@@ -149,17 +154,20 @@ class Bulk:
     def _schedule_tick(self) -> None:
         self._is_ticking = self.waiting > 0
         if self._is_ticking:
-            asyncio.get_running_loop().call_later(TICK_S, self._tick)
+            asyncio.get_running_loop().call_later(TICK_S, self._tick, self._clock.now() + TICK_S)
 
-    def _tick(self) -> None:
+    def _tick(self, due: float) -> None:
         now = self._clock.now()
+        if now - due > LATE_TICK_S:
+            self._busy_at = now
         works = [self.work, *self._peers.values()]
         refused = [job for work in works for job in work.take_refused(now)]
         refused += self.memory.take_refused(now, max([work.drain_s for work in works]))
         for job in refused:
             job.wake()
         for job in list(self.work.running):
-            if now - job.started_at > max(STALLED_S_MIN, SPARE_FACTOR * self.window.usual_s(job)):
+            stalled_s = now - max(job.started_at, self._busy_at)
+            if stalled_s > max(STALLED_S_MIN, SPARE_FACTOR * self.window.usual_s(job)):
                 self.leave(self.work, job)
         self._schedule_tick()
 

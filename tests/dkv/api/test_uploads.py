@@ -6,11 +6,13 @@ from contextlib import ExitStack, asynccontextmanager, closing
 
 import pytest
 
-from dkv.api.admission.bulk import READ_MAX
+from dkv.api.admission.bulk import READ_MAX, Bulk
+from dkv.api.admission.fair_queue import Job
 from dkv.api.admission.limits import Limits
 from dkv.client.requests.steps import TIMED_OUT, Failed, Failure
 from dkv.errors import LeaderHint
 from dkv.node.memory_budget import bodies_bytes_max
+from dkv.runtime.counters import QueueMeter
 from tests.dkv.api.followers import follow, standing_clock
 from tests.dkv.api.raw_requests import command, request
 from tests.dkv.api.watching import eventually
@@ -145,3 +147,14 @@ async def test_an_upload_that_is_refused_unread_keeps_its_connection(start_edge)
             writer.write(data[1000:] + request("GET", "/livez"))
             assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
         assert not edge.store.writes
+
+
+@pytest.mark.parametrize(("late_s", "keeps_share"), [(0.0, False), (0.1, True)])
+async def test_a_request_is_not_taken_for_stalled_while_its_node_is_busy(late_s, keeps_share):
+    clock = standing_clock()
+    bulk = Bulk(0, clock, QueueMeter())
+    job = Job(0, 100)
+    assert bulk.try_start(job)
+    clock.now = lambda: 1001.0
+    bulk._tick(1001.0 - late_s)
+    assert (job in bulk.work.running) == keeps_share
