@@ -32,7 +32,7 @@ from dkv.kv.commands import BeyondCeiling
 from dkv.protocol import auth, cluster_header, marks, pipelining
 from dkv.protocol.levels import Level
 from dkv.protocol.progress import Progress
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 from dkv.runtime.counters import RouteMeter
 
 # With istr, header lookups need not fold the name's case again.
@@ -84,6 +84,11 @@ requests in flight then holds only 64 MiB of uncounted bodies.
 SLOW_BODY_S: Final = 0.25
 """A body that has not arrived after this time gives its place in the queue for memory to the next one."""
 
+AFTER_QUEUE_S: Final = 2.5
+"""What the default timeout grows by once a request has waited for its share. In a burst most requests start just before
+they would be refused, and one slow commit would leave them all in doubt.
+"""
+
 _UTF_8: Final = frozenset({"", "utf-8", "utf8"})
 _OTHER_THAN_ASCII: Final = ("utf-16", "utf16", "utf-32", "utf32", "utf-7", "utf7", "ucs-", "iso-10646")
 """Prefixes of the names of charsets that are not supersets of ASCII. A body in one of them may consist of ASCII bytes
@@ -124,6 +129,7 @@ class Exchange:
     - ``may_wait_s``: how long the request asks to wait for a key or a lock.
     - ``waited_s``: only for metrics and the log, where that wait does not count as this node's latency.
     - ``upload_s``: how long the body took to arrive. ``is_slow``: it is counted among the slow ones.
+    - ``extra_s``: what is added to the default timeout, for the upload and after a wait in a queue.
     - ``grant``: what the request's access token allows.
     - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.admission.bulk``.
     """
@@ -132,6 +138,7 @@ class Exchange:
         "argument",
         "attempt",
         "content",
+        "extra_s",
         "forward",
         "grant",
         "headers",
@@ -170,7 +177,7 @@ class Exchange:
         self.content: bytes | None = None
         self.reserved_bytes = 0
         self.is_slow = False
-        self.upload_s = 0.0
+        self.upload_s = self.extra_s = 0.0
         self.waited_s = 0.0
         self.may_wait_s = 0.0
         self.scheme = "http"
@@ -220,12 +227,12 @@ class Exchange:
     def deadline(self, default_s: float) -> float:
         """The monotonic time by which the request must be answered. Raises ``BadRequest``.
 
-        A caller's own timeout includes its upload. The default does not, so ask again once the body is read.
+        A caller's own timeout includes its upload. The default grows by ``extra_s``, so ask again after a wait.
         """
         text = self.headers.get(TIMEOUT)
         if text is not None:
             return self.started + parse_timeout(text)
-        return self.started + self.upload_s + (self.may_wait_s + AFTER_WAIT_S if self.may_wait_s else default_s)
+        return self.started + self.extra_s + (self.may_wait_s + AFTER_WAIT_S if self.may_wait_s else default_s)
 
     def min_index(self) -> int:
         """The value of ``X-DKV-Min-Index``, or 0. Raises ``BadRequest``."""
@@ -258,6 +265,8 @@ class Exchange:
         holds_much = len(self.content or b"") > SMALL_BODY_BYTES and not self.reserved_bytes
         arrived_at = min(deadline, self.started + self.upload_s)
         await bulk.wait(queue, job, arrived_at, deadline, self.caller(), holds_much=holds_much)
+        if job.queued_at < NEVER:
+            self.extra_s = self.upload_s + AFTER_QUEUE_S
         if self.is_disconnected:
             raise ConnectionResetError("the client has stopped waiting")
 
@@ -436,7 +445,7 @@ class StreamedExchange(Exchange):
         finally:
             if self._slow_timer is not None:
                 self._slow_timer.cancel()
-        self.upload_s = self._clock.now() - began_at
+        self.upload_s = self.extra_s = self._clock.now() - began_at
         return bytes(body)
 
     def _time_body(self, memory: Job) -> None:

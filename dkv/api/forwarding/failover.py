@@ -112,12 +112,11 @@ class Failover:
             return await self._forwarder.forward(exchange, error.holder, node, exchange.deadline(timeout_s))
         if not isinstance(error, NotLeader) or error.leader is None or not self._forwards(exchange, error):
             raise error
-        deadline = exchange.deadline(timeout_s)
         if exchange.work is None:
-            return await self._ask_leader(exchange, error.leader, error.group, deadline)
-        return await self._ask_in_turn(exchange, error.leader, error.group, deadline)
+            return await self._ask_leader(exchange, error.leader, error.group, timeout_s)
+        return await self._ask_in_turn(exchange, error.leader, error.group, timeout_s)
 
-    async def _ask_in_turn(self, exchange: Exchange, leader: LeaderHint, group: int, deadline: float) -> Relayed:
+    async def _ask_in_turn(self, exchange: Exchange, leader: LeaderHint, group: int, timeout_s: float) -> Relayed:
         """Forward a large request once it has a share of the leader's work. Raises ``Busy`` if that takes too long."""
         assert exchange.work is not None, "a cheap request waits for its turn"
         bulk = self._handling.admission.bulk
@@ -127,17 +126,18 @@ class Failover:
         known_leader = self._store.keys.leader_of(group)
         has_succeeded = False
         try:
-            await exchange.wait_in(bulk, queue, job, deadline)
+            await exchange.wait_in(bulk, queue, job, exchange.deadline(timeout_s))
             if self._store.keys.leader_of(group) != known_leader:
                 self._handling.release_share(exchange)  # The next attempt may be this node's own work.
                 raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=PAUSE_S)
-            relayed = await self._ask_leader(exchange, leader, group, deadline)
+            relayed = await self._ask_leader(exchange, leader, group, timeout_s)
             has_succeeded = relayed.reply.status == HTTPStatus.OK
             return relayed
         finally:
             bulk.leave(queue, job, has_succeeded=has_succeeded)
 
-    async def _ask_leader(self, exchange: Exchange, leader: LeaderHint, group: int, deadline: float) -> Relayed:
+    async def _ask_leader(self, exchange: Exchange, leader: LeaderHint, group: int, timeout_s: float) -> Relayed:
+        deadline = exchange.deadline(timeout_s)
         reply = self._forwarder.forward(exchange, leader, self._store.keys.view().node, deadline, group)
         if exchange.attempt.stamp is None and exchange.attempt.is_submitted and not exchange.may_wait_s:
             return await reply  # Only this leader can tell the outcome.

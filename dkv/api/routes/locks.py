@@ -260,8 +260,8 @@ class LockRoutes:
         exchange.deadline(self._timeout_s)  # A wrong timeout is refused before the body is read.
         key = exchange.header(IDEMPOTENCY_KEY) or ""
         renewals = _parse_renewals(await exchange.body(self._store.keys.check_leader))
-        deadline = exchange.deadline(self._timeout_s)
         await exchange.wait_for_share(self._bulk, costs.of_renewals(len(renewals)), self._timeout_s)
+        deadline = exchange.deadline(self._timeout_s)
         commands = [
             locks.renew_lock(each.name, each.id, to_ttl_ms(each.ttl), each.token, numbered_id(key, place))
             for place, each in enumerate(renewals)

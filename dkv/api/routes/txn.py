@@ -192,7 +192,6 @@ class TxnRoutes:
         has_replies = "replies" not in exchange.parameters or exchange.flag("replies")
         exchange.deadline(self._timeout_s)  # A wrong timeout is refused before the body is read.
         body = await exchange.body(self._store.keys.check_leader)
-        deadline = exchange.deadline(self._timeout_s)
         await exchange.wait_for_share(self._bulk, costs.of_body(body, is_single=False), self._timeout_s)
         transaction, command = parse_txn(body, exchange.header(IDEMPOTENCY_KEY) or "", has_replies)
         commands = [*transaction.then, *(transaction.otherwise or ())]
@@ -201,6 +200,7 @@ class TxnRoutes:
         if not exchange.grant.is_admin:
             exchange.grant.check_read(each.key for each in transaction.compares)
             check_commands(exchange.grant, commands)
+        deadline = exchange.deadline(self._timeout_s)
         (result,) = await self._store.keys.write(self._ids.attach(exchange, (command,)), deadline=deadline)
         reply = txn_reply(transaction, command, result, has_replies)
         exchange.attempt.has_lost_value = any(isinstance(each, DetailedReply) and each.lost for each in reply.replies)

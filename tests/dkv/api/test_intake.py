@@ -150,3 +150,15 @@ async def test_begun_requests_and_the_newest_do_not_wait_for_a_whole_burst(monke
         gate.note_read(intake.LARGE_BYTES)
     await asyncio.sleep(0)
     assert [number for number, transport in enumerate(transports) if not gate.holds(transport)] == [0, 5, 8]
+
+
+async def test_a_held_connection_is_not_closed_as_idle(start_edge):
+    async with start_edge() as edge:
+        await edge.ask("GET", "/livez")
+        [connection] = edge.server._server.connections
+        for is_held in (True, False):
+            edge.server._intake.holds = lambda transport, is_held=is_held: is_held
+            connection._keepalive_handle.cancel()
+            connection._next_keepalive_close_time = 0.0
+            connection._process_keepalive()
+            assert connection.connected == is_held

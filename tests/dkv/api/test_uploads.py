@@ -50,7 +50,7 @@ async def test_a_follower_forwards_few_uploads_at_once_and_refuses_the_late_ones
         assert (await follower.ask("PUT", FORWARDED, "small")).status == 200
         renewals = [command("renew", "k", ttl=5)] * 100
         assert (await follower.ask("POST", "/?forward=1", renewals)).status == 200
-        clock.now = lambda: 1031.0  # The timeout is 50 s.
+        clock.now = lambda: 1035.0  # The timeout is 50 s.
         await eventually(lambda: not follower.server._admission.bulk.waiting)
         gate.set()
         refusals = [(each.status, each.body["outcome"]) for each in await answers if each.status != 200]
@@ -96,6 +96,7 @@ async def test_a_small_node_lets_requests_wait_that_hold_little(start_edge, aske
         assert edge.server._admission.bulk.waiting > 4
         edge.store.gate.set()
         assert {each.status for each in await answers} == {200}
+        assert set(edge.store.deadlines) == {1005, 1007.5}, "those that have waited get more time"
 
 
 async def begin_upload(edge, stack, data):
