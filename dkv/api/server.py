@@ -65,7 +65,7 @@ from dkv.api.routes.txn import TxnRoutes
 from dkv.api.routes.waits import WaitRoutes
 from dkv.api.routes.watches import Streams, WatchRoutes
 from dkv.api.routing import Need, Resource, Route, Routes
-from dkv.api.unsent import LARGE_BYTES, Unsent
+from dkv.api.unsent import LARGE_BYTES, PROGRESS_BYTES, Unsent
 from dkv.api.write_ids import WriteIds
 from dkv.errors import (
     BadRequest,
@@ -108,7 +108,7 @@ class AiohttpResponse(web.StreamResponse):
         return not self._response.closes
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
-        """Send the whole response. Raises ``ConnectionResetError`` if the client is gone, or does not read."""
+        """Send the whole response. Raises ``ConnectionResetError`` if the client is gone."""
         transport = request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the client closed its connection before the reply")
@@ -123,9 +123,9 @@ class AiohttpResponse(web.StreamResponse):
                 pass_eof_on(transport)
         elif isinstance(request.protocol, Connection) and request.protocol.is_reserved:
             transport.set_write_buffer_limits(high=0)  # Closing would wait for the last bytes without a limit.
-            await self._wait_until_read(request, transport, RESERVED_S)
+            await _wait_until_read(request, transport, RESERVED_S, is_patient=False)
         elif request.protocol.writing_paused:
-            await self._wait_until_read(request, transport, self._write_timeout_s)
+            await _wait_until_read(request, transport, self._write_timeout_s, is_patient=True)
         return None
 
     def _write(self, request: web.BaseRequest, transport: asyncio.Transport) -> None:
@@ -142,13 +142,29 @@ class AiohttpResponse(web.StreamResponse):
     async def write_eof(self, data: bytes = b"") -> None:
         """Nothing is left to send."""
 
-    async def _wait_until_read(self, request: web.BaseRequest, transport: asyncio.Transport, timeout_s: float) -> None:
-        try:
-            async with asyncio.timeout(timeout_s):
-                await request.writer.drain()
-        except TimeoutError:
+
+async def _wait_until_read(
+    request: web.BaseRequest, transport: asyncio.Transport, timeout_s: float, *, is_patient: bool
+) -> None:
+    """Wait for the client to read its reply, and cut it off after ``timeout_s``.
+
+    With ``is_patient`` that time begins anew while it reads on. Thousands that share a link would all be cut off.
+    """
+
+    def check(before_bytes: int) -> None:
+        nonlocal timer
+        unsent_bytes = transport.get_write_buffer_size()
+        if is_patient and before_bytes - unsent_bytes >= PROGRESS_BYTES:
+            timer = loop.call_later(timeout_s, check, unsent_bytes)
+        else:
             transport.abort()
-            raise ConnectionResetError("the client did not read its reply in time") from None
+
+    loop = asyncio.get_running_loop()
+    timer = loop.call_later(timeout_s, check, transport.get_write_buffer_size())
+    try:
+        await request.writer.drain()
+    finally:
+        timer.cancel()
 
 
 LINGERING_S: Final = 10.0

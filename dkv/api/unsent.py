@@ -17,6 +17,9 @@ LARGE_BYTES: Final = 64 * 1024
 KERNEL_BYTES: Final = 64 * 1024
 """How much may wait unsent in the kernel. By default that is up to 4 MB, which count towards a container's limit."""
 
+PROGRESS_BYTES: Final = 32 * 1024
+"""A reader that has taken this much within its time to read gets that time again."""
+
 SAMPLE_BYTES: Final = 64
 """Bodies are looked up by their length and so much of both ends, since hashing a body takes longer than sending it."""
 

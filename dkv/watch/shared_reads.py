@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from dkv.errors import DkvError, Outcome, Timeout
 from dkv.kv.commands import Row, Value
+from dkv.kv.history import Change, row_of
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import NEVER, Clock
 
@@ -40,6 +41,7 @@ class SharedReads:
         self._read_key = read_key
         self._clock = clock
         self._values: deque[Value] = deque(maxlen=VALUES_MAX)
+        self._decoded: deque[tuple[bytes, Row | None]] = deque(maxlen=VALUES_MAX)
         self._running: asyncio.Event | None = None
         self._begun_number = 0
         self._ended_number = 0
@@ -65,7 +67,16 @@ class SharedReads:
         assert self._outcome is not None, "a read has ended without an outcome"
         return self._outcome
 
-    def shared(self, row: Row | None) -> Row | None:
+    def row_of(self, change: Change) -> Row | None:
+        """Return the row that a set of the key wrote. It is decoded only for the first wait that asks."""
+        for record, row in self._decoded:
+            if record is change.record:
+                return row
+        row = self._shared(row_of(change))
+        self._decoded.appendleft((change.record, row))
+        return row
+
+    def _shared(self, row: Row | None) -> Row | None:
         """Return an equal row, whose value is the copy that other waits hold."""
         if row is None:
             return None
@@ -82,7 +93,7 @@ class SharedReads:
         began_at = self._clock.now()
         try:
             reading = await self._read_key(deadline)
-            self._outcome = reading._replace(row=self.shared(reading.row))
+            self._outcome = reading._replace(row=self._shared(reading.row))
         except DkvError as error:
             self._outcome = error
         finally:

@@ -18,7 +18,7 @@ from weakref import WeakValueDictionary
 
 from dkv.errors import DkvError
 from dkv.kv.commands import Row
-from dkv.kv.history import CLEARED, DELETED, EXPIRED, History, Place, row_of
+from dkv.kv.history import CLEARED, DELETED, EXPIRED, History, Place
 from dkv.raft.contracts import GroupId
 from dkv.runtime.clock import Clock
 from dkv.watch.contact import CUT_OFF_S
@@ -54,7 +54,7 @@ class Sleeper(Protocol):
     async def wait_for_slice(self) -> None: ...
 
 
-def states_between(history: History, key: str, after: int, until: int) -> Iterator[Row | None]:
+def states_between(history: History, key: str, after: int, until: int, reads: SharedReads) -> Iterator[Row | None]:
     """Yield each state that the entries after ``after``, up to ``until``, have given the key, in any order."""
     if any(key.startswith(prefix) for prefix in history.cleared_between(after, until)):
         yield None
@@ -63,7 +63,7 @@ def states_between(history: History, key: str, after: int, until: int) -> Iterat
         changes, place = history.read(place, key, until, CHANGES_PER_READ)
         for change in changes:
             if change.key == key:
-                yield None if change.record in (DELETED, EXPIRED, CLEARED) else row_of(change)
+                yield None if change.record in (DELETED, EXPIRED, CLEARED) else reads.row_of(change)
 
 
 class _Wait:
@@ -95,8 +95,8 @@ class _Wait:
         has_news = self._has_news and after < until and not self.seen
         self._has_news = False
         if has_news and history.reaches(Place(after)):
-            holding = filter(self._holds, states_between(history, self.key, after, until))
-            self.seen = [self._reads.shared(row) for row in islice(holding, 1)]
+            holding = filter(self._holds, states_between(history, self.key, after, until, self._reads))
+            self.seen = list(islice(holding, 1))
         return bool(self.seen) or (has_news and _is_interrupted(history, after, until))
 
 

@@ -70,6 +70,10 @@ class Watcher(Protocol):
         """Write the final ``data``, and close the connection once it has been sent."""
         ...
 
+    def has_read(self) -> bool:
+        """Whether a part of the buffered data was read since they were written, or since the last call."""
+        ...
+
     def abort(self) -> None:
         """Close the connection at once."""
         ...
@@ -410,6 +414,9 @@ class Watchers:
     def _check_halted(self) -> None:
         for watcher, since in list(self._halted.items()):
             if self._beats - since > STUCK_BEATS:
-                watcher.abort()
+                if watcher.has_read():
+                    self._halted[watcher] = self._beats
+                else:
+                    watcher.abort()
             elif watcher.cohort is not None and not self._source.reaches(watcher.cohort.place):
                 self.end(watcher, self._wording.behind(watcher.cohort.place))

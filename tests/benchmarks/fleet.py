@@ -18,7 +18,7 @@ from dkv.node.process import allow_open_files
 from tests.benchmarks import callers
 
 BUFFER_BYTES = 64 * 1024
-READING_S_MAX = 120
+READING_S_MAX = 300
 LETTER = "~"
 """The new value consists of this, which is in no header."""
 
@@ -87,8 +87,9 @@ def main():
     parser.add_argument("--mbit", type=float, default=1000, help="the readers' link, in Mbit/s")
     options = parser.parse_args()
     allow_open_files()
+    command = callers.node_command(None, "--on-slow-leader", "stay")  # A handover would count as an election.
     for number, kind in enumerate(("waits", "watches")):
-        with callers.three_nodes("--production") as cluster:
+        with callers.three_nodes("--production", "--node-command", command) as cluster:
             row = measure(cluster, kind, options)
         if not number:
             callers.print_header(*row)

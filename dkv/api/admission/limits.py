@@ -74,7 +74,7 @@ class Limits:
     body_timeout_s: float = 10.0
     """The time for a whole body to arrive, so that a slow sender cannot count against ``in_flight_max`` for long."""
     write_timeout_s: float = 30.0
-    """The time for a client to read its reply, so that one that never reads cannot keep a connection."""
+    """The time for a client to read more of its reply, so that one that never reads cannot keep a connection."""
     keepalive_timeout_s: float = 75.0
     """How long a connection may wait for the next request's headers. It is longer than clients keep idle connections
     (aiohttp: 15 s), so that the client closes first, and sends no request on a connection that the node is just

@@ -26,7 +26,7 @@ from dkv.api.lane.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.lane.hot import HotExchange, HotRoutes
 from dkv.api.lane.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
-from dkv.api.unsent import LARGE_BYTES, Unsent
+from dkv.api.unsent import LARGE_BYTES, PROGRESS_BYTES, Unsent
 from dkv.errors import Busy
 from dkv.protocol import pipelining
 from dkv.runtime.connection_errors import contained, end_connection
@@ -186,6 +186,7 @@ class Lane(asyncio.Protocol):
         "_since",
         "_transport",
         "_unread",
+        "_unread_bytes",
         "scheme",
     )
 
@@ -203,6 +204,7 @@ class Lane(asyncio.Protocol):
         self._has_ended = False
         """The client has closed its side."""
         self._since = 0.0
+        self._unread_bytes = 0
         self.scheme = ""
 
     @property
@@ -278,6 +280,7 @@ class Lane(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._unread = True
+        self._unread_bytes = self._transport.get_write_buffer_size()
         self._since = self._lanes.now
 
     def resume_writing(self) -> None:
@@ -526,7 +529,10 @@ class Lane(asyncio.Protocol):
             elif now - self._lanes.reserved[self] > RESERVED_S:
                 self.turn_away()
         elif self._unread:
-            if waited_s > limits.write_timeout_s:
+            if self._unread_bytes - self._transport.get_write_buffer_size() >= PROGRESS_BYTES:
+                self._unread_bytes = self._transport.get_write_buffer_size()
+                self._since = now
+            elif waited_s > limits.write_timeout_s:
                 self._transport.abort()
         elif self._is_due or not self._pipeline.is_empty:
             return

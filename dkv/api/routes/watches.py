@@ -31,7 +31,7 @@ from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes.operations import Operations
 from dkv.api.routing import Need, Resource
-from dkv.api.unsent import Unsent
+from dkv.api.unsent import PROGRESS_BYTES, Unsent
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere
 from dkv.kv.history import last_whole_entry
 from dkv.raft.contracts import Ticket
@@ -72,7 +72,16 @@ class Caller(NamedTuple):
 class Stream(asyncio.Protocol):
     """One watcher's connection. Implements ``dkv.watch.watchers.Watcher``."""
 
-    __slots__ = ("_is_chunked", "_is_writable", "_streams", "_transport", "authorization", "cohort", "plan")
+    __slots__ = (
+        "_is_chunked",
+        "_is_writable",
+        "_streams",
+        "_transport",
+        "_unread_bytes",
+        "authorization",
+        "cohort",
+        "plan",
+    )
 
     def __init__(self, streams: Streams, transport: asyncio.Transport, plan: WatchPlan, caller: Caller) -> None:
         self.plan = plan
@@ -81,6 +90,7 @@ class Stream(asyncio.Protocol):
         self._streams = streams
         self._transport = transport
         self._is_writable = True
+        self._unread_bytes = 0
         self.cohort: Cohort | None = None
 
     def write(self, data: bytes, shared: bytes = b"") -> bool:
@@ -110,7 +120,12 @@ class Stream(asyncio.Protocol):
     def abort(self) -> None:
         self._transport.abort()
 
+    def has_read(self) -> bool:
+        before_bytes, self._unread_bytes = self._unread_bytes, self._transport.get_write_buffer_size()
+        return before_bytes - self._unread_bytes >= PROGRESS_BYTES
+
     def pause_writing(self) -> None:
+        self._unread_bytes = self._transport.get_write_buffer_size()
         self._is_writable = False
 
     def resume_writing(self) -> None:

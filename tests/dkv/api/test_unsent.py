@@ -4,9 +4,12 @@ import asyncio
 import socket
 import tracemalloc
 from contextlib import asynccontextmanager
+from unittest import mock
 
 import pytest
 
+from dkv.api import server
+from dkv.api.routes.watches import Caller, Stream
 from tests.dkv.api.raw_requests import request
 from tests.dkv.api.watching import Watched, eventually
 from tests.pki import Pki
@@ -115,3 +118,19 @@ async def test_an_idle_connection_holds_no_body(start_edge, traced):
             await read_until(reader, b'~"')
         await eventually(lambda: not edge.server.replies_bytes())
         assert traced.get_traced_memory()[0] < READERS * VALUE_BYTES / 4
+
+
+@pytest.mark.parametrize(("is_patient", "looks"), [(True, 4), (False, 2)])
+async def test_the_time_to_read_begins_anew_while_the_client_reads_on(is_patient, looks):
+    lost = asyncio.Event()
+    transport = mock.Mock(abort=lost.set)
+    transport.get_write_buffer_size.side_effect = [900_000, 600_000, 300_000, 299_000]
+    await server._wait_until_read(mock.Mock(**{"writer.drain": lost.wait}), transport, 0.001, is_patient=is_patient)
+    assert transport.get_write_buffer_size.call_count == looks
+
+
+async def test_a_watcher_that_reads_a_part_of_its_event_is_not_stuck():
+    transport = mock.Mock(**{"get_write_buffer_size.side_effect": [900_000, 600_000, 599_000]})
+    stream = Stream(None, transport, None, Caller("", True))
+    stream.pause_writing()
+    assert [stream.has_read(), stream.has_read()] == [True, False]

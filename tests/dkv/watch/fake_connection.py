@@ -38,5 +38,8 @@ class Connection:
         self.write(data)
         self.has_ended = True
 
+    def has_read(self) -> bool:
+        return False
+
     def abort(self) -> None:
         self.has_ended = True
