@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from http import HTTPStatus
 from typing import Final
 
@@ -136,12 +137,12 @@ class Failover:
         finally:
             bulk.leave(queue, job, has_succeeded=has_succeeded)
 
-    async def _ask_leader(self, exchange: Exchange, leader: LeaderHint, group: int, timeout_s: float) -> Relayed:
+    def _ask_leader(self, exchange: Exchange, leader: LeaderHint, group: int, timeout_s: float) -> Awaitable[Relayed]:
         deadline = exchange.deadline(timeout_s)
         reply = self._forwarder.forward(exchange, leader, self._store.keys.view().node, deadline, group)
         if exchange.attempt.stamp is None and exchange.attempt.is_submitted and not exchange.may_wait_s:
-            return await reply  # Only this leader can tell the outcome.
-        return await self._leader_changes.while_leading(group, leader.id, reply)
+            return reply  # Only this leader can tell the outcome.
+        return self._leader_changes.while_leading(group, leader.id, reply)
 
     def _next_attempt(self, exchange: Exchange, end: End, repeats: Repeats) -> Attempt | None:
         """Return the attempt that is to follow the current one, if any. Raises ``Timeout``."""
