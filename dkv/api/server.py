@@ -29,6 +29,7 @@ from dkv.api.connection import Connection, Places, new_request, pass_eof_on
 from dkv.api.cors import Cors, is_preflight
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import (
+    FORWARDED_BY,
     HOST,
     IF_MATCH,
     IF_NONE_MATCH,
@@ -62,8 +63,9 @@ from dkv.api.routes.shards import ShardRoutes
 from dkv.api.routes.tokens import TokenRoutes
 from dkv.api.routes.txn import TxnRoutes
 from dkv.api.routes.waits import WaitRoutes
-from dkv.api.routes.watches import WatchRoutes
+from dkv.api.routes.watches import Streams, WatchRoutes
 from dkv.api.routing import Need, Resource, Route, Routes
+from dkv.api.unsent import LARGE_BYTES, PROGRESS_BYTES, Unsent
 from dkv.api.write_ids import WriteIds
 from dkv.errors import (
     BadRequest,
@@ -84,19 +86,19 @@ from dkv.watch.feed import Feed
 from dkv.watch.waits import KeyWaits
 
 UNREAD_BYTES_MAX: Final = 64 * 1024
-"""How many bytes may be in the transport's write buffer before the server waits for the client to read. aiohttp uses
-the same limit.
-"""
+"""aiohttp stops reading a connection once twice this much of a body waits for its handler."""
 
 
 class AiohttpResponse(web.StreamResponse):
     """Adapts our ``Response`` to aiohttp, which calls ``prepare``, ``write_eof`` and ``keep_alive``.
 
-    ``prepare`` sends the whole response, and limits how long the client may take to read it.
+    ``prepare`` sends the whole response, and limits how long the client may take to read it. aiohttp keeps this
+    object and its request until the connection's next request, so ``prepare`` also drops both bodies.
     """
 
-    def __init__(self, response: Response, write_timeout_s: float) -> None:
+    def __init__(self, response: Response, unsent: Unsent, write_timeout_s: float) -> None:
         super().__init__(status=response.status)
+        self._unsent = unsent
         self._response = response
         self._write_timeout_s = write_timeout_s
 
@@ -106,39 +108,63 @@ class AiohttpResponse(web.StreamResponse):
         return not self._response.closes
 
     async def prepare(self, request: web.BaseRequest) -> AbstractStreamWriter | None:
-        """Send the whole response. Raises ``ConnectionResetError`` if the client is gone, or does not read."""
+        """Send the whole response. Raises ``ConnectionResetError`` if the client is gone."""
         transport = request.transport
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the client closed its connection before the reply")
         response = self._response
-        transport.write(
-            response.encode(
-                keep_alive=bool(request.keep_alive),
-                minor_version=request.version.minor,
-                without_body=request.method == "HEAD",
-            )
-        )
+        self._write(request, transport)
+        response.body = b""
+        if request.content.is_eof() and request.content.exception() is None:
+            request.content.read_nowait()
         if isinstance(response, StreamedResponse) and isinstance(request.protocol, Connection):
             response.begin(request.protocol.give_away())
             if request.protocol.has_ended:
                 pass_eof_on(transport)
         elif isinstance(request.protocol, Connection) and request.protocol.is_reserved:
             transport.set_write_buffer_limits(high=0)  # Closing would wait for the last bytes without a limit.
-            await self._wait_until_read(request, transport, RESERVED_S)
-        elif transport.get_write_buffer_size() > UNREAD_BYTES_MAX:
-            await self._wait_until_read(request, transport, self._write_timeout_s)
+            await _wait_until_read(request, transport, RESERVED_S, is_patient=False)
+        elif request.protocol.writing_paused:
+            await _wait_until_read(request, transport, self._write_timeout_s, is_patient=True)
         return None
+
+    def _write(self, request: web.BaseRequest, transport: asyncio.Transport) -> None:
+        response = self._response
+        keep_alive = bool(request.keep_alive)
+        head = response.encode(keep_alive=keep_alive, minor_version=request.version.minor, without_body=True)
+        if request.method == "HEAD":
+            transport.write(head)
+        elif len(response.body) < LARGE_BYTES:
+            transport.write(head + response.body)
+        else:
+            self._unsent.write(transport, head, response.body)
 
     async def write_eof(self, data: bytes = b"") -> None:
         """Nothing is left to send."""
 
-    async def _wait_until_read(self, request: web.BaseRequest, transport: asyncio.Transport, timeout_s: float) -> None:
-        try:
-            async with asyncio.timeout(timeout_s):
-                await request.writer.drain()
-        except TimeoutError:
+
+async def _wait_until_read(
+    request: web.BaseRequest, transport: asyncio.Transport, timeout_s: float, *, is_patient: bool
+) -> None:
+    """Wait for the client to read its reply, and cut it off after ``timeout_s``.
+
+    With ``is_patient`` that time begins anew while it reads on. Thousands that share a link would all be cut off.
+    """
+
+    def check(before_bytes: int) -> None:
+        nonlocal timer
+        unsent_bytes = transport.get_write_buffer_size()
+        if is_patient and before_bytes - unsent_bytes >= PROGRESS_BYTES:
+            timer = loop.call_later(timeout_s, check, unsent_bytes)
+        else:
             transport.abort()
-            raise ConnectionResetError("the client did not read its reply in time") from None
+
+    loop = asyncio.get_running_loop()
+    timer = loop.call_later(timeout_s, check, transport.get_write_buffer_size())
+    try:
+        await request.writer.drain()
+    finally:
+        timer.cancel()
 
 
 LINGERING_S: Final = 10.0
@@ -214,13 +240,16 @@ class ApiServer:
         guard = self._guard = Guard(store, policy or Policy(), metrics, has_tls=certificates is not None)
         self._ids = WriteIds(store, forwarding.is_forwardable)
         self._kv = KeyValueRoutes(store, guard, self._ids, self._envelope, self._limits, self._admission.bulk)
+        self._unsent = Unsent()
+        streams = Streams(guard, self._clock, long.room("watch", 0), self._unsent)
         self._watches = WatchRoutes(
-            store, guard, operations, self._envelope, self._limits, self._clock, egress, long, forwards=forwards
+            store, guard, operations, self._envelope, self._limits, self._clock, egress, streams, forwards=forwards
         )
         self._waits = KeyWaits(self._watches.ready_feed, self._clock)
         self._routes = Routes(self._resources(metrics), metrics)
         parts = self._kv, self._watches, self._handling, forwarding, guard, store, metrics
         self._hot = HotRoutes(*parts, self._clock, self._serve) if fast_lane else None
+        self._intake = Intake(self._clock, self._transports)
         self._lanes: Lanes | None = None
         self._server: web.Server | None = None
         self._listeners: list[asyncio.Server] = []
@@ -259,13 +288,12 @@ class ApiServer:
             )
             _logger.warning(text, places.limit)
         server = self._server = web.Server(self._handle, request_factory=new_request, access_log=None)
-        intake = Intake(self._clock, self._transports)
 
         def full(is_reserved: bool) -> Connection:
             return Connection(
                 server,
                 places=places,
-                intake=intake,
+                intake=self._intake,
                 on_malformed=self._malformed,
                 is_reserved=is_reserved,
                 loop=loop,
@@ -279,7 +307,7 @@ class ApiServer:
             )
 
         lanes = self._lanes = Lanes(
-            self._hot, places, self._limits, loop, full, self._turn_away, self._no_place, intake
+            self._hot, places, self._limits, loop, full, self._turn_away, self._no_place, self._intake, self._unsent
         )
 
         def accept() -> asyncio.Protocol:
@@ -309,7 +337,11 @@ class ApiServer:
 
     def bodies_bytes(self) -> int:
         """The size of the large bodies that were admitted and are not answered yet."""
-        return self._admission.body_bytes
+        return self._admission.body_bytes + self._admission.slow_body_bytes
+
+    def replies_bytes(self) -> int:
+        """The size of the large replies and events that wait for their readers."""
+        return self._unsent.size_bytes
 
     def serve_watches(self, feed: Feed) -> None:
         """Begin to serve watches from this feed."""
@@ -347,6 +379,8 @@ class ApiServer:
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         exchange = self._exchange(request)
         is_reserved = cast(Connection, request.protocol).is_reserved
+        if FORWARDED_BY in exchange.headers and request.body_exists and request.transport is not None:
+            self._intake.exempt(request.transport)
         try:
             if is_reserved:
                 self._admit_to_reserve(exchange)
@@ -355,7 +389,7 @@ class ApiServer:
         except Exception as error:  # A bug becomes a 500, with its traceback in the log.
             response = self._handling.explain(exchange, error)
         response.closes |= is_reserved
-        return AiohttpResponse(self._handling.finish(exchange, response), self._limits.write_timeout_s)
+        return AiohttpResponse(self._handling.finish(exchange, response), self._unsent, self._limits.write_timeout_s)
 
     async def _serve(self, exchange: Exchange, failure: DkvError | None = None) -> Response:
         """Serve a request. One with a ``failure`` was admitted by the lane, whose attempt has ended so."""
@@ -438,7 +472,7 @@ class ApiServer:
         unmatched = self._routes.unmatched
         if cast(Connection, request.protocol).is_reserved:
             limits = replace(limits, body_timeout_s=RESERVED_S)
-        return StreamedExchange(request, request_id, self._clock.now(), limits, self._admission, unmatched)
+        return StreamedExchange(request, request_id, self._clock, limits, self._admission, unmatched)
 
     def _malformed(self, request: web.BaseRequest, cause: BaseException | None, reason: str) -> web.StreamResponse:
         exchange = self._exchange(request)
@@ -456,7 +490,7 @@ class ApiServer:
         exchange.meter.observe(exchange.method, error.status, 0.0)
         response = self._envelope.error(exchange, error)
         response.closes = True
-        return AiohttpResponse(response, self._limits.write_timeout_s)
+        return AiohttpResponse(response, self._unsent, self._limits.write_timeout_s)
 
 
 def _check_framing(request: web.BaseRequest) -> None:

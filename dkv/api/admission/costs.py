@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dkv.api.admission.fair_queue import Job
+from dkv.api.admission.fair_queue import WINDOW_MIN, Job
 
 BYTES_PER_UNIT: Final = 800
 """A value of 1 MB takes a cluster about as long as a batch of 1,000 keys of 100 bytes."""
@@ -17,6 +17,13 @@ CHEAP_MAX: Final = 8
 
 CHEAP_BYTES: Final = 256
 """A body up to this size is cheap, whatever it holds."""
+
+FORWARDED_FACTOR: Final = 3
+FORWARDED_MIN: Final = WINDOW_MIN // 64
+FORWARDED_MAX: Final = WINDOW_MIN // 2
+"""A follower fills a third of the leader's window, since other nodes send too, with 2 to 64 requests. Each takes a
+connection: seven for values of 100 KB. A long link makes the window grow.
+"""
 
 _RENEWALS: Final = -1
 _READS: Final = -2
@@ -46,6 +53,12 @@ def of_reply(keys: int, size_bytes: int) -> Job | None:
     """The job of reading so many keys and bytes, or None if it is cheap."""
     cost = (keys + size_bytes // BYTES_PER_UNIT) // READS_PER_UNIT
     return Job(_READS - _class_of(cost), cost) if cost > CHEAP_MAX else None
+
+
+def of_forwarding(job: Job) -> Job:
+    """The job of having another node do ``job``."""
+    cost = FORWARDED_FACTOR * job.cost
+    return Job(job.kind, max(FORWARDED_MIN, min(cost, FORWARDED_MAX)))
 
 
 def _class_of(cost: int) -> int:

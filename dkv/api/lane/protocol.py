@@ -17,14 +17,16 @@ from typing import Final, cast
 
 from aiohttp import web
 
+from dkv.api.admission.intake import LARGE_BYTES as LARGE_READ_BYTES
 from dkv.api.admission.intake import Intake
 from dkv.api.admission.limits import Limits
 from dkv.api.connection import Places, pass_eof_on
-from dkv.api.exchange import scheme_of
+from dkv.api.exchange import FORWARDED_BY, scheme_of
 from dkv.api.lane.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.lane.hot import HotExchange, HotRoutes
 from dkv.api.lane.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
+from dkv.api.unsent import LARGE_BYTES, PROGRESS_BYTES, Unsent
 from dkv.errors import Busy
 from dkv.protocol import pipelining
 from dkv.runtime.connection_errors import contained, end_connection
@@ -83,6 +85,7 @@ class Lanes:
         turn_away: Callable[[], bytes],
         no_place: Callable[[], Busy],
         intake: Intake,
+        unsent: Unsent,
     ) -> None:
         """Store what the connections share.
 
@@ -97,6 +100,7 @@ class Lanes:
         self.turn_away = turn_away
         self.no_place = no_place
         self.intake = intake
+        self.unsent = unsent
         self.heads = Heads()
         self.open: set[Lane] = set()
         self.reserved: dict[Lane, float] = {}
@@ -182,6 +186,7 @@ class Lane(asyncio.Protocol):
         "_since",
         "_transport",
         "_unread",
+        "_unread_bytes",
         "scheme",
     )
 
@@ -199,6 +204,7 @@ class Lane(asyncio.Protocol):
         self._has_ended = False
         """The client has closed its side."""
         self._since = 0.0
+        self._unread_bytes = 0
         self.scheme = ""
 
     @property
@@ -274,6 +280,7 @@ class Lane(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._unread = True
+        self._unread_bytes = self._transport.get_write_buffer_size()
         self._since = self._lanes.now
 
     def resume_writing(self) -> None:
@@ -326,6 +333,8 @@ class Lane(asyncio.Protocol):
         head = self._lanes.heads.read(buffer[at:body_at]) if body_at - at <= HEAD_BYTES_MAX else None
         if head is None or head.content_length > BODY_BYTES_MAX:
             return self._leave_lane()
+        if head.content_length >= LARGE_READ_BYTES and FORWARDED_BY in head.headers:
+            self._lanes.intake.exempt(self._transport)
         end = body_at + head.content_length
         if len(buffer) < end:
             return False
@@ -404,9 +413,15 @@ class Lane(asyncio.Protocol):
             response.closes = False
         if head.asks_for_pipelining and head.keep_alive and not response.closes:
             response.head += _ANNOUNCEMENT
-        data = response.encode(keep_alive=head.keep_alive, minor_version=head.minor_version)
-        self._replies.append(data)
-        self._replies_bytes += len(data)
+        is_large = len(response.body) >= LARGE_BYTES
+        data = response.encode(keep_alive=head.keep_alive, minor_version=head.minor_version, without_body=is_large)
+        if is_large:
+            self._write()
+            if not self._transport.is_closing():
+                self._lanes.unsent.write(self._transport, data, response.body)
+        else:
+            self._replies.append(data)
+            self._replies_bytes += len(data)
         if response.closes:
             self._close_after(response)
         elif self._replies_bytes > UNREAD_BYTES_MAX:
@@ -514,7 +529,10 @@ class Lane(asyncio.Protocol):
             elif now - self._lanes.reserved[self] > RESERVED_S:
                 self.turn_away()
         elif self._unread:
-            if waited_s > limits.write_timeout_s:
+            if self._unread_bytes - self._transport.get_write_buffer_size() >= PROGRESS_BYTES:
+                self._unread_bytes = self._transport.get_write_buffer_size()
+                self._since = now
+            elif waited_s > limits.write_timeout_s:
                 self._transport.abort()
         elif self._is_due or not self._pipeline.is_empty:
             return

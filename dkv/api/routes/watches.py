@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
 from dkv.api.admission.limits import Limits
-from dkv.api.admission.long_requests import LongRequests, Room, stopping
+from dkv.api.admission.long_requests import Room, stopping
 from dkv.api.connection import Places
 from dkv.api.envelope import Envelope
 from dkv.api.events import EventStream, end_event, is_event_source
@@ -31,6 +31,7 @@ from dkv.api.plans import WATCH, WATCH_TARGET, WatchPlan, plan_watch
 from dkv.api.response import EVENTS, Response, StreamedResponse
 from dkv.api.routes.operations import Operations
 from dkv.api.routing import Need, Resource
+from dkv.api.unsent import PROGRESS_BYTES, Unsent
 from dkv.errors import Busy, Compacted, DkvError, HistoryElsewhere
 from dkv.kv.history import last_whole_entry
 from dkv.raft.contracts import Ticket
@@ -71,7 +72,16 @@ class Caller(NamedTuple):
 class Stream(asyncio.Protocol):
     """One watcher's connection. Implements ``dkv.watch.watchers.Watcher``."""
 
-    __slots__ = ("_is_chunked", "_is_writable", "_streams", "_transport", "authorization", "cohort", "plan")
+    __slots__ = (
+        "_is_chunked",
+        "_is_writable",
+        "_streams",
+        "_transport",
+        "_unread_bytes",
+        "authorization",
+        "cohort",
+        "plan",
+    )
 
     def __init__(self, streams: Streams, transport: asyncio.Transport, plan: WatchPlan, caller: Caller) -> None:
         self.plan = plan
@@ -80,12 +90,20 @@ class Stream(asyncio.Protocol):
         self._streams = streams
         self._transport = transport
         self._is_writable = True
+        self._unread_bytes = 0
         self.cohort: Cohort | None = None
 
-    def write(self, data: bytes) -> bool:
+    def write(self, data: bytes, shared: bytes = b"") -> bool:
+        if self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
+            return self._is_writable
         try:
-            if not self._transport.is_closing():  # After a reset, ``connection_lost`` is not called at once.
+            if not shared:
                 self._transport.write(self._framed(data))
+            elif self._is_chunked:
+                head = b"%x\r\n%b" % (len(data) + len(shared), data)
+                self._streams.unsent.write(self._transport, head, shared, b"\r\n")
+            else:
+                self._streams.unsent.write(self._transport, data, shared)
         except Exception as error:
             end_connection(self._transport, error)
         return self._is_writable
@@ -102,7 +120,12 @@ class Stream(asyncio.Protocol):
     def abort(self) -> None:
         self._transport.abort()
 
+    def has_read(self) -> bool:
+        before_bytes, self._unread_bytes = self._unread_bytes, self._transport.get_write_buffer_size()
+        return before_bytes - self._unread_bytes >= PROGRESS_BYTES
+
     def pause_writing(self) -> None:
+        self._unread_bytes = self._transport.get_write_buffer_size()
         self._is_writable = False
 
     def resume_writing(self) -> None:
@@ -119,7 +142,8 @@ class Stream(asyncio.Protocol):
 class Streams:
     """All streams of one node. It schedules their writes and heartbeats on the event loop, in short slices."""
 
-    def __init__(self, guard: Guard, clock: Clock, room: Room[Stream]) -> None:
+    def __init__(self, guard: Guard, clock: Clock, room: Room[Stream], unsent: Unsent) -> None:
+        self.unsent = unsent
         self._guard = guard
         self._grants = guard.grants()
         self._clock = clock
@@ -325,7 +349,7 @@ class WatchRoutes:
         limits: Limits,
         clock: Clock,
         egress: Egress,
-        long_requests: LongRequests,
+        streams: Streams,
         *,
         forwards: bool,
     ) -> None:
@@ -337,7 +361,7 @@ class WatchRoutes:
         self._clock = clock
         self._egress = egress
         self._forwards = forwards
-        self.streams = Streams(guard, clock, long_requests.room("watch", 0))
+        self.streams = streams
         self.feed: Feed | None = None
         """The node's feed of changes, which is set before its store is opened."""
 
