@@ -21,10 +21,14 @@ COMMIT_S_MAX = 0.1
 SLOW_FOR_S = 5.0
 """After one commit that took longer than ``COMMIT_S_MAX``, the disk counts as slow for ``SLOW_FOR_S``."""
 
+QUICK_S: Final = 0.001
+"""The disk also counts as slow while none of the last commits was quicker than this. A thread adds a tenth to such a
+commit, and spares every read the wait for it.
+"""
+
 TYPICAL_S_MAX: Final = 0.008
-"""The disk also counts as slow while most commits take longer than this. A thread adds about 1 % to such a commit. Run
-on the event loop, such commits would hold up reads, and new connections, of which each pass of the loop accepts only a
-few.
+"""A disk with some quick commits still counts as slow while most take longer than this, as large ones do. On the event
+loop they would hold up reads, and new connections, of which each pass of the loop accepts only a few.
 """
 
 KEPT_S: Final = 60.0
@@ -34,8 +38,9 @@ CONTENDED_SHARE: Final = 0.5
 """A commit in a thread is contended if the event loop ran for more than this share of its duration."""
 
 CHECK_FACTOR: Final = 10.0
-"""A check follows a contended commit after this many times its duration. So checks of a disk that is really slow hold
-up the event loop for less than a tenth of its time.
+CHECK_INTERVAL_S_MIN: Final = 0.2
+"""A check follows a contended commit after ``CHECK_FACTOR`` times its duration, or this interval if that is longer. So
+checks hold up the event loop for less than a tenth of its time, and for a hundredth if a flush takes 2 ms.
 """
 
 
@@ -49,16 +54,19 @@ class FlushTimes:
         self._recorded_at = self._outlier_until = -NEVER
         self._outlier_s = self._uncontended_s = 0.0
         self._check_at = NEVER
+        self.quickest_s = 0.0
+        """The quickest of these commits, which is about what a flush of this disk takes."""
 
     def record(self, duration_s: float, now: float, loop_ran_s: float = 0.0) -> None:
         """Note a commit, during which the event loop has used ``loop_ran_s`` of processor time."""
         if loop_ran_s > CONTENDED_SHARE * duration_s:
-            self._check_at = min(self._check_at, now + CHECK_FACTOR * duration_s)
+            self._check_at = min(self._check_at, now + max(CHECK_FACTOR * duration_s, CHECK_INTERVAL_S_MIN))
         else:
             self._uncontended_s = duration_s
             if self.is_check_due(now):
                 self._check_at = NEVER
         self._disk_times_s[self._next] = min(duration_s, self._uncontended_s)
+        self.quickest_s = min(self._disk_times_s)
         replaced_s, self._durations_s[self._next] = self._durations_s[self._next], duration_s
         self._next = (self._next + 1) % SAMPLES
         self._recorded_at = now
@@ -69,7 +77,7 @@ class FlushTimes:
 
     def is_slow(self, now: float) -> bool:
         """Whether the disk counts as slow, so that the next commit should run in a thread."""
-        return 2 * self._above_limit > SAMPLES or now < self._outlier_until
+        return self.quickest_s > QUICK_S or 2 * self._above_limit > SAMPLES or now < self._outlier_until
 
     def is_check_due(self, now: float) -> bool:
         """Whether the next commit should run on the event loop even if the disk counts as slow."""

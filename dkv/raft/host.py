@@ -10,9 +10,9 @@ A turn runs these steps for the groups that have work:
 
 Invariant: no vote and no reply to an append leaves before the commit has returned.
 
-On a slow disk step 4 runs in a thread. Meanwhile the node delivers the results of applied entries, which a majority has
-on disk already, and goes on with reads (``Replica.serve_reads``). It sends no heartbeats, so a leader whose disk hangs
-is voted out.
+Unless the disk is very quick, step 4 runs in a thread. Meanwhile the node goes on with reads (``Replica.serve_reads``),
+and answers the writes of earlier turns as they find their majority (``Replica.advance``). It sends no heartbeats, so a
+leader whose disk hangs is voted out.
 
 Reads need no turn, since they write nothing: between two turns they are served in the same way. Nor does a reply to an
 append, unless it completes a majority.
@@ -90,6 +90,10 @@ delays the ``after_turn`` callbacks by at most this time and a heartbeat.
 
 class Durable(Disk, Protocol):
     """What the turn needs of the node's storage."""
+
+    def has_work(self) -> bool:
+        """Whether ``commit`` would touch the disk."""
+        ...
 
     def commit(self) -> object:
         """Make durable what the groups recorded. Raises ``DiskFull`` (try again) or ``FatalError``."""
@@ -290,7 +294,7 @@ class Host:
         hosted = self._groups.get(group)
         if hosted is None:  # This is normal for a moment while a replica moves between nodes.
             self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
-        elif isinstance(message, ReadProbe) and self._has_no_turn and hosted.replica.confirms(message):
+        elif isinstance(message, ReadProbe) and self._serves_reads and hosted.replica.confirms(message):
             self.hit("send.before")
             self._send(sender, [(group, encode(ReadProbeReply(message.term, message.round)))])
             self.hit("send.after")
@@ -299,9 +303,8 @@ class Host:
             self._timer.set(self._next_timer())
         elif self._has_no_turn and hosted.replica.needs_no_turn(sender, message):
             self._receive_between_turns(hosted, sender, message)
-        elif self._is_flushing and isinstance(message, OF_READS) and hosted.replica.is_term_durable:
-            hosted.replica.receive(sender, message)
-            self.wake_reads(group)
+        elif self._is_flushing and hosted.replica.needs_no_flush(sender, message):
+            self._receive_beside_commit(hosted, sender, message)
         elif self._inbox_bytes + len(body) > INBOX_BYTES_MAX:
             self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes wait for a turn")
         else:
@@ -318,6 +321,13 @@ class Host:
                 self.wake(replica.group)
             elif isinstance(message, OF_READS) and not replica.awaits_probes():
                 self.wake_reads(replica.group)
+        except Exception as error:
+            self._end_fatally(error)
+
+    def _receive_beside_commit(self, hosted: _HostedGroup, sender: NodeId, message: Message) -> None:
+        try:
+            hosted.replica.receive(sender, message)
+            self.wake_reads(hosted.replica.group)
         except Exception as error:
             self._end_fatally(error)
 
@@ -425,6 +435,11 @@ class Host:
         """Whether a commit is running in a thread. A retry on a full disk does not count."""
         return self._phase is Phase.WRITING and not self.space.full
 
+    @property
+    def _serves_reads(self) -> bool:
+        """Whether reads go on by themselves, and not as a part of the coming turn."""
+        return self._has_no_turn or self._is_flushing
+
     def wake(self, group: GroupId = ALL_GROUPS) -> None:
         """Schedule a turn in which ``group`` takes part."""
         if group in self._groups:
@@ -440,7 +455,7 @@ class Host:
         hosted = self._groups.get(group)
         if not self._has_no_turn:
             self.wake(group)
-        if hosted is not None and (self._has_no_turn or self._is_flushing):
+        if hosted is not None and self._serves_reads:
             if hosted not in self._reading:
                 self._reading.append(hosted)
             if self._reads_handle is None:
@@ -510,20 +525,23 @@ class Host:
             hosted.replica.tick()
 
     def _commit(self) -> None:
-        # The commit runs on the loop's thread, because handing it to another thread costs 6 to 10 % of the sets per
-        # second. While the disk is slow it does run in a thread, so that connections and reads need not wait.
+        # A very quick commit runs on the loop's thread, because handing it over costs 6 to 10 % of the sets per second.
         started = self._clock.now()
         # This measures the free disk space when that is due. Followers do so too, so that their replicas learn early
         # that the disk is nearly full.
         self.space.room()
-        if self.flush_times.is_slow(started) and not self.flush_times.is_check_due(started):
+        if (
+            self.flush_times.is_slow(started)
+            and not self.flush_times.is_check_due(started)
+            and self._storage.has_work()
+        ):
             self._phase = Phase.WRITING
             self._threads.commit(self._storage.commit, partial(self._written, started, thread_ran_s()))
             if self._is_flushing:
                 self.hit("answer.before")
                 for hosted in self._active:
                     hosted.replica.release()
-                self._after_turn()
+                self._after_turn(self._active)
         else:
             self._end_commit(started, self._storage.commit)
 
@@ -533,18 +551,23 @@ class Host:
         self._reads_handle = None
         reading: list[_HostedGroup] = []
         for hosted in asking:
-            if (self._has_no_turn or self._is_flushing) and hosted.replica.is_term_durable:
+            if self._serves_reads and hosted.replica.is_term_durable:
                 reading.append(hosted)
             else:
                 self.wake(hosted.replica.group)
+        is_flushing = self._is_flushing
         try:
             for hosted in reading:
+                if is_flushing:
+                    hosted.replica.advance()
                 hosted.source.hand_over_reads(hosted.replica)
                 hosted.replica.serve_reads()
             self._send_all(reading, early=True)
             for hosted in reading:
                 hosted.replica.release()
                 self.wake_by(hosted.replica.reads_timer(), hosted.replica.group)
+            if is_flushing and any(hosted.applied_index != hosted.replica.applied_index for hosted in reading):
+                self._after_turn(reading)
         except Exception as error:
             self._end_fatally(error)
 
@@ -585,7 +608,7 @@ class Host:
             replica.settle(short_of_room=short_of_room)
             hosted.lacking_bytes = replica.lacking_bytes
         self.space.checkpoint_bytes = sum([hosted.lacking_bytes for hosted in self._groups.values()])
-        self._after_turn()
+        self._after_turn(self._active)
         for hosted in self._active:
             if hosted.has_work or hosted.replica.more_to_do():
                 hosted.has_work = self._needs_next_turn = True
@@ -597,9 +620,9 @@ class Host:
         elif self._turn_handle is None:
             self._timer.set(self._next_timer())
 
-    def _after_turn(self) -> None:
+    def _after_turn(self, groups: list[_HostedGroup]) -> None:
         has_applied = False
-        for hosted in self._active:
+        for hosted in groups:
             replica = hosted.replica
             if hosted.applied_index != replica.applied_index:
                 hosted.applied_index = replica.applied_index

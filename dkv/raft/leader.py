@@ -139,8 +139,9 @@ class Leader:
             self.owes_news = self.owes_news or (self._thrifty_quorum.is_owing and self._library.is_leader)
 
     def level(self, node: NodeId, index: int) -> None:
-        """Send a patient follower the entries and the commit index that it lacks for a read at ``index``."""
-        if node in self._patient and not self._outbox.has_told(node, index):
+        """Send a follower the entries and the commit index that were held back, and that a read at ``index`` needs."""
+        is_held_back = node in self._patient or index > self._told_commit_index
+        if is_held_back and not self._outbox.has_told(node, index):
             self._library.replicate_to(node)
 
     def lost(self, node: NodeId) -> None:

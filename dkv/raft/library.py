@@ -16,7 +16,7 @@ from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotNotice, TimeoutNow, Vote
 from dkv.raft.options import Options
 from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, Peer, assemble
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 
 IDLE_TICK_S: Final = 0.02
 """A leader with no new input skips a tick if the last one was less than this long ago. All that such a tick could do is
@@ -198,6 +198,19 @@ class Library:
             self._has_new_input = False
             self._ticked_at = now
             self._engine.doTick(0)
+
+    def commit(self) -> None:
+        """As the leader, let the library commit and apply, by a tick that neither appends nor sends a heartbeat."""
+        if self._engine._SyncObj__commandsQueue._FastQueue__queue:
+            return  # The last tick ran out of time for these proposals, and this one would append them.
+        heartbeat_due = self.heartbeat_due
+        self._engine._SyncObj__newAppendEntriesTime = NEVER
+        self._engine.doTick(0)
+        self._engine._SyncObj__newAppendEntriesTime = heartbeat_due
+
+    def apply_committed(self) -> None:
+        """Do only that part of a tick which applies the committed entries."""
+        self._engine._SyncObj__applyLogEntries()
 
     def replicate(self, spared: Sequence[NodeId] = ()) -> None:
         """As the leader, send each peer the entries that it lacks, or only the commit index if it lacks none. Peers in

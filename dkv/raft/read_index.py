@@ -8,6 +8,11 @@ A follower's request also confirms the term: the follower sent it after the read
 then. So a round that serves only that request counts the follower without a probe, and of three voters needs no probe
 at all. The request confirms nothing for any other read, which may have arrived after it was sent.
 
+Near its peers, a node has one round or request in flight. Far from them, several overlap (``next_round_at``).
+
+Invariant: an answer confirms only reads that arrived before its probe or request was first sent. So numbers only rise,
+and no reader joins a round that has begun. The clock decides when a round begins, but never what it confirms.
+
 A leader answers only after its term's first entry is committed, because until then it does not know what earlier
 leaders committed.
 """
@@ -23,6 +28,7 @@ from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.election import is_majority
 from dkv.raft.messages import Message, ReadIndexReply, ReadIndexRequest, ReadProbe
 from dkv.raft.options import Options
+from dkv.raft.quickest import FAR_S, Quickest
 from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER
 
@@ -31,6 +37,22 @@ R = TypeVar("R")
 NO_LEADER_RETRY_S: Final = 0.2
 """The retry delay that a node without a leader suggests to clients: a third of the shortest election timeout."""
 
+FREE_ROUNDS: Final = 8
+ROUNDS_PER_TRIP: Final = 32
+ROUNDS_MAX: Final = 64
+"""Where peers are far, a round begins at once while fewer than ``FREE_ROUNDS`` run. Further ones are spaced so that
+``ROUNDS_PER_TRIP`` fit into a round trip, which adds 3 % to a read at most. ``ROUNDS_MAX`` run only if nobody answers.
+"""
+
+
+def next_round_at(running: int, last_began_at: float, round_trip_s: float) -> float:
+    """Return when another round may begin beside one or more that are running, or NEVER if one must end first."""
+    if round_trip_s <= FAR_S or running >= ROUNDS_MAX:
+        return NEVER
+    if running < FREE_ROUNDS:
+        return last_began_at
+    return last_began_at + round_trip_s / ROUNDS_PER_TRIP
+
 
 class _Round(Generic[R]):
     def __init__(self, number: int, commit_index: int, readers: list[R], confirmed_by: set[NodeId], now: float) -> None:
@@ -38,127 +60,178 @@ class _Round(Generic[R]):
         self.commit_index = commit_index
         self.readers = readers
         self.confirmed_by = confirmed_by
-        self.sent_at = now
+        self.began_at = now
+        self.is_answered = False
 
 
 class ReadRounds(Generic[R]):
     """The leader's side of ReadIndex: rounds of probes in which a majority confirms the leader's term.
 
-    One round runs at a time, and serves all reads that arrived before it was sent. Reads that arrive meanwhile share
-    the next round. ``R`` is the type of a waiting reader.
+    A round serves all reads that arrived before it was first sent. Reads that arrive later share a later round. ``R``
+    is the type of a waiting reader.
     """
 
     def __init__(self, me: NodeId) -> None:
         self.me = me
         self._waiting: list[R] = []
-        self._running: _Round[R] | None = None
+        self._running: list[_Round[R]] = []
         self._last_number = 0
+        self._sent_at = 0.0
+        self._quickest = Quickest()
         self.asker: NodeId | None = None
         """The follower that has confirmed the term for all readers of the next round, by asking for each of them."""
 
     def begin(self, reader: R, asker: NodeId | None = None) -> None:
         """Queue a reader for the next round. ``asker`` is the follower that has asked for it in the leader's term."""
-        self.asker = asker if asker == self.asker or not self._waiting else None
+        if not self._waiting:
+            self.asker = asker
+        elif asker != self.asker:
+            self.asker = None
         self._waiting.append(reader)
 
+    @property
+    def overlap_at(self) -> float:
+        """When the waiting readers get a round beside those that are running."""
+        if not self._waiting or not self._running:
+            return NEVER
+        return next_round_at(len(self._running), self._running[-1].began_at, self._quickest.duration_s)
+
     def next_round(self, commit_index: int, now: float) -> int | None:
-        """Start a round and return its number, if readers wait and no round is running."""
-        if self._running is not None or not self._waiting:
+        """Start a round and return its number, if readers wait and a round is due."""
+        if not self._waiting or (self._running and now < self.overlap_at):
             return None
+        if not self._running:
+            self._sent_at = now
         self._last_number += 1
         confirmed_by = {self.me} if self.asker is None else {self.me, self.asker}
-        self._running = _Round(self._last_number, commit_index, self._waiting, confirmed_by, now)
+        self._running.append(_Round(self._last_number, commit_index, self._waiting, confirmed_by, now))
         self._waiting = []
         self.asker = None
         return self._last_number
 
     def resend(self, now: float, timeout_s: float) -> int | None:
-        """Return the running round's number if it should be sent again, because a probe or a reply may be lost."""
-        if self._running is None or now - self._running.sent_at < timeout_s:
+        """Return the newest round's number if it should be sent again, because a probe or a reply may be lost."""
+        if not self._running or now - self._sent_at < timeout_s:
             return None
-        self._running.sent_at = now
-        return self._running.number
+        self._sent_at = now
+        return self._running[-1].number
 
     def confirm(self, node: NodeId, number: int) -> None:
-        """Count that ``node`` has answered round ``number`` in the current term."""
-        if self._running is not None and number == self._running.number:
-            self._running.confirmed_by.add(node)
+        """Count that ``node`` has answered round ``number`` in the current term, and so all earlier rounds too."""
+        for running in self._running:
+            if not running.number <= number <= self._last_number:
+                break
+            running.confirmed_by.add(node)
+            running.is_answered = True
 
     def awaits(self, number: int) -> bool:
-        """Whether round ``number`` is the running one."""
-        return self._running is not None and number == self._running.number
+        """Whether round ``number`` lies among those that are running."""
+        return bool(self._running) and self._running[0].number <= number <= self._running[-1].number
 
     def lacks_majority(self, voters: Collection[NodeId]) -> bool:
-        """Whether a round is running that too few voters have confirmed."""
-        return self._running is not None and not is_majority(self._running.confirmed_by, voters)
+        """Whether too few voters have confirmed the oldest round, and no other is to begin meanwhile."""
+        if not self._running or self.overlap_at < NEVER:
+            return False
+        return not is_majority(self._running[0].confirmed_by, voters)
 
-    def take_served(self, voters: Collection[NodeId]) -> tuple[int, list[R]] | None:
-        """End the running round if a majority has confirmed it, and return its read index and its readers."""
-        if self._running is None or not is_majority(self._running.confirmed_by, voters):
+    def take_served(self, voters: Collection[NodeId], now: float) -> tuple[int, list[R]] | None:
+        """End a round that a majority has confirmed, and return its read index and its readers.
+
+        Rounds end in order, except that the newest may have its majority from the start, by its asker.
+        """
+        running = self._running
+        if running and is_majority(running[0].confirmed_by, voters):
+            done = running.pop(0)
+        elif len(running) > 1 and is_majority(running[-1].confirmed_by, voters):
+            done = running.pop()
+        else:
             return None
-        done, self._running = self._running, None
+        if done.is_answered:
+            self._quickest.record(now - done.began_at, now)
         return done.commit_index, done.readers
 
     def take_all(self) -> list[R]:
         """Remove and return all waiting readers, when the leadership ends."""
-        running = self._running.readers if self._running is not None else []
-        waiting = self._waiting
+        readers: list[R] = []
+        for running in self._running:
+            readers += running.readers
+        readers += self._waiting
         self._waiting = []
-        self._running = None
-        return running + waiting
+        self._running = []
+        return readers
+
+    @property
+    def is_running(self) -> bool:
+        return bool(self._running)
 
     @property
     def idle(self) -> bool:
         """Whether no reader waits."""
-        return self._running is None and not self._waiting
+        return not self._running and not self._waiting
+
+
+class _Question(Generic[R]):
+    """A follower's request in flight. Each of its ``readers`` stands with the time of its arrival."""
+
+    def __init__(self, ticket: int, readers: list[tuple[float, R]], now: float) -> None:
+        self.ticket = ticket
+        self.readers = readers
+        self.began_at = now
 
 
 class RemoteReads(Generic[R]):
     """The follower's side of ReadIndex: asks the leader for a read index.
 
-    One request is in flight at a time, and serves all reads that arrived before it was first sent.
+    A request serves all reads that arrived before it was first sent.
     """
 
     def __init__(self, first_ticket: int) -> None:
         self._ticket = first_ticket
         """The number of the last request. It starts at a random value: see ``TICKET_BITS``."""
         self._waiting: list[tuple[float, R]] = []
-        self._asked: list[tuple[float, R]] = []
+        self._asked: list[_Question[R]] = []
         self._asked_at = 0.0
+        self._quickest = Quickest()
 
     def begin(self, reader: R, now: float) -> None:
         """Queue a reader for the next request."""
         self._waiting.append((now, reader))
 
+    @property
+    def overlap_at(self) -> float:
+        """When the waiting readers get a request beside those in flight."""
+        if not self._waiting or not self._asked:
+            return NEVER
+        return next_round_at(len(self._asked), self._asked[-1].began_at, self._quickest.duration_s)
+
     def next_question(self, now: float, timeout_s: float) -> int | None:
         """Return the number (``ticket``) of the request to send now, or None if no request is due.
 
-        A new request is due if readers wait and none is in flight. A request that times out is repeated with the same
-        number. An answer to any of its copies is valid, however slow the link is, because all were sent after these
-        readers arrived.
+        If the newest request times out, it is repeated with the same number. An answer to any of its copies is valid,
+        however slow the link is, because all were sent after these readers arrived.
         """
-        if self._asked and now - self._asked_at >= timeout_s:
-            self._asked_at = now
-            return self._ticket
-        if self._asked or not self._waiting:
+        if self._waiting and (not self._asked or now >= self.overlap_at):
+            self._ticket += 1
+            self._asked.append(_Question(self._ticket, self._waiting, now))
+            self._waiting = []
+        elif not self._asked or now - self._asked_at < timeout_s:
             return None
-        self._ticket += 1
-        self._asked = self._waiting
-        self._waiting = []
         self._asked_at = now
         return self._ticket
 
     def ask_again(self) -> None:
-        """Queue the readers of the request in flight for a new request, because the leader has changed."""
-        self._waiting = self._asked + self._waiting
-        self._asked = []
+        """Queue the readers of the requests in flight for a new request, because the leader has changed."""
+        while self._asked:
+            self._waiting = self._asked.pop().readers + self._waiting
+        self._quickest = Quickest()
 
-    def answered(self, ticket: int) -> list[R]:
-        """Remove and return the readers that the answer to ``ticket`` serves; none if the ticket is outdated."""
-        if ticket != self._ticket:
-            return []
-        served = [reader for _, reader in self._asked]
-        self._asked = []
+    def answered(self, ticket: int, now: float) -> list[R]:
+        """Remove and return the readers of request ``ticket`` and of earlier ones; none if it is not in flight."""
+        served: list[R] = []
+        while self._asked and self._asked[0].ticket <= ticket <= self._ticket:
+            question = self._asked.pop(0)
+            self._quickest.record(now - question.began_at, now)
+            served += [reader for _, reader in question.readers]
         return served
 
     def take_older_than(self, time: float) -> list[R]:
@@ -170,8 +243,8 @@ class RemoteReads(Generic[R]):
 
     def take_all(self) -> list[R]:
         """Remove and return all waiting readers, when this replica becomes the leader or is closed."""
-        everybody = [reader for _, reader in self._asked + self._waiting]
-        self._asked = []
+        self.ask_again()
+        everybody = [reader for _, reader in self._waiting]
         self._waiting = []
         return everybody
 
@@ -237,8 +310,12 @@ class Readers:
         return self._rounds.lacks_majority(voters)
 
     def next_timer(self) -> float:
-        """Return the time at which the running round must be sent to the voters that were left out of it."""
-        return NEVER if self._rounds.idle else self._thrifty_quorum.due
+        """Return when a leader begins its next round, or sends the last to the voters that were left out of it."""
+        return NEVER if self._rounds.idle else min(self._rounds.overlap_at, self._thrifty_quorum.due)
+
+    def next_question_at(self) -> float:
+        """Return when a follower sends its next request, if no answer comes before."""
+        return self._remote.overlap_at
 
     @property
     def is_asking(self) -> bool:
@@ -249,9 +326,9 @@ class Readers:
         """Whether a read waits for ``index``, or for a lower one, to be applied."""
         return bool(self._awaiting) and self._awaiting[0][0] <= index
 
-    def answered(self, ticket: int, index: int) -> None:
+    def answered(self, ticket: int, index: int, now: float) -> None:
         """Handle the leader's answer to a request: its readers now wait for ``index`` to be applied."""
-        for reader in self._remote.answered(ticket):
+        for reader in self._remote.answered(ticket, now):
             self.await_applied(index, reader)
 
     def await_applied(self, index: int, ticket: Ticket) -> None:
@@ -263,15 +340,14 @@ class Readers:
         """Serve a confirmed round, and start or repeat one. Only for a leader whose term's first entry is committed."""
         if self._rounds.idle:
             return
-        self._serve(term, voters)
-        needed: list[NodeId] | None = None
+        if self._serve(term, voters, now) or not self._rounds.is_running:
+            self._thrifty_quorum.reached_majority(now)
         asker = self._rounds.asker
         number = self._rounds.next_round(commit_index, now)
         if number is not None:
-            self._serve(term, voters)  # The leader, alone or with the asker, may be a majority.
-            if self._rounds.idle:
-                return
-            self._thrifty_quorum.reached_majority(now)  # The last round has, or this one would not begin.
+            self._serve(term, voters, now)  # The leader, alone or with the asker, may be a majority.
+        needed: list[NodeId] | None = None
+        if number is not None and self._rounds.awaits(number):
             needed = self._thrifty_quorum.begin(voters, now, asker)
         else:
             number = self._rounds.resend(now, 0.0 if now >= self._thrifty_quorum.due else 2 * self._options.heartbeat_s)
@@ -280,16 +356,18 @@ class Readers:
             for voter in [voter for voter in voters if voter != me] if needed is None else needed:
                 self._send(voter, ReadProbe(term, number))
 
-    def _serve(self, term: int, voters: Collection[NodeId]) -> None:
-        served = self._rounds.take_served(voters)
-        if served is None:
-            return
-        index, readers = served
-        for reader in readers:
-            if isinstance(reader, RemoteReader):
-                self._send(reader.node, ReadIndexReply(term, reader.ticket, index))
-            else:
-                self.await_applied(index, reader)
+    def _serve(self, term: int, voters: Collection[NodeId], now: float) -> bool:
+        """Serve the rounds that have their majority, and return whether there were any."""
+        has_served = False
+        while (served := self._rounds.take_served(voters, now)) is not None:
+            has_served = True
+            index, readers = served
+            for reader in readers:
+                if isinstance(reader, RemoteReader):
+                    self._send(reader.node, ReadIndexReply(term, reader.ticket, index))
+                else:
+                    self.await_applied(index, reader)
+        return has_served
 
     def follow(self, term: int, leader: NodeId | None, now: float) -> list[Ticket]:
         """Ask the leader for a read index if one is needed. Remove and return the readers that have waited for a leader

@@ -79,7 +79,7 @@ class Dispatch:
                 if self._library.is_leader:
                     self._readers.asked(sender, message, self._library.term)
             case m.ReadIndexReply():
-                self._readers.answered(message.ticket, message.index)
+                self._readers.answered(message.ticket, message.index, self._clock.now())
             case m.RequestVote():
                 self._candidacy.on_request_vote(sender, message)
             case m.Vote():
@@ -115,8 +115,8 @@ class Replica(Generic[M]):
 
     In each turn the caller passes in messages and requests, and then calls ``tick``, ``take_early_messages``, the
     storage's commit, ``take_messages`` and ``settle``, in that order. While a slow commit runs it may call ``release``,
-    and, if ``is_term_durable``, pass in reads and ``messages.OF_READS`` and call ``serve_reads``. The caller may do the
-    same between two turns: see ``needs_no_turn``.
+    and, if ``is_term_durable``, pass in reads and what ``needs_no_flush``, and call ``advance`` and ``serve_reads``.
+    Reads are also served between two turns: see ``needs_no_turn``.
     """
 
     def __init__(
@@ -161,6 +161,7 @@ class Replica(Generic[M]):
         self._role = Role.FOLLOWER
         self._removed = False
         self._durable_term = logged.term
+        self._durable_index = self._log.last_index
         self._last_tick_at = clock.now()
         self._opened_at = self._last_tick_at
         self._stored_commit_index = start.commit_index
@@ -269,6 +270,18 @@ class Replica(Generic[M]):
             return self._leading.needs_no_tick(sender, message) and not self._is_reconfiguring
         return isinstance(message, m.OF_READS) and message.term == self._durable_term == self._library.term
 
+    def needs_no_flush(self, sender: NodeId, message: m.Message) -> bool:
+        """Whether ``message`` may be received while the turn's commit is written.
+
+        The library counts the leader's own copy of every entry. So a reply must wait if it acknowledges an entry that
+        this node's disk does not have yet.
+        """
+        if not self.is_term_durable:
+            return False
+        if isinstance(message, m.AppendReply):
+            return message.next_index <= self._durable_index + 1 and self.needs_no_turn(sender, message)
+        return isinstance(message, m.OF_READS)
+
     def needs_turn(self) -> bool:
         """Whether what was received between two turns lets a tick commit, apply what a read waits for, or send news."""
         library = self._library
@@ -278,11 +291,13 @@ class Replica(Generic[M]):
         return is_awaited or self._following.owes_word
 
     def awaits_probes(self) -> bool:
-        """Whether this leader's running round of reads lacks its majority, so that ``serve_reads`` has no work."""
+        """Whether this leader's oldest round of reads lacks its majority, so that ``serve_reads`` has no work."""
         return self._readers.lacks_majority(self._log.voters)
 
     def reads_timer(self) -> float:
-        """The clock time at which a tick is due for the running round of reads."""
+        """The clock time at which a tick is due for the reads that wait."""
+        if not self._library.is_leader:
+            return self._readers.next_question_at()
         return self._readers.next_timer() if self.can_serve_reads else NEVER
 
     def confirms(self, probe: m.ReadProbe) -> bool:
@@ -396,6 +411,22 @@ class Replica(Generic[M]):
         self._last_tick_at = now
         self._following.ticked_index = self._log.last_index
 
+    def advance(self) -> None:
+        """While the turn's commit is written, commit and apply what does not depend on it.
+
+        A leader commits the entries of earlier turns that have found their majority. A follower applies committed
+        entries if a read waits for them. Neither changes the log or sends a heartbeat.
+        """
+        library = self._library
+        if not library.is_leader:
+            if self._readers.awaits(library.commit_index):
+                library.apply_committed()
+        elif len(self._log.voters) > 1 and library.may_commit():  # A lone voter would need no reply.
+            library.commit()
+            assert library.commit_index <= self._durable_index, (
+                f"entry {library.commit_index} was committed, but the leader's disk ends at {self._durable_index}"
+            )
+
     def serve_reads(self) -> None:
         """Do the part of a tick that concerns reads. It writes nothing and sends no heartbeat."""
         self._read_step(self._clock.now())
@@ -404,7 +435,7 @@ class Replica(Generic[M]):
         """Return the messages that may be sent before the commit: above all appends, so that all disks write at once.
 
         This is safe because the leader counts its own copy of an entry only together with the followers' replies, and
-        reads those in a later turn, after its own commit.
+        reads those only after its own commit of that entry.
         """
         return self._outbox.take_early(self._durable_term)
 
@@ -415,6 +446,7 @@ class Replica(Generic[M]):
     def settle(self, *, short_of_room: bool = False) -> None:
         """Deliver the tickets' outcomes, and write a part of a checkpoint if one is due. Call after the commit."""
         self._durable_term = self._log.term
+        self._durable_index = self._log.last_index
         self.release()
         self._state.settle(self._library.applied_index, short_of_room=short_of_room)
 
@@ -502,6 +534,7 @@ class Replica(Generic[M]):
             return min(due, regular) if self._is_reconfiguring else due
         # The leader's next heartbeat will cause a turn anyway, so the timer needs to fire only if that is late.
         due = min(max(regular, self._following.heard_at + 1.25 * heartbeat_s), self._following.apply_due)
+        due = min(due, self.reads_timer())
         return min(due, self.elections.deadline) if self.me in self._log.voters else due
 
     @property

@@ -510,7 +510,7 @@ class GroupStore:
             start += len(sharing)
             for write in sharing:
                 write.appended = True
-            self._batch_delay.proposed(now, len(self._replica.voters))
+            self._batch_delay.proposed(now, len(self._replica.voters), self._host.flush_times.quickest_s)
             lengths = None if replica.machine.shard is None else payload.lengths
             batch = Batch(self._timekeeper.time_ms(replica, now), payload.commands, lengths)
             replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))

@@ -35,7 +35,6 @@ from dkv.raft.read_index import Readers, ReadRounds
 from dkv.raft.replica import Replica
 from dkv.raft.storage import recovery
 from dkv.store.timekeeper import Timekeeper
-from tests.sim import node as simulated
 from tests.sim.disk import Disk, MemoryCheckpoint, MemorySink
 from tests.sim.node import Node
 from tests.sim.world import World
@@ -104,10 +103,10 @@ def _any_asker_confirms(self: ReadRounds[Any], reader: Any, asker: Any = None) -
     self._waiting.append(reader)
 
 
-def _served_at_once(self: ReadRounds[Any], _: Any) -> Any:
-    if self._running is None:
+def _served_at_once(self: ReadRounds[Any], *_: Any) -> Any:
+    if not self._running:
         return None
-    done, self._running = self._running, None
+    done = self._running.pop(0)
     return done.commit_index, done.readers
 
 
@@ -124,8 +123,13 @@ MUTANTS = (
     Mutant(
         "only reads go on beside the commit",
         "tcp",
-        ((simulated, "OF_READS", object), (Replica, "serve_reads", Replica.tick)),
+        (
+            (Replica, "needs_no_flush", lambda *_: True),
+            (Replica, "advance", lambda _: None),
+            (Replica, "serve_reads", Replica.tick),
+        ),
     ),
+    Mutant("a leader counts only what its disk has", "tcp", ((Replica, "needs_no_flush", Replica.needs_no_turn),)),
     Mutant("term and vote are on disk", "tcp", ((Disk, "set_hard_state", lambda self, term, vote: None),)),
     Mutant("a matching tail is not cut", "chaos", ((Guard, "skip_matching", _keep),)),
     Mutant("what is compacted is identical", "chaos", ((Guard, "skip_compacted", _keep),)),

@@ -12,7 +12,7 @@ from dkv.kv.log_clock import MarkClock
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.flush_times import FlushTimes
-from dkv.raft.messages import OF_READS, Message, decode
+from dkv.raft.messages import Message, decode
 from dkv.raft.options import LOG_SHARE, Options
 from dkv.raft.replica import Replica
 from dkv.store.scans import HeldStates
@@ -91,7 +91,7 @@ class Node:
             elif not self.replica.awaits_probes():
                 self.wake_reads()
             return
-        if self._serves_reads and isinstance(message, OF_READS):
+        if self._serves_reads and self.replica.needs_no_flush(sender, message):
             self.replica.receive(sender, message)
         else:
             self._inbox.append((sender, data))
@@ -111,13 +111,19 @@ class Node:
         return self.alive and not (self._busy or self._scheduled or self._inbox or self.me in self.world.paused)
 
     @property
+    def _commits_in_thread(self) -> bool:
+        """A slow disk's commits do, and in every other world all of them."""
+        return self.slow_disk or self.world.seed % 2 == 1
+
+    @property
     def _serves_reads(self) -> bool:
         """Whether a slow commit runs, beside which the host goes on with reads."""
         is_running = self.alive and self.me not in self.world.paused
-        return self._busy and self.slow_disk and is_running and self.replica.is_term_durable
+        return self._busy and self._commits_in_thread and is_running and self.replica.is_term_durable
 
     def _serve_reads(self) -> None:
         if self._serves_reads:
+            self.replica.advance()
             self.replica.serve_reads()
             self._leave_early()
             self.replica.release()
@@ -161,7 +167,7 @@ class Node:
         flush_s = self.world.fsync_s(self.slow_disk)
         self.flush_times.record(flush_s, now)
         self.world.clock.after(flush_s, self._commit)
-        if self.slow_disk:
+        if self._commits_in_thread:
             self.replica.release()
 
     def _commit(self) -> None:

@@ -25,9 +25,10 @@ def sweep(path: Path, *options: str) -> tuple[int, dict[str, Any]]:
     return done.returncode, told
 
 
-def test_a_node_that_dies_in_the_midst_of_it_forgets_nothing(tmp_path: Path) -> None:
+@pytest.mark.parametrize("flush", ["0", "2ms"], ids=["quick disk", "commits in a thread"])
+def test_a_node_that_dies_in_the_midst_of_it_forgets_nothing(tmp_path: Path, flush: str) -> None:
     crashes = ("fsync@3/leader/power", "append.after_commit@1/follower/kill")
-    code, told = sweep(tmp_path / "run", "--only", crashes[0], "--only", crashes[1])
+    code, told = sweep(tmp_path / "run", "--only", crashes[0], "--only", crashes[1], "--flush", flush)
     assert (code, told["validity"]) == (0, "valid"), told
     assert [crash["end"] for crash in told["crashes"]] == ["valid", "valid"]
     assert told["statistics"]["ok"] > 0

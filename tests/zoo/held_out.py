@@ -55,7 +55,9 @@ _MUTANTS = (
         "Reads that came after a round began are served at that round's index.",
         (
             edit(
-                ReadRounds, "begin", ("self._waiting.append", "getattr(self._running, 'readers', self._waiting).append")
+                ReadRounds,
+                "begin",
+                ("self._waiting.append", "(self._running[-1].readers if self._running else self._waiting).append"),
             ),
         ),
         faults="delay,jitter",
@@ -63,7 +65,7 @@ _MUTANTS = (
     Mutant(
         "any-read-index-will-do",
         "A follower takes the answer to an earlier question for that to its latest, and reads an old state.",
-        (edit(RemoteReads, "answered", ("ticket != self._ticket", "ticket > self._ticket")),),
+        (edit(RemoteReads, "answered", ("self._asked[0].ticket <= ticket", "ticket")),),
         faults="duplicate,reorder,delay",
     ),
     Mutant(

@@ -118,7 +118,10 @@ class LogBuffer:
             self._update_state(term=term, vote=vote)
 
     def set_commit_index(self, index: int) -> None:
-        """Record a lower bound of the commit index. A smaller one is ignored: a restarted replica counts up again."""
+        """Record a lower bound of the commit index. A smaller one is ignored: a restarted replica counts up again.
+
+        This alone may be called while a thread commits the buffer. That commit stores the old bound or the new one.
+        """
         assert index <= self.state.last_index, (
             f"group {self.group}: commit index {index} beyond the log's end {self.state.last_index}"
         )
@@ -127,11 +130,17 @@ class LogBuffer:
 
     # ---- called by the storage
 
+    @property
+    def is_due(self) -> bool:
+        """Whether this turn has to write the buffer."""
+        return self._dirty or self._commit_index_turns + 1 >= COMMIT_INDEX_TURNS_MAX
+
     def end_turn(self) -> bool:
         """Count a turn, and return whether this turn has to write the buffer."""
+        is_due = self.is_due
         if self.state is not self._stored:
             self._commit_index_turns += 1
-        return self._dirty or self._commit_index_turns >= COMMIT_INDEX_TURNS_MAX
+        return is_due
 
     def change_kinds(self) -> list[ChangeKind]:
         """Return the kinds of change that the next commit will make, in a fixed order."""

@@ -205,6 +205,10 @@ class Storage:
 
     # ---- the turn
 
+    def has_work(self) -> bool:
+        """Whether ``commit`` would touch the disk."""
+        return self._store.has_work or any(buffer.is_due for buffer in self._logs.values())
+
     def commit(self) -> int | None:
         """Write what is buffered for all groups, and flush it to disk. Return the number of entries written, or None if
         there was nothing to write.

@@ -9,7 +9,7 @@ import click
 
 from dkv.errors import exit_codes
 from dkv.runtime.command_line import output_option
-from dkv_harness.cli.options import port_offset_option
+from dkv_harness.cli.options import flush_option, port_offset_option
 from dkv_harness.exits import ended, wants_json
 
 
@@ -39,6 +39,7 @@ from dkv_harness.exits import ended, wants_json
     "--only", multiple=True, metavar="CRASH", help="Only this crash, by its name, such as fsync@7/leader/power."
 )
 @click.option("--node-command", help="The command that starts a node.")
+@flush_option
 @port_offset_option
 @click.option(
     "--out",
@@ -51,7 +52,8 @@ def sweep(context: click.Context, /, output: str | None, **options: Any) -> None
     """Crash a node at every crash point and fsync, and look for losses.
 
     After each crash, the restarted node is the only connected one that had the last acknowledged writes. The verdict
-    is unknown if a crash point was not reached.
+    is unknown if a crash point was not reached. Nodes commit in a thread unless their disk is very quick, so sweep
+    with --flush 2ms too.
 
     \b
     Example:

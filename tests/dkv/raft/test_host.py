@@ -59,6 +59,15 @@ class FakeReplica:
     def needs_no_turn(self, sender: NodeId, message: Message) -> bool:
         return isinstance(message, (AppendReply, *OF_READS))
 
+    def needs_no_flush(self, sender: NodeId, message: Message) -> bool:
+        return self.needs_no_turn(sender, message)
+
+    def confirms(self, probe: ReadProbe) -> bool:
+        return False
+
+    def advance(self) -> None:
+        pass
+
     def awaits_probes(self) -> bool:
         return False
 
@@ -130,6 +139,9 @@ class FakeStorage:
         self.wrote = False
         self.may_end = threading.Event()
         self.may_end.set()
+
+    def has_work(self) -> bool:
+        return True
 
     def commit(self) -> object:
         self.diary.append("commit")
@@ -398,7 +410,8 @@ async def test_the_loop_does_not_wait_for_a_disk_that_is_known_to_be_slow(
 async def test_a_commit_beside_a_busy_loop_is_checked_on_the_loop(
     scene: Scene, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name, value in {"COMMIT_S_MAX": -1.0, "CONTENDED_SHARE": 1e-6, "CHECK_FACTOR": 0.0}.items():
+    at_once = {"COMMIT_S_MAX": -1.0, "CONTENDED_SHARE": 1e-6, "CHECK_FACTOR": 0.0, "CHECK_INTERVAL_S_MIN": 0.0}
+    for name, value in at_once.items():
         monkeypatch.setattr(flush_times, name, value)
     on_loop = []
 
@@ -437,6 +450,33 @@ async def test_reads_go_on_while_a_slow_commit_runs(scene: Scene, monkeypatch: p
     assert scene.diary == ["receive n2.bb", "send n2.bb 1"]
     scene.storage.may_end.set()
     await scene.wait(lambda: "receive n3.cc" in scene.diary)
+
+
+@pytest.mark.asyncio
+async def test_an_earlier_entry_is_answered_and_announced_while_a_slow_commit_runs(scene: Scene) -> None:
+    scene.host.flush_times.quickest_s = 0.002
+    scene.storage.may_end.clear()
+    scene.host.wake()
+    await scene.wait(lambda: "commit" in scene.diary)
+    scene.diary.clear()
+    scene.replica.advance = lambda: setattr(scene.replica, "applied_index", 4)
+    scene.replica.release = lambda: scene.diary.append("release")
+    scene.host.after_turn.append(lambda: scene.diary.append("announce"))
+    scene.host.deliver("n2.bb", GROUP, encode(AppendReply(1, 5, success=True, reset=False)))
+    await asyncio.sleep(0)
+    scene.storage.may_end.set()
+    assert scene.diary == ["receive n2.bb", "release", "announce"]
+
+
+@pytest.mark.asyncio
+async def test_a_turn_that_writes_nothing_needs_no_thread(scene: Scene) -> None:
+    threads = []
+    scene.host.flush_times.quickest_s = 0.002
+    scene.storage.has_work = lambda: False
+    scene.storage.commit = lambda: threads.append(threading.current_thread())
+    scene.host.wake()
+    await scene.wait(lambda: threads)
+    assert threads == [threading.current_thread()]
 
 
 @pytest.mark.asyncio

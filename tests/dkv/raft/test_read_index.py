@@ -7,7 +7,7 @@ import pytest
 from dkv.errors import NoLeader, Outcome
 from dkv.raft.messages import ReadIndexReply, ReadIndexRequest, ReadProbe
 from dkv.raft.options import Options
-from dkv.raft.read_index import Readers, ReadRounds, RemoteReads, no_leader
+from dkv.raft.read_index import FREE_ROUNDS, ROUNDS_MAX, ROUNDS_PER_TRIP, Readers, ReadRounds, RemoteReads, no_leader
 from tests.dkv.raft.doubles import A, B, C, D, E, Sent, Waiter
 
 TERM = 5
@@ -87,7 +87,7 @@ def test_a_follower_asks_its_leader_and_waits_until_so_much_is_applied(readers, 
     readers.begin(waiter, leading=False, now=0.0)
     assert readers.follow(TERM, B, 0.0) == []
     assert sent == [(B, ReadIndexRequest(TERM, 71))]
-    readers.answered(71, 20)
+    readers.answered(71, 20, 0.0)
     assert readers.take_served(19) == []
     assert readers.take_served(20) == [(waiter, 20)]
 
@@ -97,7 +97,7 @@ def test_another_leader_is_asked_at_once(readers, sent):
     readers.follow(TERM, B, 0.0)
     readers.follow(TERM + 1, C, 0.01)
     assert sent == [(B, ReadIndexRequest(TERM, 71)), (C, ReadIndexRequest(TERM + 1, 72))]
-    readers.answered(71, 20)
+    readers.answered(71, 20, 0.0)
     assert readers.take_served(100) == []
 
 
@@ -110,7 +110,7 @@ def test_without_a_leader_a_reader_waits_for_its_patience_only(readers, sent):
     assert readers.follow(TERM, None, OPTIONS.read_patience_s - 0.01) == []
     assert readers.follow(TERM, None, OPTIONS.read_patience_s) == [early]
     readers.follow(TERM + 1, C, OPTIONS.read_patience_s)
-    readers.answered(72, 4)
+    readers.answered(72, 4, 0.0)
     assert readers.take_served(4) == [(late, 4)]
 
 
@@ -125,7 +125,7 @@ def test_a_deposed_leaders_own_readers_ask_the_next_one_and_its_rounds_count_no_
     readers.follow(TERM + 1, B, 0.0)
     assert sent == [(B, ReadIndexRequest(TERM + 1, 71))]
     assert readers.take_served(100) == []
-    readers.answered(71, 20)
+    readers.answered(71, 20, 0.0)
     assert readers.take_served(100) == [(waiter, 20)], "D asks again by itself"
 
 
@@ -135,7 +135,7 @@ def test_a_new_leaders_waiting_readers_take_part_in_its_rounds(readers, sent):
     readers.follow(TERM - 1, B, 0.0)
     readers.begin(waiting, leading=False, now=0.0)
     readers.became_leader()
-    readers.answered(71, 1)
+    readers.answered(71, 1, 0.0)
     lead(readers)
     readers.confirmed(B, 1)
     lead(readers)
@@ -173,7 +173,7 @@ def test_a_round_serves_all_who_came_before_it_with_the_commit_index_of_its_star
     rounds = rounds_with("first", "second")
     assert rounds.next_round(7, 0.0) == 1
     rounds.confirm(B, 1)
-    assert rounds.take_served(VOTERS) == (7, ["first", "second"])
+    assert rounds.take_served(VOTERS, 0.0) == (7, ["first", "second"])
     assert rounds.idle
 
 
@@ -183,11 +183,11 @@ def test_a_late_reader_waits_for_the_next_round():
     rounds.begin("late")
     assert rounds.next_round(8, 0.0) is None, "one round at a time"
     rounds.confirm(B, 1)
-    assert rounds.take_served(VOTERS) == (7, ["early"])
+    assert rounds.take_served(VOTERS, 0.0) == (7, ["early"])
     assert not rounds.idle
     assert rounds.next_round(9, 0.1) == 2
     rounds.confirm(B, 2)
-    assert rounds.take_served(VOTERS) == (9, ["late"])
+    assert rounds.take_served(VOTERS, 0.0) == (9, ["late"])
 
 
 @pytest.mark.parametrize(
@@ -207,12 +207,12 @@ def test_a_majority_of_the_voters_confirms_this_very_round(confirmations, voters
     rounds = rounds_with("old")
     rounds.next_round(6, 0.0)
     rounds.confirm(B, 1)
-    rounds.take_served(VOTERS)
+    rounds.take_served(VOTERS, 0.0)
     rounds.begin("reader")
     assert rounds.next_round(7, 0.0) == 2
     for node, number in confirmations:
         rounds.confirm(node, number)
-    assert rounds.take_served(voters) == ((7, ["reader"]) if served else None)
+    assert rounds.take_served(voters, 0.0) == ((7, ["reader"]) if served else None)
 
 
 def test_without_readers_there_is_no_round():
@@ -220,7 +220,7 @@ def test_without_readers_there_is_no_round():
     rounds.confirm(B, 0)
     assert rounds.next_round(7, 0.0) is None
     assert rounds.resend(100.0, PATIENCE_S) is None
-    assert rounds.take_served(VOTERS) is None
+    assert rounds.take_served(VOTERS, 0.0) is None
 
 
 def test_a_round_without_majority_is_sent_again_under_its_number():
@@ -229,7 +229,7 @@ def test_a_round_without_majority_is_sent_again_under_its_number():
     times = (0.1, 0.2, 0.3, 0.4)
     assert [rounds.resend(now, PATIENCE_S) for now in times] == [None, 1, None, 1]
     rounds.confirm(B, 1)
-    assert rounds.take_served(VOTERS) == (7, ["reader"])
+    assert rounds.take_served(VOTERS, 0.0) == (7, ["reader"])
 
 
 def test_a_deposed_leader_gives_all_its_readers_back_and_its_round_serves_nobody():
@@ -242,7 +242,7 @@ def test_a_deposed_leader_gives_all_its_readers_back_and_its_round_serves_nobody
     rounds.confirm(B, 1)
     assert rounds.next_round(8, 0.0) == 2, "numbers are not used again"
     rounds.confirm(B, 1)
-    assert rounds.take_served(VOTERS) is None
+    assert rounds.take_served(VOTERS, 0.0) is None
 
 
 def remote_with(*readers, ticket=40):
@@ -258,9 +258,9 @@ def test_one_question_serves_all_who_came_before_it():
     assert remote.next_question(0.0, PATIENCE_S) == 41
     remote.begin("late", 0.0)
     assert remote.next_question(0.1, PATIENCE_S) is None, "one question at a time"
-    assert remote.answered(41) == ["first", "second"]
+    assert remote.answered(41, 0.0) == ["first", "second"]
     assert remote.next_question(0.1, PATIENCE_S) == 42
-    assert remote.answered(42) == ["late"]
+    assert remote.answered(42, 0.0) == ["late"]
     assert remote.idle
 
 
@@ -270,9 +270,9 @@ def test_an_answer_to_another_question_or_of_an_earlier_life_serves_nobody(ticke
     and read what is stale."""
     remote = remote_with("reader")
     remote.next_question(0.0, PATIENCE_S)
-    assert remote.answered(ticket) == []
-    assert remote.answered(41) == ["reader"]
-    assert remote.answered(41) == [], "once"
+    assert remote.answered(ticket, 0.0) == []
+    assert remote.answered(41, 0.0) == ["reader"]
+    assert remote.answered(41, 0.0) == [], "once"
 
 
 def test_a_lost_answer_is_asked_for_again():
@@ -282,7 +282,7 @@ def test_a_lost_answer_is_asked_for_again():
     remote.begin("late", 5.1)
     again = remote.next_question(5.3, PATIENCE_S)
     assert again is not None
-    assert "early" in remote.answered(again)
+    assert "early" in remote.answered(again, 0.0)
 
 
 def test_links_slower_than_the_patience_delay_an_answer_but_do_not_prevent_it():
@@ -293,7 +293,7 @@ def test_links_slower_than_the_patience_delay_an_answer_but_do_not_prevent_it():
         question = remote.next_question(now, PATIENCE_S)
         if question is not None:
             under_way.append((now + 0.24, question))
-        if under_way and under_way[0][0] <= now and remote.answered(under_way.pop(0)[1]):
+        if under_way and under_way[0][0] <= now and remote.answered(under_way.pop(0)[1], now):
             return
     raise AssertionError("two seconds, and no answer counted")
 
@@ -303,9 +303,9 @@ def test_another_leader_is_asked_anew_and_the_old_ones_answer_serves_nobody():
     remote.next_question(0.0, PATIENCE_S)
     remote.begin("waiting", 0.0)
     remote.ask_again()
-    assert remote.answered(41) == []
+    assert remote.answered(41, 0.0) == []
     assert remote.next_question(0.0, PATIENCE_S) == 42
-    assert remote.answered(42) == ["asked", "waiting"]
+    assert remote.answered(42, 0.0) == ["asked", "waiting"]
 
 
 def test_who_waits_too_long_for_a_leader_gives_up():
@@ -324,7 +324,7 @@ def test_a_new_leader_takes_all_its_readers_over():
     remote.begin("waiting", 0.0)
     assert remote.take_all() == ["asked", "waiting"]
     assert remote.idle
-    assert remote.answered(41) == []
+    assert remote.answered(41, 0.0) == []
 
 
 @pytest.mark.parametrize(
@@ -360,3 +360,82 @@ def test_of_five_voters_a_request_needs_one_more(readers, sent):
     readers.confirmed(C, 1)
     lead(readers, voters=voters)
     assert sent == [(B, ReadIndexReply(TERM, 33, 9))]
+
+
+class Overlapping:
+    """Reads at a leader or a follower whose first round has taken ``round_trip_s``."""
+
+    def __init__(self, leading, round_trip_s):
+        self.leading = leading
+        self.sent = Sent()
+        self.readers = Readers(A, OPTIONS, self.sent, first_ticket=0)
+        self.now = 0.0
+        self.read("first")
+        self.now = round_trip_s
+        assert self.answer(1) == ["first"]
+
+    def step(self):
+        """Return the numbers that were sent."""
+        if self.leading:
+            lead(self.readers, now=self.now)
+            return {message.round for _, message in self.sent.take()}
+        self.readers.follow(TERM, B, self.now)
+        return {message.ticket for _, message in self.sent.take()}
+
+    def read(self, name):
+        self.readers.begin(name, leading=self.leading, now=self.now)
+        return self.step()
+
+    def answer(self, number):
+        if self.leading:
+            self.readers.confirmed(B, number)
+        else:
+            self.readers.answered(number, 9, self.now)
+        self.step()
+        return [name for name, _ in self.readers.take_served(9)]
+
+
+at_both = pytest.mark.parametrize("leading", [True, False], ids=["leader", "follower"])
+
+
+@at_both
+@pytest.mark.parametrize(("round_trip_s", "second"), [(0.001, set()), (0.003, {3}), (0.04, {3})])
+def test_rounds_overlap_only_where_peers_are_far(leading, round_trip_s, second):
+    node = Overlapping(leading, round_trip_s)
+    assert [node.read("a"), node.read("b")] == [{2}, second]
+
+
+@at_both
+def test_an_answer_confirms_its_round_and_earlier_ones_but_never_a_later_one(leading):
+    node = Overlapping(leading, 0.04)
+    assert [node.read(name) for name in "abc"] == [{2}, {3}, {4}]
+    node.now += 2 * RESEND_S
+    assert node.step() == {4}, "the newest is sent again"
+    assert node.read("d") == {5}
+    assert [node.answer(number) for number in (1, 6, 3, 2, 4, 4, 5)] == [[], [], ["a", "b"], [], ["c"], [], ["d"]]
+
+
+@at_both
+def test_many_rounds_are_spaced_by_a_timer_and_limited(leading):
+    node = Overlapping(leading, 0.04)
+    assert all(node.read("free") for _ in range(FREE_ROUNDS))
+    assert not node.read("spaced")
+    due = node.readers.next_timer() if leading else node.readers.next_question_at()
+    assert due == node.now + 0.04 / ROUNDS_PER_TRIP
+    node.now = due
+    numbers = node.step()
+    assert numbers == {FREE_ROUNDS + 2}
+    for _ in range(2 * ROUNDS_MAX):
+        node.now += 0.01
+        numbers |= node.read("unanswered")
+    assert max(numbers) == 1 + ROUNDS_MAX
+
+
+def test_a_followers_request_passes_a_running_round_and_confirms_nothing_for_it():
+    node = Overlapping(True, 0.04)
+    node.read("own")
+    node.readers.asked(C, ReadIndexRequest(TERM, 33), TERM)
+    assert not node.readers.lacks_majority(VOTERS), "the host must not wait for a probe's answer"
+    lead(node.readers, now=node.now)
+    assert node.sent == [(C, ReadIndexReply(TERM, 33, 9))]
+    assert node.readers.take_served(9) == []

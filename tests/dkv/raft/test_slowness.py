@@ -143,9 +143,17 @@ def test_the_balancer_avoids_a_node_for_longer_after_each_relapse():
 
 @pytest.mark.parametrize(
     ("durations_ms", "is_slow"),
-    [([1] * 9, False), ([1, 40, 40], False), ([40, 1, 40, 40], True), ([40] * 9 + [1] * 3, False), ([150, 1], True)],
+    [
+        ([1] * 9, False),
+        ([1, 40, 40], False),
+        ([40, 1, 40, 40], True),
+        ([40] * 9 + [1] * 3, False),
+        ([150, 1], True),
+        ([2] * 5, True),
+        ([2, 2, 0.3, 2, 2], False),
+    ],
 )
-def test_a_disk_is_slow_by_its_median_or_by_one_long_commit(durations_ms, is_slow):
+def test_a_disk_is_slow_by_its_quickest_its_median_or_one_long_commit(durations_ms, is_slow):
     times = FlushTimes()
     for duration_ms in durations_ms:
         times.record(duration_ms / 1000, 0.0)

@@ -74,7 +74,7 @@ async def test_a_turn_takes_a_bounded_number_of_commands_and_the_next_one_the_re
 
 @pytest.mark.asyncio
 async def test_writes_gather_while_an_entry_is_on_its_way(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batch_delay, "FAR_DELAY_S", 60.0)
+    monkeypatch.setattr(batch_delay, "QUEUE_S", 60.0)
     inside.replica.hold = True
     first = asyncio.ensure_future(write(inside, put("a")))
     await inside.turn()
@@ -91,7 +91,7 @@ async def test_writes_gather_while_an_entry_is_on_its_way(inside: Inside, monkey
 
 @pytest.mark.asyncio
 async def test_an_entry_that_takes_long_holds_nobody_up(inside: Inside, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batch_delay, "FAR_DELAY_S", 0.01)
+    monkeypatch.setattr(batch_delay, "QUEUE_S", 0.01)
     inside.replica.hold = True
     requests = [asyncio.ensure_future(write(inside, put("a")))]
     await inside.turn()
@@ -106,7 +106,7 @@ async def test_an_entry_that_takes_long_holds_nobody_up(inside: Inside, monkeypa
     await inside.turn()
     assert [type(error) for error in await asyncio.gather(*requests, return_exceptions=True)] == [LeadershipLost] * 2
     inside.replica.refusal, inside.replica.hold = None, True
-    monkeypatch.setattr(batch_delay, "FAR_DELAY_S", 60.0)
+    monkeypatch.setattr(batch_delay, "QUEUE_S", 60.0)
     alone = asyncio.ensure_future(write(inside, put("c")))
     await inside.turn()
     assert len(inside.replica.entries) == 1, "nothing is on its way any more: nothing to wait for"

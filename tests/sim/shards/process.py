@@ -40,6 +40,7 @@ if TYPE_CHECKING:
 
 NODES = tuple(f"n{number}.0000000{number}" for number in range(1, 7))
 MEMBERS = {node: MemberInfo(node, name_in(node), node, node) for node in NODES}
+FLUSH_S = 0.002
 _UNSEEN = SimpleNamespace(observe=lambda value: None)
 
 
@@ -107,6 +108,9 @@ class Process:
         metrics = SimpleNamespace(fsync_duration=_UNSEEN, eventloop_lag=_UNSEEN)
         self.host = host = Host(storage=self, send=self.send, clock=self.loop, metrics=metrics, die=self.die)
         host._threads._background = self
+        if world.commits_in_thread:
+            host.flush_times.quickest_s = FLUSH_S
+            host._threads._writer = SimpleNamespace(submit=self._commit_later)
         self._directory = Directory(MEMBERS[self.me], MEMBERS.values())
         self.home, self.store = self._open(HOME, world.founders)
         around = Dependencies(
@@ -186,6 +190,22 @@ class Process:
             self._data_directory.crash()
 
     # ---- what the host is given
+
+    def has_work(self) -> bool:
+        return any(disk._pending for disk in self.disks.values())
+
+    def _commit_later(self, commit: Callable[[], object]) -> Future[object]:
+        future: Future[object] = Future()
+
+        def run() -> None:
+            self.world.counts["commits in a thread"] += 1
+            try:
+                future.set_result(commit())
+            except Exception as error:
+                future.set_exception(error)
+
+        self.loop.call_later(self.world.rng.uniform(1, 3) * FLUSH_S, lambda: self.is_alive and run())
+        return future
 
     def commit(self) -> None:
         written = [disk for disk in self.disks.values() if disk._pending]

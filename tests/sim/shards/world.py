@@ -44,6 +44,7 @@ class World:
 
     def __init__(self, seed: int, *, is_told: bool = False, **fixed: Any) -> None:
         self.rng, self.clock, self.counts = random.Random(seed), VirtualClock(), Counter[str]()
+        self.commits_in_thread = seed % 4 in (1, 2)
         ids_max = SMALL_TABLES[seed // 3 % len(SMALL_TABLES)] if seed % 3 == 1 else None
         self.profile = replace(
             Profile.draw(self.rng), **{"ids_max": ids_max, "has_transient_ids": seed % 2 == 0, **fixed}

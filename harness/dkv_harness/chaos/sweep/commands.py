@@ -146,6 +146,8 @@ def _exposing_crash(verdict: Verdict, done: Sequence[Finding]) -> Finding | None
 def _rerun_command(finding: Finding, options: dict[str, Any]) -> str:
     """Return the command that repeats just this crash."""
     command = ["dkv-harness", "sweep", "--only", finding.crash.name, "--nodes", str(options["nodes"])]
+    if options["flush_s"]:
+        command += ["--flush", f"{options['flush_s'] * 1000:g}ms"]
     if options["node_command"]:
         command += ["--node-command", masked(options["node_command"])]
     return shlex.join(command)

@@ -1,0 +1,93 @@
+"""What a replica may do while its commit runs in a thread."""
+
+import pytest
+
+from dkv.raft.messages import AppendEntries, ReadIndexReply, decode, encode
+from tests.sim.stage import HEARTBEAT_S, A, B, C, Stage
+
+
+@pytest.fixture
+def stage():
+    stage = Stage(A, B, C)
+    stage.elect(A, B, C)
+    stage.talk(A, B, C)
+    return stage
+
+
+def send_early(stage, me):
+    messages = stage[me].take_early_messages()
+    for receiver, message in messages:
+        stage.wires[me, receiver].append(encode(message))
+    return [type(message) for _, message in messages]
+
+
+def begin_commit(stage, me):
+    stage[me].tick()
+    send_early(stage, me)
+
+
+def go_on_beside_commit(stage, sender, me):
+    """Do what the host does meanwhile, and return the kinds of message that were sent."""
+    replica = stage[me]
+    for data in list(stage.wires[sender, me]):
+        if replica.needs_no_flush(sender, decode(data)):
+            stage.wires[sender, me].remove(data)
+            replica.receive(sender, decode(data))
+    replica.advance()
+    replica.serve_reads()
+    replica.release()
+    return send_early(stage, me)
+
+
+def test_a_leader_answers_only_what_its_disk_has_and_sends_no_heartbeat(stage):
+    flushed = stage.write(A, "flushed")
+    stage.turn(A)
+    stage.deliver(A, B)
+    unflushed = stage.write(A, "unflushed")
+    begin_commit(stage, A)
+    stage.deliver(A, B)
+    stage.time += HEARTBEAT_S
+    assert go_on_beside_commit(stage, B, A) == []
+    assert flushed.succeeded
+    assert not unflushed.ended
+    stage.crash(A, B, C)
+    stage.reckon()
+
+
+def test_a_lone_voter_waits_for_its_own_disk():
+    stage = Stage(A)
+    stage.run(2.0)
+    write = stage.write(A, "colour")
+    begin_commit(stage, A)
+    go_on_beside_commit(stage, B, A)
+    assert not write.ended
+
+
+def test_a_follower_that_reads_is_told_of_a_commit_without_the_leaders_flush(stage):
+    stage[B].attend()
+    stage.write(A, "colour", "green")
+    stage.turn(A)
+    stage.deliver(A, B)
+    read = stage.read(B, "colour")
+    stage.turn(B)
+    stage.write(A, "other")
+    begin_commit(stage, A)
+    assert go_on_beside_commit(stage, B, A) == [AppendEntries, ReadIndexReply]
+    stage.deliver(A, B)
+    assert read.succeeded
+
+
+def test_a_follower_applies_for_a_read_while_it_flushes_a_later_entry(stage):
+    stage.write(A, "colour", "green")
+    stage.turn(A)
+    stage.deliver(A, B)
+    stage.write(A, "other")
+    stage.deliver(B, A)
+    read = stage.read(B, "colour")
+    while stage.wires[A, B]:
+        stage[B].receive(A, decode(stage.wires[A, B].popleft()))
+    begin_commit(stage, B)
+    assert stage[B].machine.get("colour") is None, "applying was put off"
+    stage.deliver(B, A)
+    go_on_beside_commit(stage, A, B)
+    assert read.succeeded
