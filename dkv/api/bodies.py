@@ -92,3 +92,9 @@ class PlainSet(msgspec.Struct, forbid_unknown_fields=True, gc=False):
     cmd: Literal["set"]
     key: Annotated[str, msgspec.Meta(min_length=1, max_length=KEY_BYTES_MAX // 4)]
     val: Annotated[str, msgspec.Meta(max_length=VALUE_BYTES_MAX // 4)]
+
+
+class TxnReplies(msgspec.Struct):
+    """The part of a transaction's answer that a forwarding node reads."""
+
+    replies: list[DetailedReply]

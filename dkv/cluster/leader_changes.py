@@ -21,37 +21,65 @@ GRACE_S: Final = 0.1
 """A request is given at least this long. A leader that has handed over answers what it has, and leaves no doubt."""
 
 
+class _Wait:
+    """One task's wait for an answer. Each forwarded write has one, and ``asyncio.timeout`` costs too much."""
+
+    def __init__(self) -> None:
+        task = asyncio.current_task()
+        assert task is not None, "a leader's answer is awaited outside a task"
+        self._task = task
+        self._earlier_cancellations = task.cancelling()
+        self._is_interrupted = False
+        self.began_at = task.get_loop().time()
+
+    def interrupt(self) -> None:
+        self._is_interrupted = True
+        self._task.cancel()
+
+    def withdraw_interrupt(self) -> bool:
+        """Take the interrupt back, if there was one. Returns whether it was the task's only cancellation."""
+        if not self._is_interrupted:
+            return False
+        self._is_interrupted = False
+        return self._task.uncancel() <= self._earlier_cancellations
+
+
 class LeaderChanges:
     """The requests that wait for leaders. ``leader_of`` names a group's leader, or returns None."""
 
     def __init__(self, leader_of: Callable[[GroupId], str | None]) -> None:
         self._leader_of = leader_of
-        self._waiting: dict[tuple[GroupId, str], dict[asyncio.Timeout, float]] = {}
-        """For each group and leader, the timeouts of its requests, with the times at which they began."""
+        self._waiting: dict[tuple[GroupId, str], set[_Wait]] = {}
+        """The waits for each group and leader."""
 
     async def while_leading(self, group: GroupId, leader: str, answer: Awaitable[T]) -> T:
         """Await ``answer``. If ``leader`` is replaced first, cancel it and raise ``LeadershipLost``."""
-        loop = asyncio.get_running_loop()
         if not self._waiting:
-            loop.call_later(CHECK_S, self._check)
-        waiting = self._waiting.setdefault((group, leader), {})
-        timeout = asyncio.timeout(None)
+            asyncio.get_running_loop().call_later(CHECK_S, self._check)
+        waiting = self._waiting.setdefault((group, leader), set())
+        wait = _Wait()
+        waiting.add(wait)
         try:
-            async with timeout:
-                waiting[timeout] = loop.time()
-                return await answer
-        except TimeoutError:
-            if not timeout.expired():
+            return await answer
+        except asyncio.CancelledError:
+            if not wait.withdraw_interrupt():
                 raise
-            text = f"{leader} was replaced as leader before it answered; the request may have taken effect."
-            raise LeadershipLost(text, retry_after_s=CHECK_S) from None
         finally:
-            del waiting[timeout]
+            wait.withdraw_interrupt()
+            waiting.remove(wait)
+        text = f"{leader} was replaced as leader before it answered; the request may have taken effect."
+        raise LeadershipLost(text, retry_after_s=CHECK_S)
 
     def _check(self) -> None:
+        loop = asyncio.get_running_loop()
         for (group, leader), waiting in list(self._waiting.items()):
             if not waiting or self._leader_of(group) not in (None, leader):
-                for timeout, began in self._waiting.pop((group, leader)).items():
-                    timeout.reschedule(began + GRACE_S)
+                for wait in self._waiting.pop((group, leader)):
+                    loop.call_at(wait.began_at + GRACE_S, _interrupt_if_waiting, wait, waiting)
         if self._waiting:
-            asyncio.get_running_loop().call_later(CHECK_S, self._check)
+            loop.call_later(CHECK_S, self._check)
+
+
+def _interrupt_if_waiting(wait: _Wait, waiting: set[_Wait]) -> None:
+    if wait in waiting:
+        wait.interrupt()

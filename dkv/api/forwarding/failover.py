@@ -54,7 +54,7 @@ class Failover:
 
     async def serve(self, exchange: Exchange, handler: Handler, failure: DkvError | None = None) -> Response:
         """Serve a request for keys or locks. ``failure`` is how the lane's attempt at this node has ended, if any."""
-        repeats = Repeats(self._forwarding, lambda floor: self._store.keys.mark(floor))
+        repeats = Repeats(self._forwarding, self._mark)
         pause_s = 0.0
         try:
             end = await self._attempt(exchange, handler, self._timeout_s, failure)
@@ -73,6 +73,9 @@ class Failover:
     async def serve_once(self, exchange: Exchange, handler: Handler, timeout_s: float) -> Response:
         """Serve a request that is never repeated, such as a change of the members."""
         return self._respond(exchange, await self._attempt(exchange, handler, timeout_s))
+
+    def _mark(self, floor: int) -> int | None:
+        return self._store.keys.mark(floor)
 
     def _respond(self, exchange: Exchange, end: End) -> Response:
         if isinstance(end, Relayed):

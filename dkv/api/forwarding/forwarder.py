@@ -20,8 +20,8 @@ from typing import Final
 import msgspec
 
 from dkv.api.admission.limits import TIMEOUT_S_MAX, TIMEOUT_S_MIN
-from dkv.api.admission.long_requests import HungUp, LongRequests
-from dkv.api.bodies import DetailedReply
+from dkv.api.admission.long_requests import HungUp, LongRequest, LongRequests
+from dkv.api.bodies import TxnReplies
 from dkv.api.exchange import (
     CLUSTER,
     END_TO_END,
@@ -32,7 +32,7 @@ from dkv.api.exchange import (
     TIMEOUT,
     Exchange,
 )
-from dkv.api.forwarding.peer_calls import Egress, PeerPools
+from dkv.api.forwarding.peer_calls import Egress, LargeSend, PeerPools
 from dkv.api.forwarding.repeats import loses_token
 from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, TXN_TARGET
 from dkv.api.response import JSON, Response
@@ -50,7 +50,7 @@ REPLY_MARGIN_S: Final = 0.05
 this node times out.
 """
 
-LAST_REPLY_S: Final = 0.2
+LAST_REPLY_S = 0.2
 """How long a request for a lock still waits for the leader after a hang-up or a stop. The lock may be free, and the
 caller may have closed only its sending side.
 """
@@ -82,19 +82,9 @@ _PASSED_BACK: Final = (
 
 
 _HEADER_NAMES: Final = [(name.lower(), name) for name in _PASSED_BACK]
+_NOT_MODIFIED: Final = HTTPStatus.NOT_MODIFIED.value
+_REDIRECT: Final = HTTPStatus.TEMPORARY_REDIRECT.value
 _KEY_ROUTES: Final = (COMMAND_TARGET, f"{KEY_PREFIX}{{key}}")
-
-
-class _TxnAnswer(msgspec.Struct):
-    replies: list[DetailedReply]
-
-
-class _LargeSend(Send, frozen=True):
-    """Large requests come in bursts, which delay handshakes. To give one up and dial again would add to the burst."""
-
-    @property
-    def connect_timeout_s(self) -> float:
-        return self.timeout_s / 2
 
 
 class Relayed:
@@ -102,13 +92,13 @@ class Relayed:
 
     def __init__(self, reply: Reply) -> None:
         self.reply = reply
-        self.error = parse_refusal(reply).error if reply.status > HTTPStatus.NOT_MODIFIED else None
+        self.error = parse_refusal(reply).error if reply.status > _NOT_MODIFIED else None
 
     def has_lost_value(self, exchange: Exchange) -> bool:
         """See ``Attempt.has_lost_value``."""
         if self.error is not None or exchange.meter.template != TXN_TARGET:
             return False
-        return any(each.lost for each in msgspec.json.decode(self.reply.body, type=_TxnAnswer).replies)
+        return any(each.lost for each in msgspec.json.decode(self.reply.body, type=TxnReplies).replies)
 
 
 class Forwarder:
@@ -142,7 +132,7 @@ class Forwarder:
         is_large = exchange.work is not None
         if is_large and TIMEOUT not in exchange.headers:
             remaining_s += LATE_REPLY_S
-        kind = _LargeSend if is_large else Send
+        kind = LargeSend if is_large else Send
         send = kind(
             node=leader.rest,
             request=request,
@@ -151,11 +141,7 @@ class Forwarder:
             queue="log" if is_shared else "",
             is_long=waits,
         )
-        try:
-            async with asyncio.timeout(remaining_s):
-                end = await (self._wait(exchange, send, deadline) if waits else self._pools.exchange(send))
-        except TimeoutError:
-            end = Failed(Failure.SILENT, "timed out")
+        end = await self._wait(exchange, send, deadline) if waits else await self._pools.exchange(send)
         if isinstance(end, Failed):
             if not self._is_slow_to_accept(leader, end, is_large=is_large):
                 raise _error_of(end, leader)
@@ -166,7 +152,7 @@ class Forwarder:
         self._answered_at[leader.id] = self._clock.now()
         # The node is no longer the leader. Pass its redirect on only to a client that is known to be able to follow it:
         # one that asked for forwarding itself, and will not lose its token.
-        if end.status == HTTPStatus.TEMPORARY_REDIRECT and (loses_token(exchange) or not exchange.forward):
+        if end.status == _REDIRECT and (loses_token(exchange) or not exchange.forward):
             raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
         return Relayed(end)
 
@@ -197,18 +183,29 @@ class Forwarder:
             asking = asyncio.create_task(self._pools.exchange(send, hang_up))
             asking.add_done_callback(lambda _: request.wake())
             try:
-                while not asking.done():
-                    await request.sleep(deadline)
-            except DkvError as error:
-                if isinstance(error, HungUp):
-                    hang_up.set_result(None)
-                await asyncio.wait([asking], timeout=LAST_REPLY_S)
-                if not asking.done():
-                    exchange.attempt.took_effect(MAY_BE_YOURS)
-                    raise
+                error = await _sleep_until_done(request, asking, deadline)
+                if error is not None:
+                    if isinstance(error, HungUp):
+                        hang_up.set_result(None)
+                    await asyncio.wait([asking], timeout=LAST_REPLY_S)
+                    if not asking.done():
+                        exchange.attempt.took_effect(MAY_BE_YOURS)
+                        raise error
             finally:
                 asking.cancel()
         return asking.result()
+
+
+async def _sleep_until_done(
+    request: LongRequest, asking: asyncio.Task[Reply | Failed], deadline: float
+) -> DkvError | None:
+    """Returns the error that has ended the request before the leader's reply came, if any."""
+    try:
+        while not asking.done():
+            await request.sleep(deadline)
+    except DkvError as error:
+        return error
+    return None
 
 
 def _error_of(failed: Failed, leader: LeaderHint) -> DkvError:
@@ -228,7 +225,7 @@ def passed_back(reply: Reply, scheme: str) -> Response:
     """Make the response that passes another node's reply on."""
     headers = reply.headers
     lines = [f"Content-Type: {headers.get('content-type', JSON)}", f"Content-Length: {len(reply.body)}"]
-    if reply.status == HTTPStatus.NOT_MODIFIED:
+    if reply.status == _NOT_MODIFIED:
         lines = []
     lines.append("Cache-Control: no-store")
     lines += [f"{name}: {headers[key]}" for key, name in _HEADER_NAMES if key in headers]

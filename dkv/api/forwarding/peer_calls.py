@@ -20,7 +20,7 @@ from aiohappyeyeballs import AddrInfoType
 
 from dkv.api.exchange import AUTHORIZATION, KEEPS_TOKEN, TIMEOUT
 from dkv.client.requests.protocol import Reply, Request
-from dkv.client.requests.steps import Failed, Failure, Send
+from dkv.client.requests.steps import TIMED_OUT, Failed, Failure, Send
 from dkv.client.transport.pool_aio import Pool
 from dkv.errors import InternalError, Timeout, UnknownOutcome, Unreachable
 from dkv.protocol.error_body import parse_error
@@ -71,6 +71,14 @@ class Egress(msgspec.Struct, frozen=True):
         return [self.certificates.contexts.dialling, *([None] if self.certificates.plain_peers else [])]
 
 
+class LargeSend(Send, frozen=True):
+    """Large requests come in bursts, which delay handshakes. To give one up and dial again would add to the burst."""
+
+    @property
+    def connect_timeout_s(self) -> float:
+        return self.timeout_s / 2
+
+
 class PeerPools:
     """Pools of connections to other nodes, which are made on first use. The owner must call ``close``."""
 
@@ -80,13 +88,26 @@ class PeerPools:
         """The pools with and without TLS."""
 
     async def exchange(self, send: Send, hang_up: asyncio.Future[None] | None = None) -> Reply | Failed:
-        """Send a request once at most, as ``Pool.exchange`` does."""
-        await self._egress.through(send.node)
+        """Send a request once at most, as ``Pool.exchange`` does. Ends within the request's timeout."""
+        if self._egress.passage is None:
+            return await self._exchange(send, hang_up)
+        return await self._exchange_through_faults(send, hang_up)
+
+    async def _exchange_through_faults(self, send: Send, hang_up: asyncio.Future[None] | None) -> Reply | Failed:
+        try:
+            async with asyncio.timeout(send.timeout_s):
+                await self._egress.through(send.node)
+                end = await self._exchange(send, hang_up)
+                await self._egress.through(send.node)
+        except TimeoutError:
+            return Failed(Failure.SILENT, TIMED_OUT)
+        return end
+
+    async def _exchange(self, send: Send, hang_up: asyncio.Future[None] | None) -> Reply | Failed:
         for tls in self._egress.contexts():
             end = await self._pool(tls).exchange(send, hang_up)
             if not (isinstance(end, Failed) and end.lacks_tls):
                 break
-        await self._egress.through(send.node)
         return end
 
     async def close(self) -> None:
@@ -123,11 +144,7 @@ class PeerCalls:
         headers: dict[str, str] = {TIMEOUT: f"{remaining_s:.3f}", "Content-Type": "application/json"}
         if tokens := self._egress.root_tokens():
             headers |= {AUTHORIZATION: f"Bearer {tokens[0]}", KEEPS_TOKEN: "1"}
-        try:
-            async with asyncio.timeout(remaining_s):
-                end = await self._pools.exchange(Send(rest, Request(method, path, data, headers), remaining_s))
-        except TimeoutError:
-            end = Failed(Failure.SILENT, "timed out")
+        end = await self._pools.exchange(Send(rest, Request(method, path, data, headers), remaining_s))
         if isinstance(end, Reply):
             return _decode_reply(rest, end.status, end.body)
         if end.failure is Failure.SILENT:

@@ -107,7 +107,6 @@ HOST_BYTES: Final = f"{string.ascii_letters}{string.digits}-._~!$&'()*+,;=%:[]".
 _CONNECTION: Final = frozenset({b"keep-alive", b"close"})
 _VERSIONS: Final = {"1.0": 0, "1.1": 1}
 _GRAPHIC: Final = bytes(range(0x21, 0x7F))
-_TEXT: Final = _GRAPHIC + b" "
 
 
 class Head:
@@ -202,11 +201,12 @@ class _Listener:
         name = name.lower()
         valued = _KEPT_HEADERS.get(name)
         if valued is not None:
-            self.plain &= valued not in self.headers and bool(value) and not value.translate(None, _TEXT)
-            self.plain &= value == value.strip()
+            text = value.decode("latin-1")
+            self.plain &= valued not in self.headers and bool(text) and text.isascii() and text.isprintable()
+            self.plain &= text == text.strip()
             if valued is CONTENT_TYPE and value != b"application/json" and _ODD_TYPE.search(value):
                 self.plain = False
-            self.headers[valued] = value.decode("latin-1")
+            self.headers[valued] = text
         elif name == b"host":
             self.hosts += 1
             self.headers[HOST] = value.decode("latin-1")
