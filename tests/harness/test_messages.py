@@ -36,6 +36,8 @@ VERBS = {
     "cli/check.py": ("check",),
     "cli/checking.py": ("check",),
     "history": ("check",),
+    "curve": ("measure", "loadtests"),
+    "cli/measure.py": ("measure", "loadtests"),
     "faults": ("chaos", "sweep"),
     "live": ("top", "ui"),
     "faults/plan": ("chaos",),

@@ -27,7 +27,7 @@ class Delay(click.types.FloatParamType):
         try:
             return parse_delay(str(value))
         except ValueError as error:
-            self.fail(f"{quoted(value)}: {error}.", parameter, context)
+            self.fail(f"{quoted(value)}: {error}", parameter, context)
 
 
 production_option = click.option(

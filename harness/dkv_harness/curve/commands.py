@@ -29,7 +29,7 @@ from dkv_harness.runtime import signals
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean
 
-RUN_OVERHEAD_S = 7.0
+RUN_OVERHEAD_S = 9.0
 NODE_START_S = 1.0
 """About what a run takes on two cores beside its load: for Locust's start, the fill and the report, and for a node."""
 

@@ -69,8 +69,7 @@ class LocustWords:
         self.round_s: float = seconds_in(self._run_time)
         """``search_s`` and ``round_s`` are about how long each kind of run makes load."""
         if not self._run_time:
-            windows_s = (options.dkv_event_time + flags.COMMAND_S) * (1 + len(events))
-            self.round_s = windows_s + max(event.at_s or 0 for event in events)
+            self.round_s = options.dkv_event_time + flags.planned_s(events, options.dkv_event_time)
         if not self.round_s >= 2:  # Only whole seconds of the clock are kept.
             raise UsageError(f"after --: -t takes a time of 2s or more, not {self._run_time!r}")
 
