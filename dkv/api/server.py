@@ -150,6 +150,7 @@ async def _wait_until_read(
 
     With ``is_patient`` that time begins anew while it reads on. Thousands that share a link would all be cut off.
     """
+    timer: asyncio.TimerHandle
 
     def check(before_bytes: int) -> None:
         nonlocal timer
