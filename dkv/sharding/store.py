@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from dkv.errors import DkvError, LeadershipLost, NoLeader, NoSpace, NotLeader, Outcome, SlotMoved
+from dkv.errors import DkvError, LeaderHint, LeadershipLost, NoLeader, NoSpace, NotLeader, Outcome, SlotMoved
 from dkv.kv import features, transactions
 from dkv.kv.batches import check_values, validate_request
 from dkv.kv.commands import SYSTEM_PREFIX, Command, Op, Result, Row
@@ -401,10 +401,15 @@ class ShardedStore:
             and routing.rpc.reaches(node)
             and (hint := routing.directory.hint(node))
         ):
-            text = f"This node is not the leader of group {group}; {hint.id} at {hint.rest} is. Nothing was changed."
-            redirect = NotLeader(text, leader=hint)
-            redirect.group = group
-            raise redirect
+            raise _led_by(group, hint)
+
+
+def _led_by(group: GroupId, leader: LeaderHint) -> NotLeader:
+    """Make a redirect. In a variable of the frame that raises it, it would keep the request's body in a cycle."""
+    text = f"This node is not the leader of group {group}; {leader.id} at {leader.rest} is. Nothing was changed."
+    redirect = NotLeader(text, leader=leader)
+    redirect.group = group
+    return redirect
 
 
 def _slots_of(commands: Sequence[Command]) -> list[int]:

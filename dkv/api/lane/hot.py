@@ -309,7 +309,7 @@ class HotRoutes:
         Reply with the error, or take the request back to serve it alone, or let a task forward or repeat it.
         """
         if isinstance(error, DkvError) and self._fails_over(exchange, error):
-            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange, error))
+            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange, error.with_traceback(None)))
             return
         self._leave(exchange)
         if isinstance(error, DkvError):

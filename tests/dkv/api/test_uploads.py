@@ -159,3 +159,9 @@ async def test_a_request_is_not_taken_for_stalled_while_its_node_is_busy(late_s,
     clock.now = lambda: 1001.0
     bulk._tick(1001.0 - late_s)
     assert (job in bulk.work.running) == keeps_share
+
+
+async def test_the_redirect_of_a_forwarded_write_keeps_no_frame_with_its_body(start_edge):
+    async with two_nodes(start_edge, standing_clock()) as (_, follower):
+        assert (await follower.ask("PUT", FORWARDED, LARGE)).status == 200
+        assert follower.store.fail.__traceback__ is None
