@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
@@ -501,6 +502,18 @@ def test_a_defect_of_dkv_is_not_blamed_on_the_locustfile(
     run.end()
     run.decide()
     assert (run.verdict.causes, run.environment.process_exit_code) == ({Cause.DEFECT}, 1)
+
+
+def test_a_kill_that_breaks_a_lock_of_threading_is_no_defect(make: Make) -> None:
+    from gevent import GreenletExit
+
+    def poll() -> None:
+        lock = threading.Lock()
+        with lock:
+            lock.release()
+            raise GreenletExit
+
+    assert isinstance(make().tasks.spawn(poll).get(), GreenletExit)
 
 
 def test_the_measured_time_lies_between_the_locustfiles_listeners(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -97,6 +97,9 @@ class Raised:
             except NO_ERRORS:
                 raise
             except Exception as error:
+                # A greenlet that is killed while ``threading`` takes a lock back goes on to release that lock.
+                if isinstance(error, RuntimeError) and isinstance(error.__context__, GreenletExit):
+                    raise GreenletExit from None
                 if OWN not in self._first:  # A listener of requests would fill the log.
                     logging.getLogger(__name__).exception("dkv: an exception reached dkv's own code")
                 self.note(OWN, error)
