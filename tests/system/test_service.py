@@ -44,10 +44,13 @@ def test_the_first_node_of_a_stopped_cluster_is_ready_reloads_and_stops(
     (token := tmp_path / "token").write_text("o" * 20)
     flags = ("--token-file", str(token), "--anonymous", "allow")
     resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))
+    dumps = ""
     for node in cluster(start, 2, *flags):
         assert "convert" not in node.output()
         node.end(signal.SIGABRT)  # As the watchdog does.
-        assert "in serve_node" in node.output()
+        assert "most recent call first" in node.output()
+        dumps += node.output()
+    assert "in serve_node" in dumps  # Python may break a dump off, if another thread runs meanwhile.
     with closing(Systemd()) as systemd:
         with monkeypatch.context() as patch:
             for name, value in {**systemd.environ, "WATCHDOG_USEC": "2000000", "DKV_LOGLEVEL": "info"}.items():
