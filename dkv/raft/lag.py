@@ -16,6 +16,12 @@ BEHIND_S: Final = 2.0
 RECOVERED_S: Final = 60.0
 """A snapshot has helped if the follower needs no other for this long, and has caught up by then."""
 
+SILENCE_S: Final = 0.3
+"""A leader that was not heard for this long, three heartbeats, has fallen silent."""
+
+BACKLOG_S: Final = 1.0
+"""Messages that arrive within this time after a silence may have waited throughout it, as after a pause or a cut."""
+
 
 class Lag:
     """Keeps two commit indexes, each with its time: the one that is awaited, and the latest."""
@@ -27,8 +33,16 @@ class Lag:
         self._snapshots = 0
         """How many snapshots were installed since one has helped."""
         self._installed_at = -NEVER
+        self.backlog_since = NEVER
+        """Since when the latest messages may have waited, or NEVER if they followed no silence."""
+        self._backlog_ends = -NEVER
 
     def heard(self, commit_index: int, applied_index: int, now: float) -> None:
+        if -NEVER < self._latest_at < now - SILENCE_S:
+            self.backlog_since = min(self.backlog_since, self._latest_at)
+            self._backlog_ends = now + BACKLOG_S
+        elif now > self._backlog_ends:
+            self.backlog_since = NEVER
         self._current_at = self.current_at(applied_index)
         self._latest_index = max(self._latest_index, commit_index)  # A new leader may not know all that is committed.
         self._latest_at = now
@@ -37,6 +51,11 @@ class Lag:
             self._awaited_at = now
         if self._snapshots and self._current_at > max(now - BEHIND_S, self._installed_at + RECOVERED_S):
             self._snapshots = 0
+
+    def deposed(self, commit_index: int, applied_index: int, led_until: float) -> None:
+        """Note this replica's own last commit index as the leader, which has waited nowhere."""
+        self.heard(commit_index, applied_index, led_until)
+        self.backlog_since = NEVER
 
     def current_at(self, applied_index: int) -> float:
         """The time as of which a state with this index is current."""

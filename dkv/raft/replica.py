@@ -596,7 +596,8 @@ class Replica(Generic[M]):
             self._readers.became_leader()
         elif old == LEADER:
             self._following.heard_at = now
-            self._following.lag.heard(self._library.commit_index, self.applied_index, self._last_tick_at)
+            led_until = min(self._last_tick_at, self._unrivalled_until(now))
+            self._following.lag.deposed(self._library.commit_index, self.applied_index, led_until)
             self._leading.deposed()
             self._readers.deposed(now)
             self._changes.deposed()
@@ -686,7 +687,17 @@ class Replica(Generic[M]):
         now = self._clock.now()
         if not self.is_leader or self._log.term_at(self.applied_index) != self.term:  # A new leader may lag too.
             return now - self._following.lag.current_at(self.applied_index)
-        return 0.0 if self.leader == self.me else now - self._last_tick_at
+        worked_at = now if self.leader == self.me else self._last_tick_at
+        return now - min(worked_at, self._unrivalled_until(now))
+
+    def _unrivalled_until(self, now: float) -> float:
+        """Return until when a majority refuses to elect another leader, judging by its last replies to this one."""
+        return self._leading.majority_heard_at(self.me, now) + self._options.election_timeout_min_s
+
+    @property
+    def backlog_since(self) -> float:
+        """See ``Lag.backlog_since``."""
+        return self._following.lag.backlog_since
 
     def wants_small_entry(self) -> bool:
         """Whether one or two more entries would let a checkpoint free much of the disk."""

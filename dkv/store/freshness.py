@@ -4,7 +4,8 @@ The commit indexes that a follower hears give its state's age (``dkv.raft.lag``)
 have waited, on a narrow link or while the process stood still. So a follower also asks for a read index: once that is
 applied, the state is *confirmed* as of the time of asking. While reads keep coming, this happens in the background.
 
-Without a leader nobody can confirm, and the age alone decides. Such reads are meant to go on during an election.
+Without a leader nobody can confirm, but such reads are meant to go on during an election. Then the age decides, and
+messages that came right after a silence count as sent at its beginning.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from dkv.errors import DkvError, Outcome, Timeout
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
+from dkv.raft.lag import SILENCE_S
 from dkv.runtime.clock import NEVER, Clock
 from dkv.store.tickets import Read
 
@@ -52,9 +54,16 @@ class FreshReads:
             return True
         if self._replica.state_age_s > freshness_s:
             raise _too_old(freshness_s)
-        if self._replica.is_leader or self._replica.leader is None:
+        if self._replica.is_leader:
             return True
-        self._ask(read, now + min(CONFIRMATION_S, (read.deadline - now) / 2))
+        if self._replica.leader is None:
+            if now - self._replica.backlog_since > freshness_s:
+                raise _too_old(freshness_s)
+            return True
+        wait_s = min(CONFIRMATION_S, (read.deadline - now) / 2)
+        if wait_s < CONFIRMATION_S:  # An answer that is too late for this read still serves the next.
+            self._ask(None, now + CONFIRMATION_S)
+        self._ask(read, now + wait_s)
         return False
 
     def _ask(self, read: Read | None, deadline: float) -> None:
@@ -70,7 +79,8 @@ class FreshReads:
         """Answer if the leader has fallen silent meanwhile. If it is still heard, its messages come late."""
         assert read.freshness_s is not None, "a read without freshness has waited for a confirmation"
         waited_s = self._clock.now() - asked_at
-        if self._replica.status().leader_contact_s > SILENT_FRACTION * waited_s:
+        is_silent = self._replica.status().leader_contact_s > max(SILENCE_S, SILENT_FRACTION * waited_s)
+        if is_silent and asked_at - self._replica.backlog_since <= read.freshness_s:
             _answer(read)
         else:
             read.fail(_too_old(read.freshness_s))

@@ -41,6 +41,7 @@ class MemoryReplica:
         self.contact_s: dict[NodeId, float] = {}
         self.match_index: dict[NodeId, int] = {}
         self.leader_contact_s = self.state_age_s = 0.0
+        self.backlog_since = float("inf")
         self.hold = False
         self.refusal: DkvError | None = None
         self.entries: list[tuple[bytes, Any]] = []

@@ -91,3 +91,18 @@ def test_a_follower_applies_for_a_read_while_it_flushes_a_later_entry(stage):
     stage.deliver(B, A)
     go_on_beside_commit(stage, A, B)
     assert read.succeeded
+
+
+def test_a_leader_that_was_paused_may_step_down_beside_its_commit(stage):
+    stage.write(A, "flushed")
+    stage.turn(A)
+    stage.deliver(A, B)
+    unflushed = stage.write(A, "unflushed")
+    begin_commit(stage, A)
+    while stage.wires[B, A]:
+        stage[A].receive(B, decode(stage.wires[B, A].popleft()))
+    stage.time += 2 * stage.options.check_quorum_s
+    assert go_on_beside_commit(stage, B, A) == []
+    assert not stage[A].is_leader
+    assert unflushed.error.outcome == "unknown"
+    stage.reckon()

@@ -314,3 +314,16 @@ def test_a_vote_of_another_term_elects_nobody() -> None:
         assert not stage[A].is_leader
     stage[A].receive(B, Vote(1))
     assert stage[A].is_leader
+
+
+def test_the_state_of_a_leader_ages_once_another_may_be_elected() -> None:
+    stage = led_by_a(B, C)
+    for _ in range(100):
+        stage.run(STEP_S)
+        assert stage[A].state_age_s == 0
+    stage.isolate(A)
+    rival_at = stage.time + OPTIONS.election_timeout_min_s
+    for _ in range(100):
+        stage.run(STEP_S)
+        assert stage[A].state_age_s >= stage.time - rival_at
+    assert not stage[A].is_leader

@@ -41,3 +41,27 @@ def test_snapshots_are_futile_until_the_follower_has_kept_up_for_a_while():
         lag.heard(90, 90, now)
     lag.installed_snapshot(500.0)
     assert lag.futile_snapshots(200, 500.0) == 1
+
+
+@pytest.mark.parametrize(
+    ("times", "since"),
+    [
+        ([1.0, 1.1, 1.2], inf),
+        ([1.0, 7.0, 7.01], 1.0),
+        ([1.0, 7.0, 9.0], 1.0),
+        ([1.0, 7.0, 7.25, 7.5, 7.75, 8.0, 8.25], inf),
+    ],
+    ids=["heartbeats", "after a cut", "after two cuts", "heartbeats again"],
+)
+def test_messages_right_after_a_silence_may_have_waited_throughout(times: list[float], since: float) -> None:
+    lag = Lag()
+    for now in times:
+        lag.heard(10, 10, now)
+    assert lag.backlog_since == since
+
+
+def test_a_time_as_the_leader_is_no_silence() -> None:
+    lag = Lag()
+    lag.heard(10, 10, 1.0)
+    lag.deposed(90, 90, 60.0)
+    assert (lag.current_at(90), lag.backlog_since) == (60.0, inf)

@@ -333,7 +333,11 @@ async def test_one_confirmation_serves_fresh_reads_and_is_renewed_without_a_wait
     assert inside.replica.rounds == 2
 
 
-@pytest.mark.parametrize(("contact_s", "fresh"), [(0, False), (900, True)], ids=["messages come late", "leader froze"])
+@pytest.mark.parametrize(
+    ("contact_s", "fresh"),
+    [(0, False), (0.09, False), (900, True)],
+    ids=["messages come late", "between two heartbeats", "leader froze"],
+)
 @pytest.mark.asyncio
 async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contact_s: float, fresh: bool) -> None:
     inside.replica.follow(N2)
@@ -345,6 +349,33 @@ async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contac
     else:
         with pytest.raises(Timeout, match="older than"):
             await reading
+
+
+@pytest.mark.parametrize("leader", [N2, None])
+@pytest.mark.asyncio
+async def test_unconfirmed_messages_are_as_old_as_the_silence_before_them(inside: Inside, leader: str | None) -> None:
+    inside.replica.follow(leader)
+    inside.replica.hold = True
+    inside.replica.leader_contact_s = 900
+    inside.replica.backlog_since = inside.soon(-2000)
+    with pytest.raises(Timeout, match="older than"):
+        await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=1000)
+    assert (await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=3000)).rows == [None]
+
+
+@pytest.mark.asyncio
+async def test_a_confirmation_that_is_too_late_for_a_read_serves_the_next(
+    inside: Inside, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("dkv.store.freshness.CONFIRMATION_S", 60.0)
+    inside.replica.follow(N2)
+    inside.replica.hold = True
+    with pytest.raises(Timeout, match="older than"):
+        await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=1000)
+    inside.replica.hold = False
+    await inside.turn()
+    inside.replica.hold = True
+    assert (await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=1000)).rows == [None]
 
 
 @pytest.mark.asyncio
