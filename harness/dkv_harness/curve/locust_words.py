@@ -1,6 +1,7 @@
 """Turns the words after ``--`` into Locust's arguments for the two kinds of run: a search for the limit, and a round.
 
 Most words go to both. A search chooses its own rates and length, and has no events.
+The host and the length are given even if there is none, or else Locust would take those of a ``locust.conf``.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ USERS_FILE = Path(load.__file__).with_name("dkv_users.py")
 FLAGS_FILE = Path(load.__file__).with_name("dkv_flags.py")
 ROUND_TIME = "10s"
 """The default length of a round. At 500 requests a second, 50 of them lie beyond its p99."""
+UNTIMED = "0"
 SEARCH_STEPS = 8
 """About how many steps a search takes."""
 RESERVED = ("--dkv-out", "--dkv-run-dir", "--dkv-find-limit", "--dkv-nodes", "--dkv-system", "--master", "--worker")
@@ -47,8 +49,7 @@ class LocustWords:
         if own.host and not own.locustfile:
             raise UsageError("`measure` loads clusters of its own: --host is only for the application of your -f file")
         self._common += ["-f", f"{own.locustfile},{FLAGS_FILE}" if own.locustfile else str(USERS_FILE)]
-        if own.host:
-            self._common += ["--host", own.host]
+        self._common.append(f"--host={own.host or ''}")
 
         value_bytes = 0
         for variant in variants:
@@ -78,7 +79,7 @@ class LocustWords:
         return [*self._common, *self._timed(), "--list"]
 
     def for_search(self, variant: Variant) -> list[str]:
-        words = [*self._common, *_words_of(variant), "--dkv-find-limit"]
+        words = [*self._common, *_words_of(variant), "-t", UNTIMED, "--dkv-find-limit"]
         for term in self._plan.terms:
             if term.event is None:
                 words += ["--dkv-require", term.text]
@@ -98,7 +99,7 @@ class LocustWords:
         return words
 
     def _timed(self) -> list[str]:
-        return ["-t", self._run_time] if self._run_time else []
+        return ["-t", self._run_time or UNTIMED]
 
 
 def _parser_of_own() -> _Parser:

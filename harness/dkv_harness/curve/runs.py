@@ -19,6 +19,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.cluster.processes.process import die_with_parent, module_command, without_settings
 from dkv_harness.errors import HarnessError, Undecided, UsageError, describe_exit
+from dkv_harness.load.clients.targets import OTHER_CLUSTER
 from dkv_harness.load.options.flags import NEEDS_KV_USER
 from dkv_harness.measures import recording
 from dkv_harness.measures.recording import Recording
@@ -62,6 +63,8 @@ async def run(spec: ClusterSpec, words: Sequence[str], folder: Path, expected_s:
         run_dir.mask_commands()
         for private in (run_dir.secrets, *run_dir.path.glob("nodes/*/data")):
             shutil.rmtree(private, ignore_errors=True)
+    if OTHER_CLUSTER in _text_of(folder / LOG):
+        raise HarnessError("the load went to another cluster: give a KvUser no host, neither in its class nor by -H")
     if code == 0:
         shutil.rmtree(run_dir.path, ignore_errors=True)
     if (folder / recording.MANIFEST).exists():

@@ -5,6 +5,7 @@ import json
 import signal
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -18,6 +19,7 @@ from dkv_harness.measures import recording, statistics
 from dkv_harness.measures.measurements import HIGHEST_RATE, Cell, EventRow, Figure, Sample
 from dkv_harness.measures.recording import Recording
 
+from tests.benchmarks.known_capacity import serving
 from tests.system.processes import eventually
 
 PASSED = {"held": True, "missed": [], "warnings": []}
@@ -116,7 +118,7 @@ def test_fixed_factors_reach_every_variant():
 def test_a_search_has_no_events_and_a_round_no_requirement_on_the_limit():
     _, variants = variants_of("value-size=100,100KB", {})
     words = LocustWords(["--dkv-events", "kill leader", "--dkv-require", "p99<1s,stall<2s,rate>900"], variants)
-    common = "--dkv-keys 100 --dkv-value-size=100"
+    common = "--host= --dkv-keys 100 --dkv-value-size=100 -t 0"
     assert " ".join(words.for_search(variants[0])[2:]) == (
         f"{common} --dkv-find-limit --dkv-require p99<1s --dkv-require rate>900"
     )
@@ -170,6 +172,22 @@ def test_a_plain_locustfile_keeps_its_pace_and_finds_the_cluster(tmp_path):
     (row,) = json.loads(done.stdout)["rows"]
     assert row["limit_per_s"] is None
     assert row["p50_ms"] >= 19
+
+
+@pytest.mark.slow
+def test_a_user_that_loads_another_cluster_fails_its_value(tmp_path):
+    with serving(SimpleNamespace(answered_s=lambda now_s: now_s)) as url:
+        (tmp_path / "mine.py").write_text(
+            "from dkv_harness.load.dkv_users import KvUser\n"
+            "class Mine(KvUser):\n"
+            f"    host = {url!r}\n"
+            "    tasks = [KvUser.get]\n"
+        )
+        briefly = ("--dkv-step-time", "0.5", "--dkv-require", "max<1us")
+        words = command(tmp_path / "out", "--vary", "flush=0", "--", "-f", str(tmp_path / "mine.py"), *briefly)
+        done = subprocess.run(words, capture_output=True, text=True, timeout=240, check=False)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "the load went to another cluster" in done.stdout
 
 
 @pytest.mark.slow

@@ -31,6 +31,7 @@ from dkv_harness.runtime.masking import hide
 ASK_S = 3.0
 VARIABLE = "DKV_NODES"
 TOKEN_VARIABLE = "DKV_TOKEN_FILE"
+OTHER_CLUSTER = "--host (not those of --dkv-run-dir)"
 
 
 class NoCluster(Exception):
@@ -120,7 +121,7 @@ def find_target(host: str | None, run_dir: str | None, environ: Mapping[str, str
         with suppress(NoneNamed):
             if run_dir and set(target.behind or target.addresses) <= set(_started(run_dir)):
                 return _of_testbed(target, run_dir)
-        return replace(target, source="--host (not those of --dkv-run-dir)") if run_dir else target
+        return replace(target, source=OTHER_CLUSTER) if run_dir else target
     try:
         addresses = _started(run_dir)
     except NoneNamed as error:
