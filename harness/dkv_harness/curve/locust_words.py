@@ -73,6 +73,8 @@ class LocustWords:
             self.round_s = options.dkv_event_time + flags.planned_s(events, options.dkv_event_time)
         if not self.round_s >= 2:  # Only whole seconds of the clock are kept.
             raise UsageError(f"after --: -t takes a time of 2s or more, not {self._run_time!r}")
+        if events and self.round_s <= flags.planned_s(events, options.dkv_event_time):
+            raise UsageError(f"after --: -t {self._run_time} is too short for the events; without -t they end a round")
 
     def for_listing(self) -> list[str]:
         """Return the arguments with which Locust only reads its flags and files."""

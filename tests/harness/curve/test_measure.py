@@ -96,6 +96,7 @@ def rows_in(out):
         ("--vary nodes=1 -- -H 127.0.0.1:1", "clusters of its own"),
         ("--vary nodes=1 -- --dkv-events explode", "--dkv-events"),
         ("--vary nodes=1 -- --dkv-rate 5s:100", "no ramp"),
+        ("--vary nodes=1 -- -t 3s --dkv-events add", "too short for the events"),
         ("--vary nodes=1 -- -t soon", "2s or more"),
         pytest.param("--vary nodes=1 -- --no-such", "unrecognized arguments: --no-such", marks=pytest.mark.slow),
     ],
