@@ -98,6 +98,8 @@ class Series:
         except runs.Unpaced:
             _say("no limit is searched for, since the locustfile has no KvUser: its users keep their own pace")
             rows = curve.rows
+            for row in rows:
+                row.warnings += [f"{flag} has no effect: no user is a KvUser" for flag in row.variant.load_flags]
         else:
             curve.rate_per_s = self._locust.rate_per_s or common_rate(curve.rows)
             rows = [row for row in curve.rows if curve.rate_per_s and row.limit_per_s is not None]

@@ -150,6 +150,13 @@ def test_rounds_go_in_turn_at_half_of_the_lowest_limit_and_a_failed_value_stops_
     assert measure(tmp_path, "--vary", "nodes=1").exit_code == 64
 
 
+@pytest.mark.slow
+def test_a_factor_that_the_users_ignore_gets_a_warning(prepared, tmp_path):
+    prepared.outcomes = [runs.Unpaced("no KvUser"), round_of(100)]
+    done = measure(tmp_path, "--vary", "value-size=1KB", "--rounds", "1")
+    assert "WARNING: value-size 1KB, --dkv-value-size has no effect" in done.stdout
+
+
 def command(out, *words):
     return [sys.executable, "-m", "dkv_harness", "measure", "--out", str(out), "--nodes", "1", "--rounds", "1", *words]
 
