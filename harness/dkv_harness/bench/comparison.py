@@ -136,8 +136,11 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
 
 def _other_settings(a: Recording, b: Recording) -> str:
     """Name the settings in which the runs differ, if that leaves nothing to compare; else ""."""
-    before = {"conditions": a.manifest.get("conditions") or "none"}
-    after = {"conditions": b.manifest.get("conditions") or "none"}
+    before: dict[str, str] = {}
+    after: dict[str, str] = {}
+    conditions = [run.manifest.get("conditions", "") for run in (a, b)]
+    if None not in conditions:  # Those of a cluster that was named by its host are unknown.
+        before["conditions"], after["conditions"] = (each or "none" for each in conditions)
     cells_a = statistics.by_cell(a.samples).keys()
     cells_b = statistics.by_cell(b.samples).keys()
     have_other_results = a.manifest.get("kind") != "locust" and (a.figures or a.events)

@@ -208,3 +208,9 @@ def test_different_settings_are_named(nodes: int, conditions: str, named: str) -
     found = against(tuple(synthetic.samples(Random(1), 7, ("dkv",), cells)), conditions=conditions)
     assert found.exit_code == 2
     assert f"different settings ({named}); `dkv-harness measure" in found.undecided
+
+
+def test_unknown_conditions_are_no_difference() -> None:
+    samples = tuple(synthetic.samples(Random(1), 7, ("dkv",), CELLS))
+    found = compare(run("a", samples, conditions="production"), run("b", samples, conditions=None), Random(1))
+    assert found.exit_code == 0

@@ -516,7 +516,7 @@ class CoordinatingRun(Run):
         names = [user.__name__ for user in environment.user_classes]
         cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
-        manifest["conditions"] = self.cluster.conditions
+        manifest["conditions"] = self.cluster.conditions if self.cluster.run_dir else None
         manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
         is_mixed = self.plan.rate_per_s and len(names) > 1 and not self.plan.workload
         manifest["load"] |= {"mix": "by weight"} if is_mixed else {}
