@@ -205,12 +205,12 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         def used_bytes() -> int:
             return sum([estimate_bytes(local.replica.machine) for local in groups])
 
-        def size_bytes() -> int:
-            return sum([local.replica.machine.size_bytes for local in groups])
+        def key_count() -> int:
+            return sum([local.replica.machine.count for local in groups])
 
         watch = MemoryWatch(quota, used_bytes, directory, self.gossip, self.clock, self.config.state_bytes_max)
         host.after_turn.append(watch.follow)
-        host.now_and_then.append(LargePages(size_bytes, host.background, move_heap).follow)
+        host.now_and_then.append(LargePages(key_count, host.background, move_heap).follow)
         return sharding
 
     @property

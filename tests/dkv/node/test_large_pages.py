@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dkv.node.large_pages import STATE_BYTES_MIN, LargePages
+from dkv.node.large_pages import KEYS_MIN, LargePages
 from dkv.runtime.linux import LARGE_PAGE_BYTES, heap_ranges, move_heap
 
 MAPS = """\
@@ -30,22 +30,22 @@ def test_only_whole_large_pages_of_the_heap_are_asked_for() -> None:
     ]
 
 
-def test_it_is_moved_each_time_that_the_state_has_grown_by_half() -> None:
+def test_it_is_moved_each_time_that_the_keys_have_grown_by_half() -> None:
     sizes, moved_at = [0], []
 
     def background(work: Any, done: Any) -> None:
         done(work())
 
     pages = LargePages(lambda: sizes[-1], background, lambda: moved_at.append(sizes[-1]))
-    for size_bytes in [*range(0, 4 * STATE_BYTES_MIN, STATE_BYTES_MIN // 2), 0, 4 * STATE_BYTES_MIN]:
-        sizes.append(size_bytes)
+    for count in [*range(0, 4 * KEYS_MIN, KEYS_MIN // 2), 0, 4 * KEYS_MIN]:
+        sizes.append(count)
         pages.follow()
-    assert [size / STATE_BYTES_MIN for size in moved_at] == [1, 1.5, 2.5, 4]
+    assert [size / KEYS_MIN for size in moved_at] == [1, 1.5, 2.5, 4]
 
 
 def test_a_system_that_has_no_such_pages_is_no_trouble_and_a_bug_is() -> None:
     for error in (FileNotFoundError("no such setting"), AssertionError("a bug")):
-        pages = LargePages(lambda: STATE_BYTES_MIN, lambda work, done, error=error: done(error), lambda: None)  # type: ignore[misc]
+        pages = LargePages(lambda: KEYS_MIN, lambda work, done, error=error: done(error), lambda: None)  # type: ignore[misc]
         if isinstance(error, OSError):
             pages.follow()
         else:
