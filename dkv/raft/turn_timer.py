@@ -19,7 +19,10 @@ turn. An idle follower sets its timer anew at each heartbeat, and so is not woke
 
 
 class TurnTimer:
-    """Calls ``fire(due)`` at the time ``due`` of the node's clock, which may be up to ``EARLY_S`` too early."""
+    """Calls ``fire(due)`` at the time ``due`` of the node's clock, which may be up to ``EARLY_S`` too early.
+
+    A ``due`` in the past is reported as the time at which it was set, so that the caller can tell the loop's lag.
+    """
 
     def __init__(self, clock: Clock, fire: Callable[[float], None]) -> None:
         self._loop = asyncio.get_running_loop()
@@ -34,7 +37,8 @@ class TurnTimer:
             return
         self.cancel()
         self.due = due
-        self._handle = self._loop.call_later(max(self._clock.until(due), STEP_S), self._expired)
+        expected_at = max(due, self._clock.now())
+        self._handle = self._loop.call_later(max(self._clock.until(due), STEP_S), self._expired, expected_at)
 
     def cancel(self) -> None:
         if self._handle is not None:
@@ -42,8 +46,7 @@ class TurnTimer:
         self._handle = None
         self.due = NEVER
 
-    def _expired(self) -> None:
-        due = self.due
+    def _expired(self, expected_at: float) -> None:
         self._handle = None
         self.due = NEVER
-        self._fire(due)
+        self._fire(expected_at)
