@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 import re
+from functools import lru_cache
 from typing import Final
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
@@ -151,6 +152,7 @@ def parse_wait(name: str, text: str, wait_s_max: float) -> float:
     return wait_s
 
 
+@lru_cache(maxsize=256)  # Each forwarded write has this header, and most have one of a few values.
 def parse_timeout(text: str) -> float:
     """Parse ``X-DKV-Timeout`` into seconds. Raises ``BadRequest``."""
     timeout_s = parse_duration("X-DKV-Timeout", text, _TIMEOUTS)

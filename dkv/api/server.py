@@ -40,7 +40,7 @@ from dkv.api.exchange import (
     Exchange,
     StreamedExchange,
 )
-from dkv.api.forwarding.failover import Failover
+from dkv.api.forwarding.failover import Failover, LaneFailure
 from dkv.api.forwarding.forwarder import Forwarder
 from dkv.api.forwarding.peer_calls import Egress
 from dkv.api.forwarding.repeats import Forwarding
@@ -248,7 +248,7 @@ class ApiServer:
         )
         self._waits = KeyWaits(self._watches.ready_feed, self._clock)
         self._routes = Routes(self._resources(metrics), metrics)
-        parts = self._kv, self._watches, self._handling, forwarding, guard, store, metrics
+        parts = self._kv, self._watches, self._handling, forwarding, self._failover, guard, store, metrics
         self._hot = HotRoutes(*parts, self._clock, self._serve) if fast_lane else None
         self._intake = Intake(self._clock, self._transports)
         self._lanes: Lanes | None = None
@@ -392,7 +392,7 @@ class ApiServer:
         response.closes |= is_reserved
         return AiohttpResponse(self._handling.finish(exchange, response), self._unsent, self._limits.write_timeout_s)
 
-    async def _serve(self, exchange: Exchange, failure: DkvError | None = None) -> Response:
+    async def _serve(self, exchange: Exchange, failure: LaneFailure | None = None) -> Response:
         """Serve a request. One with a ``failure`` was admitted by the lane, whose attempt has ended so."""
         route = self._routes.find(exchange)
         if failure is not None:
@@ -413,7 +413,7 @@ class ApiServer:
         self._admission.enter()
         return await self._serve_admitted(exchange, route, None)
 
-    async def _serve_admitted(self, exchange: Exchange, route: Route, failure: DkvError | None) -> Response:
+    async def _serve_admitted(self, exchange: Exchange, route: Route, failure: LaneFailure | None) -> Response:
         handler = route.handlers[exchange.method]
         response = None
         try:

@@ -25,6 +25,9 @@ The log's clock stops while no node runs, so a legitimate mark can be ahead by t
 advances its own marks past such a mark, so without a limit one request could exhaust the range of marks.
 """
 
+IDS_PER_DRAW: Final = 128
+"""So many stamps share one system call for their random ids."""
+
 _replace: Final = msgspec.structs.replace
 _fields: Final = msgspec.structs.astuple
 
@@ -43,6 +46,7 @@ class WriteIds:
         self._is_forwardable = is_forwardable
         self._system: Mapping[str, Row] | None = None
         self._scopes_ids = self._takes_marks = self._takes_stamps = False
+        self._unused_ids: list[str] = []
         self._last_mark = ("0", marks.EARLIEST)
         """The last accepted ``X-DKV-Mark`` header and its parsed value. Most requests within 0.1 s have the same
         mark.
@@ -86,13 +90,18 @@ class WriteIds:
         leads_all = not view.shards and view.leader is not None and view.leader.id == view.node
         if leads_all or not self._takes_stamps or not self._is_forwardable(exchange):
             return None
-        stamp = Stamp(os.urandom(ID_BYTES).hex(), keys.mark() or marks.EARLIEST)
+        stamp = Stamp(self._new_id(), keys.mark() or marks.EARLIEST)
         if len(exchange.content or b"") > BATCH_BYTES_MAX // 2:
             try:
                 validate_request(stamp.on(commands, name))
             except TooLarge:  # A batch that just fits into an entry is sent once, without ids.
                 return None
         return stamp
+
+    def _new_id(self) -> str:
+        if not self._unused_ids:
+            self._unused_ids = os.urandom(ID_BYTES * IDS_PER_DRAW).hex(" ", ID_BYTES).split()
+        return self._unused_ids.pop()
 
     def _refuse_early(self, level: int) -> None:
         self._store.keys.check_leader()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final, TypeVar
 
 from dkv.errors import LeadershipLost
@@ -21,27 +22,26 @@ GRACE_S: Final = 0.1
 """A request is given at least this long. A leader that has handed over answers what it has, and leaves no doubt."""
 
 
-class _Wait:
-    """One task's wait for an answer. Each forwarded write has one, and ``asyncio.timeout`` costs too much."""
+def replaced(leader: str) -> LeadershipLost:
+    """Make the error of a request whose leader was replaced."""
+    text = f"{leader} was replaced as leader before it answered; the request may have taken effect."
+    return LeadershipLost(text, retry_after_s=CHECK_S)
 
-    def __init__(self) -> None:
-        task = asyncio.current_task()
-        assert task is not None, "a leader's answer is awaited outside a task"
-        self._task = task
-        self._earlier_cancellations = task.cancelling()
-        self._is_interrupted = False
-        self.began_at = task.get_loop().time()
+
+class LeaderWait:
+    """One request's wait for a leader. It is in the set ``waiting`` until its ``end``."""
+
+    def __init__(self, waiting: set[LeaderWait], on_replaced: Callable[[], None], began_at: float) -> None:
+        self._waiting = waiting
+        self._on_replaced = on_replaced
+        self.began_at = began_at
+
+    def end(self) -> None:
+        self._waiting.remove(self)
 
     def interrupt(self) -> None:
-        self._is_interrupted = True
-        self._task.cancel()
-
-    def withdraw_interrupt(self) -> bool:
-        """Take the interrupt back, if there was one. Returns whether it was the task's only cancellation."""
-        if not self._is_interrupted:
-            return False
-        self._is_interrupted = False
-        return self._task.uncancel() <= self._earlier_cancellations
+        if self in self._waiting:
+            self._on_replaced()
 
 
 class LeaderChanges:
@@ -49,37 +49,38 @@ class LeaderChanges:
 
     def __init__(self, leader_of: Callable[[GroupId], str | None]) -> None:
         self._leader_of = leader_of
-        self._waiting: dict[tuple[GroupId, str], set[_Wait]] = {}
+        self._waiting: dict[tuple[GroupId, str], set[LeaderWait]] = {}
         """The waits for each group and leader."""
+
+    def watch(self, group: GroupId, leader: str, on_replaced: Callable[[], None]) -> LeaderWait:
+        """Call ``on_replaced`` if ``leader`` is replaced before the wait's ``end``, which the caller must call."""
+        loop = asyncio.get_running_loop()
+        if not self._waiting:
+            loop.call_later(CHECK_S, self._check)
+        waiting = self._waiting.setdefault((group, leader), set())
+        wait = LeaderWait(waiting, on_replaced, loop.time())
+        waiting.add(wait)
+        return wait
 
     async def while_leading(self, group: GroupId, leader: str, answer: Awaitable[T]) -> T:
         """Await ``answer``. If ``leader`` is replaced first, cancel it and raise ``LeadershipLost``."""
-        if not self._waiting:
-            asyncio.get_running_loop().call_later(CHECK_S, self._check)
-        waiting = self._waiting.setdefault((group, leader), set())
-        wait = _Wait()
-        waiting.add(wait)
+        timeout = asyncio.timeout(None)
+        wait = self.watch(group, leader, partial(timeout.reschedule, 0.0))
         try:
-            return await answer
-        except asyncio.CancelledError:
-            if not wait.withdraw_interrupt():
+            async with timeout:
+                return await answer
+        except TimeoutError:
+            if not timeout.expired():
                 raise
         finally:
-            wait.withdraw_interrupt()
-            waiting.remove(wait)
-        text = f"{leader} was replaced as leader before it answered; the request may have taken effect."
-        raise LeadershipLost(text, retry_after_s=CHECK_S)
+            wait.end()
+        raise replaced(leader)
 
     def _check(self) -> None:
         loop = asyncio.get_running_loop()
         for (group, leader), waiting in list(self._waiting.items()):
             if not waiting or self._leader_of(group) not in (None, leader):
                 for wait in self._waiting.pop((group, leader)):
-                    loop.call_at(wait.began_at + GRACE_S, _interrupt_if_waiting, wait, waiting)
+                    loop.call_at(wait.began_at + GRACE_S, wait.interrupt)
         if self._waiting:
             loop.call_later(CHECK_S, self._check)
-
-
-def _interrupt_if_waiting(wait: _Wait, waiting: set[_Wait]) -> None:
-    if wait in waiting:
-        wait.interrupt()

@@ -160,6 +160,7 @@ class Node:
             None if self._faults is None else self._cross_link,
             certificates=self._certificates,
             root_tokens=self._credentials.policy.root_tokens,
+            is_shaped=None if self._faults is None else self._faults.links.is_shaped,
         )
         self._calls = PeerCalls(self._clock, egress)
         self._server = ApiServer(

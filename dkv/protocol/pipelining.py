@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 HEADER: Final = "Keep-Alive"
@@ -35,6 +36,7 @@ def shared_by(group: int) -> str:
     return f"{QUESTION}, group={group}"
 
 
+@lru_cache(maxsize=256)
 def asked_group(header: str) -> int | None:
     """Return the Raft group in a request's header: 0 for a bare ``pipeline``, or None for any other use of the
     header.

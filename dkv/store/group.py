@@ -297,8 +297,11 @@ class GroupStore:
 
     def begin_write(self, commands: Sequence[Command], ticket: Ticket, *, deadline: float) -> Waiter | None:
         """Begin a write of one log entry, waiting briefly for a leader if none is known. A refusal may be raised."""
-        if self._replica.is_leader or self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
+        if self._replica.is_leader:
             return self.take_write(commands, ticket, deadline)
+        if self._knows_leader() or len(self._leaderless) >= REQUESTS_MAX:
+            ticket.fail(self.not_leader())  # Each forwarded write comes here, and raising would cost more.
+            return None
         return self._await_leader(PostponedWrite(self, commands, deadline, ticket), deadline)
 
     def _await_leader(self, ticket: Ticket, deadline: float) -> Waiter:

@@ -11,6 +11,7 @@ from dkv.api.admission import costs
 from dkv.api.admission.limits import Limits
 from dkv.api.admission.long_requests import hung_up
 from dkv.api.exchange import Attempt, Exchange
+from dkv.api.forwarding.first_attempt import FirstAttempt, OnEnd
 from dkv.api.forwarding.forwarder import Forwarder, Relayed, passed_back
 from dkv.api.forwarding.repeats import PAUSE_S, Forwarding, Repeats, may_ask_holder, may_repeat
 from dkv.api.handling import Handling
@@ -30,6 +31,9 @@ _LOST: Final = (
 
 End = Response | Relayed | DkvError
 """How an attempt has ended: with this node's answer, with another node's reply, or with this node's error."""
+
+LaneFailure = Relayed | DkvError
+"""How an attempt that the lane has made has failed, at this node or at the leader."""
 
 
 class Failover:
@@ -52,8 +56,17 @@ class Failover:
         self._timeout_s = limits.request_timeout_s
         self._leader_changes = LeaderChanges(lambda group: store.keys.leader_of(group))
 
-    async def serve(self, exchange: Exchange, handler: Handler, failure: DkvError | None = None) -> Response:
-        """Serve a request for keys or locks. ``failure`` is how the lane's attempt at this node has ended, if any."""
+    def begin(self, exchange: Exchange, error: DkvError, on_end: OnEnd) -> FirstAttempt | None:
+        """Forward a write that this node has refused with ``error``, if that is due and needs no task."""
+        if not isinstance(error, NotLeader) or error.leader is None or not self._forwards(exchange, error):
+            return None
+        attempt = FirstAttempt(self._forwarder, exchange, error, error.leader, on_end)
+        if attempt.begin(self._leader_changes, self._store.keys.view().node, exchange.deadline(self._timeout_s)):
+            return attempt
+        return None
+
+    async def serve(self, exchange: Exchange, handler: Handler, failure: LaneFailure | None = None) -> Response:
+        """Serve a request for keys or locks."""
         repeats = Repeats(self._forwarding, self._mark)
         pause_s = 0.0
         try:
@@ -83,7 +96,7 @@ class Failover:
         return self._handling.explain(exchange, end) if isinstance(end, DkvError) else end
 
     async def _attempt(
-        self, exchange: Exchange, handler: Handler, timeout_s: float, failure: DkvError | None = None
+        self, exchange: Exchange, handler: Handler, timeout_s: float, failure: LaneFailure | None = None
     ) -> End:
         try:
             end = failure or await self._serve_here(exchange, handler)

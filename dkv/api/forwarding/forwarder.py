@@ -14,6 +14,7 @@ hundreds of writes that have waited through an election need no connection each.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from http import HTTPStatus
 from typing import Final
 
@@ -38,6 +39,7 @@ from dkv.api.plans import COMMAND_TARGET, KEY_PREFIX, TXN_TARGET
 from dkv.api.response import JSON, Response
 from dkv.client.requests.protocol import Reply, Request, parse_refusal
 from dkv.client.requests.steps import CONNECT_TIMEOUT_S, TIMED_OUT, Failed, Failure, Send
+from dkv.client.transport.pool_aio import OnOutcome
 from dkv.errors import Busy, DkvError, LeaderHint, LeadershipLost, NoLeader, Outcome, Timeout
 from dkv.runtime.clock import NEVER, Clock
 from dkv.store.locks import MAY_BE_YOURS
@@ -81,7 +83,7 @@ _PASSED_BACK: Final = (
 )
 
 
-_HEADER_NAMES: Final = [(name.lower(), name) for name in _PASSED_BACK]
+_LINE_STARTS: Final = [(name.lower(), f"\r\n{name}: ") for name in _PASSED_BACK]
 _NOT_MODIFIED: Final = HTTPStatus.NOT_MODIFIED.value
 _REDIRECT: Final = HTTPStatus.TEMPORARY_REDIRECT.value
 _KEY_ROUTES: Final = (COMMAND_TARGET, f"{KEY_PREFIX}{{key}}")
@@ -119,52 +121,55 @@ class Forwarder:
         Raises ``Busy``, ``NoLeader``, ``LeadershipLost`` or ``Timeout``, or what ends a long request.
         """
         body = await exchange.body()
-        waits = exchange.may_wait_s > 0
         remaining_s = deadline - self._clock.now()
         if remaining_s <= TIMEOUT_S_MIN:
             text = f"No time was left to ask {leader.id}. Nothing was sent."
             raise Timeout(text, outcome=Outcome.NOT_APPLIED, leader=leader)
-        # One broken pipeline leaves many writes in doubt, so it carries only writes that can be sent again.
-        is_shared = (
-            exchange.attempt.stamp is not None and exchange.meter.template in _KEY_ROUTES and not body.startswith(b"[")
-        )
-        request = self._request(exchange, node, body, remaining_s)
-        is_large = exchange.work is not None
-        if is_large and TIMEOUT not in exchange.headers:
-            remaining_s += LATE_REPLY_S
-        kind = LargeSend if is_large else Send
-        send = kind(
-            node=leader.rest,
-            request=request,
-            timeout_s=remaining_s,
-            group=group if is_shared else 0,
-            queue="log" if is_shared else "",
-            is_long=waits,
-        )
-        end = await self._wait(exchange, send, deadline) if waits else await self._pools.exchange(send)
-        if isinstance(end, Failed):
-            if not self._is_slow_to_accept(leader, end, is_large=is_large):
-                raise _error_of(end, leader)
+        send = _send_of(exchange, self._request(exchange, node, body, remaining_s), leader, group, remaining_s)
+        outcome = await self._wait(exchange, send, deadline) if send.is_long else await self._pools.exchange(send)
+        if isinstance(outcome, Failed) and self._is_slow_to_accept(leader, outcome, send):
             if self._clock.until(deadline) > 2 * CONNECT_TIMEOUT_S:  # That leaves time to dial, and then to be served.
                 return await self.forward(exchange, leader, node, deadline, group)
-            text = f"Node {leader.id} at {leader.rest} has not accepted another connection in time. Nothing was sent."
-            raise Busy(f"{text} Send fewer requests at once, or ask again later.", retry_after_s=CONNECT_TIMEOUT_S)
+            text = f"Node {leader.id} at {leader.rest} has not accepted another connection in time; it is busy or away."
+            raise Busy(f"{text} Nothing was sent; ask again in a moment.", retry_after_s=CONNECT_TIMEOUT_S)
+        end = self.end_of(exchange, leader, outcome)
+        if isinstance(end, DkvError):
+            raise end
+        return end
+
+    def submit(
+        self, exchange: Exchange, leader: LeaderHint, node: str, deadline: float, group: int, on_outcome: OnOutcome
+    ) -> Callable[[], None] | None:
+        """Forward a small write as ``PeerPools.submit`` does. Any other request needs ``forward``, and gets None."""
+        body = exchange.content
+        remaining_s = deadline - self._clock.now()
+        if body is None or exchange.work is not None or not _may_share(exchange, body) or remaining_s <= TIMEOUT_S_MIN:
+            return None
+        send = _send_of(exchange, self._request(exchange, node, body, remaining_s), leader, group, remaining_s)
+        return self._pools.submit(send, on_outcome)
+
+    def end_of(self, exchange: Exchange, leader: LeaderHint, outcome: Reply | Failed) -> Relayed | DkvError:
+        """Return what the outcome of forwarding means for the request."""
+        if isinstance(outcome, Failed):
+            return _error_of(outcome, leader)
         self._answered_at[leader.id] = self._clock.now()
         # The node is no longer the leader. Pass its redirect on only to a client that is known to be able to follow it:
         # one that asked for forwarding itself, and will not lose its token.
-        if end.status == _REDIRECT and (loses_token(exchange) or not exchange.forward):
-            raise NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
-        return Relayed(end)
+        if outcome.status == _REDIRECT and (loses_token(exchange) or not exchange.forward):
+            return NoLeader(f"{leader.id} leads no more. Nothing was done; ask again.", retry_after_s=REPLY_MARGIN_S)
+        return Relayed(outcome)
 
     async def close(self) -> None:
         """Drop all connections."""
         await self._pools.close()
 
-    def _is_slow_to_accept(self, leader: LeaderHint, failed: Failed, *, is_large: bool) -> bool:
+    def _is_slow_to_accept(self, leader: LeaderHint, failed: Failed, send: Send) -> bool:
         """Whether a dial has run out of time, and the likely cause is a burst."""
         if failed.failure is not Failure.NOT_SENT or failed.reason != TIMED_OUT:
             return False
-        return is_large or self._clock.now() - self._answered_at.get(leader.id, -NEVER) < ANSWERING_S
+        if isinstance(send, LargeSend):
+            return True
+        return self._clock.now() - self._answered_at.get(leader.id, -NEVER) < ANSWERING_S
 
     def _request(self, exchange: Exchange, node: str, body: bytes, remaining_s: float) -> Request:
         leader_s = min(TIMEOUT_S_MAX, max(TIMEOUT_S_MIN, remaining_s - REPLY_MARGIN_S))
@@ -196,6 +201,23 @@ class Forwarder:
         return asking.result()
 
 
+def _may_share(exchange: Exchange, body: bytes) -> bool:
+    """Whether the request may be pipelined. A broken pipeline leaves many in doubt, so each must be safe to repeat."""
+    return exchange.attempt.stamp is not None and exchange.meter.template in _KEY_ROUTES and not body.startswith(b"[")
+
+
+def _send_of(exchange: Exchange, request: Request, leader: LeaderHint, group: int, timeout_s: float) -> Send:
+    queue = "log"
+    if not _may_share(exchange, request.body):
+        group = 0
+        queue = ""
+    if exchange.work is None:
+        return Send(leader.rest, request, timeout_s, group, queue, is_long=exchange.may_wait_s > 0)
+    if TIMEOUT not in exchange.headers:
+        timeout_s += LATE_REPLY_S
+    return LargeSend(leader.rest, request, timeout_s, group, queue)
+
+
 async def _sleep_until_done(
     request: LongRequest, asking: asyncio.Task[Reply | Failed], deadline: float
 ) -> DkvError | None:
@@ -224,11 +246,15 @@ def _error_of(failed: Failed, leader: LeaderHint) -> DkvError:
 def passed_back(reply: Reply, scheme: str) -> Response:
     """Make the response that passes another node's reply on."""
     headers = reply.headers
-    lines = [f"Content-Type: {headers.get('content-type', JSON)}", f"Content-Length: {len(reply.body)}"]
-    if reply.status == _NOT_MODIFIED:
-        lines = []
-    lines.append("Cache-Control: no-store")
-    lines += [f"{name}: {headers[key]}" for key, name in _HEADER_NAMES if key in headers]
-    if location := headers.get("location"):  # The redirect keeps the client's own scheme.
-        lines.append(f"Location: {scheme}://{location.partition('://')[2]}")
-    return Response(reply.status, "\r\n".join(lines) + "\r\n", reply.body)
+    parts: list[str] = []
+    if reply.status != _NOT_MODIFIED:
+        parts.append(f"Content-Type: {headers.get('content-type', JSON)}\r\nContent-Length: {len(reply.body)}\r\n")
+    parts.append("Cache-Control: no-store")
+    for key, line_start in _LINE_STARTS:
+        if key in headers:
+            parts.append(line_start)
+            parts.append(headers[key])
+    if "location" in headers:  # The redirect keeps the client's own scheme.
+        parts.append(f"\r\nLocation: {scheme}://{headers['location'].partition('://')[2]}")
+    parts.append("\r\n")
+    return Response(reply.status, "".join(parts), reply.body)

@@ -1,7 +1,7 @@
 """Serves *hot* requests, the frequent and simple ones that the lane (dkv's own fast HTTP handler) accepts.
 
 A hot request needs no asyncio task. Its ``HotExchange`` is passed to the store as the *ticket*, the callback that gets
-the result. Transactions, pages of scans, and requests that are forwarded or wait for a share do get a task, but
+the result. Transactions, pages of scans, and requests that are repeated or wait for a share do get a task, but
 still avoid the cost of aiohttp. Parsing, routes and error handling are the same as on the *full path* through aiohttp.
 
 ``pipeline`` decides which requests of a connection may be in flight together. A pipelined request that cannot
@@ -16,6 +16,9 @@ from typing import Any, Final, Protocol
 
 from dkv.api.admission.fair_queue import Job
 from dkv.api.exchange import REQUEST_ID, Attempt, Exchange
+from dkv.api.forwarding.failover import Failover, LaneFailure
+from dkv.api.forwarding.first_attempt import FirstAttempt
+from dkv.api.forwarding.forwarder import Relayed, passed_back
 from dkv.api.forwarding.repeats import Forwarding, may_repeat
 from dkv.api.guard import Guard, UnknownToken
 from dkv.api.handling import Handling
@@ -111,6 +114,12 @@ class HotExchange(Pipelined):
         except Exception as unexpected:
             self.connection.fail(unexpected)
 
+    def relay(self, end: Relayed | DkvError) -> None:
+        try:
+            self._hot.relay(self, end)
+        except Exception as unexpected:
+            self.connection.fail(unexpected)
+
 
 class HotRoutes:
     """Serves the requests whose heads ``dkv.api.lane.heads`` accepts."""
@@ -121,15 +130,18 @@ class HotRoutes:
         watches: WatchRoutes,
         handling: Handling,
         forwarding: Forwarding,
+        failover: Failover,
         guard: Guard,
         store: Store,
         metrics: Metrics,
         clock: Clock,
-        route: Callable[[Exchange, DkvError | None], Awaitable[Response]],
+        route: Callable[[Exchange, LaneFailure | None], Awaitable[Response]],
     ) -> None:
         """``route`` is the full path's handler, which finds a request's route and serves it."""
         self._route = route
         self._tasks: dict[HotExchange, asyncio.Task[None]] = {}
+        self._forwarded: dict[HotExchange, FirstAttempt] = {}
+        self._failover = failover
         self._kv = kv
         self._watches = watches
         self._handling = handling
@@ -265,7 +277,7 @@ class HotRoutes:
         exchange.plan = plan = method.plan(exchange, exchange.content or b"")
         return plan
 
-    async def _serve_routed(self, exchange: HotExchange, failure: DkvError | None = None) -> None:
+    async def _serve_routed(self, exchange: HotExchange, failure: LaneFailure | None = None) -> None:
         try:
             response = await self._route(exchange, failure)
         except Exception as error:
@@ -280,6 +292,8 @@ class HotRoutes:
         """Cancel the running tasks. The node is stopping, and has waited long enough for them."""
         for task in self._tasks.values():
             task.cancel()
+        for attempt in self._forwarded.values():
+            attempt.cancel()
 
     def answer(self, exchange: HotExchange, outcome: Any) -> None:
         """Turn the store's result into a reply, or take a pipelined read back if it cannot be answered now."""
@@ -306,10 +320,10 @@ class HotRoutes:
     def refuse(self, exchange: HotExchange, error: Exception) -> None:
         """Handle an error of the store or of ``answer``.
 
-        Reply with the error, or take the request back to serve it alone, or let a task forward or repeat it.
+        Reply with the error, or take the request back to serve it alone, or have it forwarded or repeated.
         """
         if isinstance(error, DkvError) and self._fails_over(exchange, error):
-            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange, error.with_traceback(None)))
+            self._fail_over(exchange, error.with_traceback(None))
             return
         self._leave(exchange)
         if isinstance(error, DkvError):
@@ -323,6 +337,22 @@ class HotRoutes:
                 exchange.connection.hand_over(exchange)
                 return
         self._reply(exchange, self._handling.explain(exchange, error))
+
+    def _fail_over(self, exchange: HotExchange, error: DkvError) -> None:
+        attempt = self._failover.begin(exchange, error, exchange.relay)
+        if attempt is None:
+            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange, error))
+        else:
+            self._forwarded[exchange] = attempt
+
+    def relay(self, exchange: HotExchange, end: Relayed | DkvError) -> None:
+        """Pass on the leader's reply to a ``FirstAttempt``, or let a task go on after its failure."""
+        del self._forwarded[exchange]
+        if isinstance(end, Relayed) and end.error is None:
+            self._leave(exchange, has_succeeded=True)
+            self._reply(exchange, passed_back(end.reply, exchange.scheme))
+        else:
+            self._tasks[exchange] = asyncio.create_task(self._serve_routed(exchange, end))
 
     def response_to(self, request: Pipelined) -> Response:
         """The response to a request that ``Pipeline.next_answered`` returned."""

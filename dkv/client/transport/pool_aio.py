@@ -11,6 +11,7 @@ import asyncio
 import math
 import ssl
 from collections import defaultdict, deque
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -66,6 +67,13 @@ connection (421). The node then relays or redirects that group's keys, or they a
 requests would probably be refused too.
 """
 
+HANDSHAKES_MAX: Final = 8
+"""How many TLS connections to one node are made at once for short calls. If each call dialled a busy node, all
+handshakes would time out, and their retries would keep that node busy for good.
+"""
+
+OnOutcome = Callable[[Reply | Failed], None]
+
 _ANNOUNCED: Final = pipelining.HEADER.lower()
 _HOP: Final = f"Connection: keep-alive\r\n{pipelining.HEADER}: "
 _QUESTION: Final = f"{_HOP}{pipelining.QUESTION}\r\n"
@@ -97,6 +105,9 @@ class _Node:
         self.idle_long: deque[Connection] = deque()
         """The idle connections that long requests have left. Those take no others, lest short calls have to dial."""
         self.permits = AsyncPermits(loop)
+        self.handshakes = asyncio.Semaphore(HANDSHAKES_MAX)
+        self.silent_dials = 0
+        """Counts the dials that had all the time for connecting, and timed out."""
         self.dialling: dict[Connection, Exchange] = {}
         """The connections that are being made, each with the exchange that waits for it, the oldest first."""
         self.shared: dict[tuple[int, str], Connection] = {}
@@ -141,6 +152,29 @@ class Pool:
             self.abandon(exchanges)
         assert ended is not None, "a wait without a limit has ended"
         return ended[1]
+
+    def submit(self, send: Send, on_outcome: OnOutcome) -> Callable[[], None]:
+        """Like ``exchange``, with a callback in a later pass of the loop. Returns the function that abandons it."""
+        exchange = self.begin(send)
+        self._call_at_end(exchange, on_outcome)
+        return partial(self.abandon, [exchange])
+
+    def _call_at_end(self, exchange: Exchange, on_outcome: OnOutcome) -> None:
+        waiter: asyncio.Future[None] = self._loop.create_future()
+        waiter.add_done_callback(partial(self._on_woken, exchange, on_outcome))
+        exchange.waiter = waiter
+        if exchange.is_over:
+            wake(waiter)
+
+    def _on_woken(self, exchange: Exchange, on_outcome: OnOutcome, waiter: asyncio.Future[None]) -> None:
+        if exchange.waiter is not waiter:  # It was abandoned meanwhile.
+            return
+        outcome = exchange.outcome or Failed(Failure.NOT_SENT, repr(waiter.exception()))
+        if self._is_final(exchange, outcome):
+            self._release(exchange)
+            on_outcome(outcome)
+        else:
+            self._call_at_end(exchange, on_outcome)
 
     def permits(self, node: str) -> AsyncPermits:
         return self._nodes[node].permits
@@ -318,7 +352,10 @@ class Pool:
             connection = Connection(self._target(send.node), 1, None if exchange.skips_ping else send)
             node.dialling[connection] = exchange
             try:
-                await self._dial(connection, exchange.deadline, send.connect_timeout_s)
+                if self.tls is None or send.is_long:
+                    await self._dial(connection, exchange.deadline, send.connect_timeout_s)
+                else:
+                    await self._dial_in_turn(connection, exchange, node)
             finally:
                 is_awaited = node.dialling.pop(connection, None) is not None
         except (OSError, ValueError) as error:  # The latter means an invalid host name.
@@ -330,8 +367,31 @@ class Pool:
             self._begin_on(connection, exchange)
         elif self.is_closed:
             connection.close()
-        else:
+        elif connection.is_open:
             self._reuse(connection, node, send.is_long)
+
+    async def _dial_in_turn(self, connection: Connection, exchange: Exchange, node: _Node) -> None:
+        """Dial once fewer than ``HANDSHAKES_MAX`` do, or close ``connection`` if it is not needed by then.
+
+        A dial that times out ends those that have waited for it, so a dead host costs each call only one timeout.
+        """
+        silent_dials = node.silent_dials
+        async with asyncio.timeout_at(exchange.deadline):
+            await node.handshakes.acquire()
+        began_at = self._loop.time()
+        try:
+            if node.silent_dials != silent_dials:
+                raise TimeoutError
+            if connection in node.dialling:
+                await self._dial(connection, exchange.deadline, exchange.send.connect_timeout_s)
+            else:
+                connection.close()
+        except TimeoutError:
+            if self._loop.time() - began_at >= CONNECT_TIMEOUT_S - TICK_S:
+                node.silent_dials += 1
+            raise
+        finally:
+            node.handshakes.release()
 
     def _reuse(self, connection: Connection, node: _Node, was_long: bool) -> None:
         """Give a free connection to an exchange that waits for a new one, which takes long at a flooded node."""
