@@ -36,6 +36,13 @@ def test_a_stopping_leader_serves_until_a_second_signal(start, tmp_path):
         assert stopping.end() == 0
 
 
+def test_requests_are_served_while_all_nodes_fail_their_checks(start, tmp_path):
+    addresses = [start("n1").ready["rest"]] * 3
+    with haproxy(tmp_path, addresses, edit=lambda text: text.replace("/readyz?", "/missing?")) as url:
+        eventually(lambda: "'nodes' has no server" in (tmp_path / "haproxy.log").read_text(), True)
+        eventually(lambda: serving(url), {"n1"})
+
+
 def test_a_node_stops_by_itself_after_the_delay(start):
     node = start("n1", "--shutdown-delay", "0.2")
     assert node.end() == 0
