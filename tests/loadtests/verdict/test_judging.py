@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+from argparse import Namespace
 from collections.abc import Callable
 from dataclasses import replace
 from itertools import product
@@ -14,6 +15,7 @@ from dkv_harness.load.events.by_hand import Seen, disturbed
 from dkv_harness.load.measurements.ledger import NAMES_MAX, OTHERS, Ledger, Users, Wait
 from dkv_harness.load.measurements.timeline import LEADERLESS, Condition, Span
 from dkv_harness.load.measurements.window import STREAMS
+from dkv_harness.load.options import flags
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
@@ -341,3 +343,8 @@ def test_a_load_that_was_not_made_is_told_once(given_up: str, ending: str) -> No
     lines = [*found.figures("", ()), *found.table(0), *found.conclusion()]
     (told,) = (line for line in lines if "WARNING" in line or "MISSED" in line)
     assert told.endswith(ending)
+
+
+@pytest.mark.parametrize(("role", "await_s"), [({}, 90), ({"master": True}, 45), ({"worker": True}, 45)])
+def test_last_answers_get_the_whole_timeout_unless_locust_would_end_the_worker(role, await_s) -> None:
+    assert flags.plan_of(flags.completed(Namespace(dkv_timeout=90, **role))).await_s == await_s

@@ -31,8 +31,8 @@ EVENT_REQUESTS_MAX = 5_000_000
 table of events; that many take a gigabyte.
 """
 TIMEOUT_S = 5.0
-AWAIT_S_MAX = 15.0
-"""The longest wait for answers at a test's end, whatever the timeout. A master gives its workers twice that to end."""
+WORKER_AWAIT_S_MAX = 45.0
+"""A worker's longest wait for answers at a test's end. Locust ends one that has read no heartbeat for a minute."""
 VALUE_BYTES = 100
 RECORD_BYTES = 1_000
 VALUE_BYTES_MAX = 64 * 1024 * 1024
@@ -205,8 +205,14 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
         client=_client(options, events),
         read_share=_read_share(options),
         has_our_users=can_pace,
-        await_s=min(options.dkv_timeout, AWAIT_S_MAX),
+        await_s=_await_s(options),
     )
+
+
+def _await_s(options: Any) -> float:
+    timeout_s: float = options.dkv_timeout
+    has_workers = getattr(options, "master", False) or getattr(options, "worker", False)
+    return min(timeout_s, WORKER_AWAIT_S_MAX) if has_workers else timeout_s
 
 
 def parse_read_share(text: str) -> float:

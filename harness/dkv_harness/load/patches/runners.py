@@ -103,7 +103,7 @@ def is_stopped_by_locustfile() -> bool:
         is_in_runner |= package == "locust" and frame.f_code.co_name in ("stop", "quit")
         if frame.f_globals is not wrap.__globals__ and package != "gevent":
             outermost = frame.f_code.co_qualname
-    return is_in_runner and outermost.endswith(("Runner.stop", "Runner.quit", "Workers.quit"))
+    return is_in_runner and outermost.endswith(("Runner.stop", "Runner.quit", "MasterRun._quit"))
 
 
 def hold_shape_at_start(runner: Any) -> None:

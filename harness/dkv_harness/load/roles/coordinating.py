@@ -7,7 +7,7 @@ import math
 import sys
 import time
 from abc import abstractmethod
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
@@ -597,7 +597,10 @@ class MasterRun(CoordinatingRun):
         super().listen(hooks)
         listeners.add(hooks.worker_report, self.receive)
         listeners.add(hooks.worker_connect, self._brief)
-        runners.around_quit(self.environment.runner, self._workers.quit)
+        runners.around_quit(self.environment.runner, self._quit)
+
+    def _quit(self, quit_runner: Callable[[], None]) -> None:
+        self._workers.quit(quit_runner, self.plan.await_s)
 
     def _reset_everywhere(self) -> None:
         super()._reset_everywhere()

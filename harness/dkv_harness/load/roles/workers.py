@@ -40,7 +40,7 @@ EXCEPTIONS = "dkv_exceptions"
 ANSWER_S = 3.0
 """The timeout for all workers to answer a request for reports. Locust gives up on a worker that is silent longer."""
 ENDING_S_MAX = 30.0
-"""How long a master waits for its workers' ``on_stop`` and listeners, besides ``--stop-timeout``."""
+"""How long a master waits for its workers' ``on_stop`` and listeners, besides ``--stop-timeout`` and answers."""
 ACK_S_MAX = 10.0
 """How long a worker's exit waits for a slow master. In that time a link of 1 Mbit/s carries over a megabyte."""
 QUIT_S = 5.0
@@ -172,8 +172,8 @@ class Workers:
         while monotonic() < until_s and any(self._answered.get(worker, -1) < question for worker in asked):
             gevent.sleep(POLL_S)
 
-    def quit(self, quit_runner: Callable[[], None]) -> None:
-        """Let the workers end and report, before Locust stops listening to them.
+    def quit(self, quit_runner: Callable[[], None], await_s: float = 0) -> None:
+        """Let the workers await answers for ``await_s``, end and report, before Locust stops listening to them.
 
         The listener of a message runs in the greenlet that hears the workers, so another must hear them while it waits.
         """
@@ -184,7 +184,7 @@ class Workers:
             runner.greenlet.spawn(runner.client_listener)
         self._quits_under_way += 1
         try:
-            self.dismiss(runner.environment.stop_timeout or 0)
+            self.dismiss(await_s + (runner.environment.stop_timeout or 0))
             quit_runner()
         finally:
             self._quits_under_way -= 1
