@@ -91,6 +91,20 @@ def test_a_worker_spreads_writes_over_a_production_cluster(testbed: Testbed, tmp
     assert recording.read(tmp_path / "out").manifest["conditions"] == "production, flush 1 ms"
 
 
+def test_the_json_user_gives_the_token_only_to_the_clusters_addresses(testbed: Testbed, tmp_path: Path) -> None:
+    testbed.verb("up", "2", "-d", "--tls", "--tokens")
+    testbed.healthy()
+    follower = next(address for address in testbed.addresses if address != testbed.survey().leader.rest)
+    (tmp_path / "more.py").write_text(AFTER % "env.stats.get('kv:set', 'POST').num_requests")
+    example = Path(__file__).parents[2] / "loadtests" / "kv_json.py"
+    command = (*LOCUST, "-f", f"{example},more.py", "--headless", "--dkv-run-dir", str(testbed.run_dir.path))
+    for host in ((), ("-H", f"https://{follower}")):
+        code, out = run(tmp_path, *command, *host)
+        assert code == 0, out
+    code, out = run(tmp_path, *command, "-H", f"https://{follower.replace('127.0.0.1', 'localhost')}")
+    assert (code, "code=401" in out) == (1, True), out
+
+
 PROXY = """
 import socket
 from contextlib import suppress
