@@ -85,10 +85,12 @@ def test_a_worker_spreads_writes_over_a_production_cluster(testbed: Testbed, tmp
     testbed.verb("up", "3", "-d", "--production", "--flush", "1ms")
     testbed.healthy()
     flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-read-share 0 --dkv-keys 9 --processes 1 --dkv-out out"
-    _, out = load(tmp_path, flags, AFTER % "len(env.dkv.timeline.shares.total()) == 3")
+    _, out = load(tmp_path, flags, AFTER % "len(env.dkv.timeline.shares.total()) == 3 and 'cluster' in env.dkv._manifest")
     assert "dkv: 3 nodes (production, flush 1 ms), " in out
     assert [count > 0 for count in answers_by_address(out).values()] == [True] * 3, out
-    assert recording.read(tmp_path / "out").manifest["conditions"] == "production, flush 1 ms"
+    manifest = recording.read(tmp_path / "out").manifest
+    assert manifest["conditions"] == "production, flush 1 ms"
+    assert manifest["cluster"] == {"tls": "yes", "groups": 1}
 
 
 def test_the_json_user_gives_the_token_only_to_the_clusters_addresses(testbed: Testbed, tmp_path: Path) -> None:

@@ -136,11 +136,10 @@ def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
 
 def _other_settings(a: Recording, b: Recording) -> str:
     """Name the settings in which the runs differ, if that leaves nothing to compare; else ""."""
-    before: dict[str, str] = {}
-    after: dict[str, str] = {}
-    conditions = [run.manifest.get("conditions", "") for run in (a, b)]
-    if None not in conditions:  # Those of a cluster that was named by its host are unknown.
-        before["conditions"], after["conditions"] = (each or "none" for each in conditions)
+    known_a = _cluster_settings(a)
+    known_b = _cluster_settings(b)
+    before = {name: known_a[name] for name in known_a if name in known_b}
+    after = {name: known_b[name] for name in before}
     cells_a = statistics.by_cell(a.samples).keys()
     cells_b = statistics.by_cell(b.samples).keys()
     have_other_results = a.manifest.get("kind") != "locust" and (a.figures or a.events)
@@ -148,6 +147,14 @@ def _other_settings(a: Recording, b: Recording) -> str:
         before |= _settings(a)
         after |= _settings(b)
     return _differences(before, after)
+
+
+def _cluster_settings(run: Recording) -> dict[str, object]:
+    """Return what a run knows of its cluster. The conditions of one that was named by its host are unknown."""
+    settings = dict(run.manifest.get("cluster", {}))
+    if (conditions := run.manifest.get("conditions", "")) is not None:
+        settings["conditions"] = conditions or "none"
+    return settings
 
 
 def _settings(run: Recording) -> dict[str, str]:

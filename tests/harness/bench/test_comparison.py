@@ -214,3 +214,12 @@ def test_unknown_conditions_are_no_difference() -> None:
     samples = tuple(synthetic.samples(Random(1), 7, ("dkv",), CELLS))
     found = compare(run("a", samples, conditions="production"), run("b", samples, conditions=None), Random(1))
     assert found.exit_code == 0
+
+
+@pytest.mark.parametrize(
+    ("cluster", "named"), [({"groups": 4, "tls": "no"}, "(groups 1 → 4)"), ({"tls": "yes"}, "(tls no → yes)"), ({}, "")]
+)
+def test_a_clusters_settings_differ_only_if_both_runs_know_them(cluster: dict[str, object], named: str) -> None:
+    found = compare(run("a", cluster={"groups": 1, "tls": "no"}), run("b", cluster=cluster), Random(1))
+    assert found.exit_code == (2 if named else 0)
+    assert named in found.undecided

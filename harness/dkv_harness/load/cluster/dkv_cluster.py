@@ -221,21 +221,29 @@ class DkvCluster(UnderLoad):
         return {address: count for address, count in counts.items() if count is not None}
 
     def version(self) -> str:
-        if status := self._status():
+        if status := self._ask_any("/status", "version"):
             return f"dkv {status['version']} ({status.get('form', 'plain')})"
         return ""
 
+    def settings(self) -> dict[str, object]:
+        settings: dict[str, object] = {}
+        if self.addresses:
+            settings["tls"] = "yes" if self.access.tls else "no"
+        if table := self._ask_any("/v1/shards", "groups"):
+            settings["groups"] = len(table["groups"])
+        return settings
+
     def quota_bytes(self) -> float:
-        memory = self._status().get("memory") or {}
+        memory = self._ask_any("/status", "version").get("memory") or {}
         return float(memory.get("limit_bytes") or math.inf)
 
-    def _status(self) -> dict[str, Any]:
-        """Return the ``/status`` of the first node that tells it, or {}."""
+    def _ask_any(self, path: str, field: str) -> dict[str, Any]:
+        """GET ``path`` from one node after the other. Return the first reply that has ``field``, or {}."""
         for address in sorted(self.addresses, key=self._is_avoided):
             with suppress(Unanswered):
-                status = self.access.get(address, "/status", conditions.STATUS_S)
-                if "version" in status:
-                    return status
+                reply = self.access.get(address, path, conditions.STATUS_S)
+                if field in reply:
+                    return reply
         return {}
 
     def _exits(self) -> Exits:

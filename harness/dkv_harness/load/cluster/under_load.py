@@ -292,6 +292,10 @@ class UnderLoad(ABC):
         """Return the dkv version of the first node that answers, or ""."""
         return ""
 
+    def settings(self) -> dict[str, object]:
+        """Return those of the cluster's settings that are known, and that two comparable tests must share."""
+        return {}
+
     def crashes(self, since_s: float) -> list[crashes.Crash]:
         """Return the exits since ``since_s`` that nobody asked for."""
         with suppress(FileNotFoundError):

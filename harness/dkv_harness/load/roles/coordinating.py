@@ -251,7 +251,7 @@ class CoordinatingRun(Run):
         if may_be_kept:
             versions = {"locust": f"Locust {locust.__version__}"}
             self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
-            self.tasks.spawn(self._note_version)
+            self.tasks.spawn(self._note_cluster)
         if not self._has_our_users and any(term.event is not None for term in plan.terms):
             self._events.watch_traffic(self.tasks)
         if plan.events:
@@ -289,9 +289,10 @@ class CoordinatingRun(Run):
                 self._events.stop_clock()
                 self._warn([f"the table of events ends here: it keeps {flags.EVENT_REQUESTS_MAX:,} requests at most"])
 
-    def _note_version(self) -> None:
+    def _note_cluster(self) -> None:
         if version := self.cluster.version():
             self._manifest["versions"]["dkv"] = version
+        self._manifest["cluster"] = self.cluster.settings()
 
     def _users(self) -> int:
         return int(self.environment.runner.user_count + self._added_before + self.window.counts["added"])
