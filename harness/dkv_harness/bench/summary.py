@@ -19,7 +19,7 @@ from dkv_harness.bench.charts import charts_of
 from dkv_harness.bench.events import policy, steady_load, tables
 from dkv_harness.errors import how_to_install
 from dkv_harness.measures import plots, recording, statistics, wording
-from dkv_harness.measures.measurements import Cell, Loop, Sample
+from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Chart
 from dkv_harness.measures.recording import Recording, write_atomically
 from dkv_harness.measures.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
@@ -109,14 +109,11 @@ def figures_table(recording: Recording, rng: Random) -> str:
     rows: list[tuple[str, ...]] = []
     for key, systems in statistics.by_figure(recording.figures).items():
         base = OURS if OURS in systems else wording.ONE_GROUP
-        ours = [figure.value for figure in systems.get(base, ())]
         for system in sorted(systems, key=wording.order):
-            theirs = [figure.value for figure in systems[system]]
-            found = spread(theirs)
+            found = spread(figure.value for figure in systems[system])
             beside = ""
-            if ours and system != base:
-                ratio = statistics.ratio(spread(ours).median, found.median)
-                beside = wording.ratio(ratio, of_ratio_of_medians(ours, theirs, rng))
+            if base in systems and system != base:
+                beside = _figure_ratio(systems[base], systems[system], rng)
             rows.append(
                 (
                     figure_label(key),
@@ -130,6 +127,15 @@ def figures_table(recording: Recording, rng: Random) -> str:
                 )
             )
     return markdown_table(head, rows) if rows else ""
+
+
+def _figure_ratio(ours: Sequence[Figure], theirs: Sequence[Figure], rng: Random) -> str:
+    """Format the median of the rounds' own ratios or, for figures of different parts, the ratio of the medians."""
+    if ratios := statistics.figure_ratios(ours, theirs):
+        return wording.ratio(ratios.median, of_median(ratios.values, rng))
+    own = spread(figure.value for figure in ours)
+    other = spread(figure.value for figure in theirs)
+    return wording.ratio(statistics.ratio(own.median, other.median), of_ratio_of_medians(own.values, other.values, rng))
 
 
 def figure_label(key: FigureKey) -> str:

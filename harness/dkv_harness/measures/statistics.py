@@ -143,6 +143,13 @@ def pairs(ours: Sequence[Sample], theirs: Sequence[Sample], of: Quantity) -> tup
     return tuple((a, b) for a, b in both if (a or b) and not (math.isinf(a) and math.isinf(b)))
 
 
+def figure_ratios(ours: Sequence[Figure], theirs: Sequence[Figure]) -> Spread | None:
+    """Return two systems' ratios within each round, or None if too few rounds have both."""
+    other = {(figure.part, figure.round): figure.value for figure in theirs}
+    both = [(each.value, other[each.part, each.round]) for each in ours if (each.part, each.round) in other]
+    return ratios(both) if len(both) >= ROUNDS_MIN else None
+
+
 def ratio(numerator: float, denominator: float) -> float:
     """Divide two values. Equal values give 1, even if 0 or infinite; otherwise a denominator of 0 gives infinity."""
     if numerator == denominator:

@@ -14,7 +14,7 @@ from dkv_harness.bench import summary
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.errors import Refused
 from dkv_harness.measures import plots, recording, wording
-from dkv_harness.measures.measurements import Loop
+from dkv_harness.measures.measurements import Figure, Loop
 from dkv_harness.measures.statistics import Interval, spread
 
 from tests.harness.bench import synthetic
@@ -244,3 +244,13 @@ def test_beside_another_build_the_ratio_is_the_answer() -> None:
     assert "5 rounds: dkv makes 0.900 to 2.00 × the rate of dkv-0.1.0 in 2 cells." in told
     etcd = synthetic.sample(Random(1), "etcd", cells[0], 0)
     assert "dkv makes" not in summary.abstract(recording.Recording("run", {}, (*samples, etcd), ()))
+
+
+@pytest.mark.parametrize(("part", "is_paired"), [(1, True), (2, False)])
+def test_the_machines_drift_is_not_in_the_ratio_of_figures_that_were_taken_in_turn(part: int, is_paired: bool) -> None:
+    figures = []
+    for number in range(1, 6):
+        figures.append(Figure(system="dkv", name="restart", round=number, value=2 * number, unit="s"))
+        figures.append(Figure(system="etcd", name="restart", round=number, value=number, unit="s", part=part))
+    table = summary.figures_table(recording.Recording("run", synthetic.MANIFEST, (), tuple(figures)), Random(1))
+    assert (wording.ratio(2, Interval(2, 2, 0.9375)) in table) is is_paired
