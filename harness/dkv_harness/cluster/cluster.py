@@ -35,6 +35,8 @@ POLL_S = 0.05
 """The least pause between two surveys of a wait."""
 POLL_PER_NODE_S = 0.01
 """The least pause for each node of the cluster, so that surveys leave the nodes their time."""
+STARTING_SURVEY_S = 0.5
+"""The pause between two surveys while a node starts. Surveys at POLL_S would cost a quarter as much as the start."""
 READY_S = 60.0
 """The timeout for a started node to be ready.
 
@@ -163,7 +165,7 @@ class Cluster:
         self.say(f"waiting until {', '.join(names)} can serve")
         what = f"{', '.join(names)} to be ready"
         survey = self.wait(
-            lambda now: not quorum_runs(now) or _all_ready(now, names, self.credentials), READY_S, what, names
+            lambda now: not quorum_runs(now) or _soon_ready(now, names, self.credentials), READY_S, what, names
         )
         self.raise_if_dead(survey, names)
         if not quorum_runs(survey):
@@ -247,6 +249,16 @@ def _pause_s(survey: Survey) -> float:
 def _all_ready(survey: Survey, names: Sequence[str], credentials: Credentials) -> bool:
     replies = get_all([(survey.member(name).rest, "/readyz") for name in names], observe.STATUS_S, credentials)
     return all(reply is not None and reply.status == 200 for reply in replies)
+
+
+def _soon_ready(survey: Survey, names: Sequence[str], credentials: Credentials) -> bool:
+    """Whether these nodes become ready within STARTING_SURVEY_S. The nodes that serve meanwhile are not asked."""
+    until_s = time.monotonic() + STARTING_SURVEY_S
+    while not _all_ready(survey, names, credentials):
+        if time.monotonic() > until_s:
+            return False
+        time.sleep(_pause_s(survey))
+    return True
 
 
 def _names(members: Iterable[Member]) -> list[str]:
