@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from dkv_harness.load.measurements.latency import LATENCY_MICROS_MAX, Latencies
+from dkv_harness.load.measurements.latency import Latencies
+from dkv_harness.measures.statistics import HIGHEST_US
 
 
 def measured() -> Latencies:
@@ -34,7 +35,7 @@ def test_workers_add_up() -> None:
     assert by_code.split() == ["kv:set", "4", "NO_LEADER"]
 
 
-@pytest.mark.parametrize(("seconds", "micros"), [(0.0, 1), (1e9, LATENCY_MICROS_MAX)])
+@pytest.mark.parametrize(("seconds", "micros"), [(0.0, 1), (1e9, HIGHEST_US)])
 def test_extremes_are_kept_within_bounds(seconds: float, micros: int) -> None:
     latencies = Latencies()
     latencies.succeeded("kv:get", seconds)

@@ -33,11 +33,6 @@ def fillable_keys(value_bytes: int, room_bytes: float = QUICK_FILL_BYTES) -> int
     return int(room_bytes // max(value_bytes, RECORD_COST_BYTES_MIN))
 
 
-def fill_room_bytes(quota_bytes: float) -> float:
-    """Return how much may be preloaded unasked, in a store with this quota."""
-    return min(FILL_BYTES_MAX, FILL_QUOTA_SHARE_MAX * quota_bytes)
-
-
 def key(number: int) -> str:
     """Return the name of key ``number``, in the key space that all users share."""
     return f"{PREFIX}{number:08d}"

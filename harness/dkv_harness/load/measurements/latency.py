@@ -16,8 +16,6 @@ from dkv_harness.measures import percentiles, statistics, wording
 from dkv_harness.measures.request_log import Route, title_of
 from dkv_harness.runtime.terminal import table
 
-LATENCY_MICROS_MAX = statistics.HIGHEST_US
-"""The largest latency in ``Latencies.histogram``. The figures have no such bound."""
 BITS = 11
 """The leading bits of a latency that are kept, as in an HDR histogram with three significant digits. Counting rounded
 values in a dict takes a tenth of the time of recording them in the histogram.

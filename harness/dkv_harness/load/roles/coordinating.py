@@ -6,7 +6,6 @@ import logging
 import math
 import sys
 import time
-from abc import abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from enum import Enum, auto
@@ -110,14 +109,6 @@ class CoordinatingRun(Run):
             page.extend(self.environment.web_ui, self.section, self._on_form, lambda: self._phase is Phase.PREPARING)
         super().listen(hooks)
 
-    @abstractmethod
-    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
-        """Have the load generators send at this rate. Return whether any is ready."""
-
-    @abstractmethod
-    def provide(self, users: Mapping[str, float]) -> None:
-        """Have the load generators start users, until together they have so many of each class."""
-
     def say(self, *lines: str, end: str = "\n") -> None:
         """Print lines. With ``--json`` they go to stderr, so that stdout holds only JSON."""
         self._said += ("\n".join(lines) + end).count("\n")
@@ -184,7 +175,7 @@ class CoordinatingRun(Run):
         A cluster that the testbed does not run is written to only by the load. A locustfile's users may have own keys.
         """
         if self.cluster.run_dir and self._has_only_packaged_users:
-            room_bytes = records.fill_room_bytes(self.cluster.quota_bytes())
+            room_bytes = min(records.FILL_BYTES_MAX, records.FILL_QUOTA_SHARE_MAX * self.cluster.quota_bytes())
             keys_max = records.fillable_keys(self.plan.value_bytes, room_bytes)
             if self.options.dkv_keys <= keys_max:
                 self._preload()
@@ -577,12 +568,6 @@ class CoordinatingRun(Run):
 
 class LocalRun(CoordinatingRun, SendingRun):
     """The only process: it leads the test, and generates its load."""
-
-    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
-        return SendingRun.offer(self, rate_per_s, users)
-
-    def provide(self, users: Mapping[str, float]) -> None:
-        SendingRun.provide(self, users)
 
 
 class MasterRun(CoordinatingRun):

@@ -9,6 +9,7 @@ import logging
 import sys
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
@@ -143,6 +144,14 @@ class Run(ABC):
     @abstractmethod
     def prepare(self) -> None:
         """Read the flags and find the cluster. Raises NoCluster and ValueError."""
+
+    @abstractmethod
+    def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
+        """Have this process, or its workers, send at this rate. Return whether any is ready."""
+
+    @abstractmethod
+    def provide(self, users: Mapping[str, float]) -> None:
+        """Have this process, or its workers together, start users until there are so many of each class."""
 
     def _adopt(self, plan: flags.Plan) -> None:
         self.plan = plan

@@ -93,14 +93,12 @@ class SendingRun(Run):
                 timer.stop()
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
-        """Send at this rate from now on. Return False if the users are not ready for that."""
         if self.pacer is None or not self.pacer.is_ready():
             return False
         self.pacer.set_rate(rate_per_s, users)
         return True
 
     def provide(self, users: Mapping[str, float]) -> None:
-        """Start users until this process has so many of each class."""
         if self.pacer:
             self.pacer.provide(users)
 
