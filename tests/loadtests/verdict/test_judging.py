@@ -348,3 +348,14 @@ def test_a_load_that_was_not_made_is_told_once(given_up: str, ending: str) -> No
 @pytest.mark.parametrize(("role", "await_s"), [({}, 90), ({"master": True}, 45), ({"worker": True}, 45)])
 def test_last_answers_get_the_whole_timeout_unless_locust_would_end_the_worker(role, await_s) -> None:
     assert flags.plan_of(flags.completed(Namespace(dkv_timeout=90, **role))).await_s == await_s
+
+
+@pytest.mark.parametrize(("later_s", "busy_share", "is_named"), [(0.3, 1, True), (0.3, 0.5, False), (0.01, 1, False)])
+def test_a_full_machine_is_named_beside_a_missed_recovery_and_excuses_nothing(later_s, busy_share, is_named) -> None:
+    plan = plan_of("recovery<2s", "listed")
+    ledger = loaded(lambda _, now_s: USUAL if now_s < 5 else (later_s, ""), plan)
+    ledger.window.cpu_s[""] = ledger.window.core_wait_s[""] = END_S / 3
+    ledger.window.machine_busy_s[""] = END_S * busy_share
+    found = judge(ledger, RESTART, plan)
+    assert found.held is (later_s == USUAL[0])
+    assert any("the machine" in warning for warning in found.warnings) is is_named

@@ -1,9 +1,10 @@
-"""Finds the terms on events that have held without showing anything. Pure."""
+"""Finds the terms on events that have held without showing anything, or that the machine may have failed. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from dkv_harness.load.measurements.bottleneck import Cores
 from dkv_harness.load.measurements.latency import spellings
 from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.load.measurements.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term
@@ -25,6 +26,13 @@ def of_terms(
         ordered = sorted([*ledger.log.requests(), *waiting, *table.silences(ledger), *table.pauses(ledger)])
         for term in of_times:
             yield from _of_sparse(term, [request for request in ordered if _is_about(term, request)], costs)
+
+
+def of_machine(findings: Sequence[Finding], cores: Cores) -> Iterator[str]:
+    """Yield a warning if a recovery was missed on a full machine, where a node's start takes time from all others."""
+    recoveries = [finding for finding in findings if finding.term.measure == "recovery" and finding.value is not None]
+    if cores.is_machine_full and not all(finding.held for finding in recoveries):
+        yield f"the recovery may be that of {cores.cause()}; lower the load, or free some cores"
 
 
 def _is_about(term: Term, request: Request) -> bool:

@@ -13,6 +13,7 @@ from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES
 from dkv_harness.load.measurements import requirement, shortfall
+from dkv_harness.load.measurements.bottleneck import Cores
 from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.load.measurements.requirement import FAILURES, Finding, Term
 from dkv_harness.load.measurements.window import BY_LOCUST, STREAMS, Window
@@ -85,6 +86,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons += _of_failures(ledger, costs, happened, plan)
     reasons += _of_load(ledger, happened, plan)
     warnings = [*doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster)]
+    warnings += doubts.of_machine(findings, Cores.of(window))
     warnings += _of_values(window, happened, plan)
     warnings += _of_proxy(ledger, happened.proxy)
     if early := _stopped_early(measured, happened, plan):
