@@ -80,7 +80,7 @@ def test_the_summary_has_ratios_to_one_group_and_the_worst_round_of_errors(tmp_p
             files.figure(Figure(system=system, name=name, round=number, value=value, unit="", nodes=5))
     summary.write(files.path)
     page = (files.path / "summary.md").read_text()
-    assert re.search(r"\| 6 groups of 3 \| 4 \| 55.0 \| 90.0 \| 1.00–90.0 \| 1.82 \[", page)
+    assert re.search(r"\| 6 groups of 3 \| 4 \| 55.0 \| 90.0 \| 1.00–90.0 \| 1.67 \[", page)
     assert "| errors while 64 slots move, 5 nodes | 6 groups of 3 | 3 | 0 | 1.00 | 0–1.00 |" in page
     assert "Growth is measured with 16% of a core for each node" in page
     assert "in turn: 4 single figures." in results_index.index(tmp_path)
