@@ -149,6 +149,7 @@ JSON = "summary.json"
 PLOTS = "plots"
 
 QUESTION = "How fast is dkv beside its peers, on this machine, in one run?"
+FIGURE_RATIOS = "A ratio is the median of the rounds' own, or one of medians if under three rounds ran in turn"
 INTERVALS = "In brackets stands a ratio's bootstrap interval: 95 %, or what the rounds can give."
 
 
@@ -217,7 +218,7 @@ def _tables(run: Recording) -> Iterator[str]:
     if figures := figures_table(run, rng):
         yield "## Single figures\n"
         sharded = any(figure.system == wording.ONE_GROUP for figure in run.figures)
-        yield f"A ratio is one of medians{f'; {OURS} is that with one group' if sharded else ''}. {INTERVALS}\n"
+        yield f"{FIGURE_RATIOS}{f'; {OURS} is that with one group' if sharded else ''}. {INTERVALS}\n"
         yield figures
 
 
