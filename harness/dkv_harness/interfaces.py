@@ -7,7 +7,7 @@ it supports; a fault that needs any other ability is never planned for it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -314,8 +314,8 @@ class Backups(Protocol):
         """Save a backup from this node to ``file``. If it is incomplete, raise NotApplied and leave no file."""
         ...
 
-    async def restored(self, file: Path) -> Mapping[str, str]:
-        """Restore the backup into a new cluster, and return all its keys and values.
+    async def restored(self, file: Path, examine: Callable[[Any], Awaitable[None]] | None = None) -> Mapping[str, str]:
+        """Restore the backup into a new cluster, and return all its keys and values. ``examine`` then gets its system.
 
         Raises Unrestorable if the system rejects the file, and HarnessError if the testbed itself fails.
         """

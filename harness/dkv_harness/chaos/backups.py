@@ -7,6 +7,7 @@ import itertools
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 from dkv_harness.errors import HarnessError
@@ -16,6 +17,7 @@ from dkv_harness.faults.world import World
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Assumption, Check, Validity
 from dkv_harness.interfaces import Backups, NotApplied, Unrestorable
+from dkv_harness.owners.workload import Owners
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.recorder import Recorder
 
@@ -27,12 +29,9 @@ seconds, so backups make a run at most a tenth longer.
 """
 AGAIN_S = 0.2
 """The pause after a node has refused a backup, before the next node is asked."""
-PLAIN_WORKLOADS = ("register", "watch", "pipeline", "client", "count")
-"""The workloads whose histories show what each key of the store holds. With any other workload, an extra client writes
-a few keys of its own, and the backups are checked against those writes.
-"""
 OWN_KEYS = 8
 WRITE_EVERY_S = 0.02
+"""Where neither the history nor an owner knows what the store holds, an extra client writes a few keys of its own."""
 
 
 def backups_for(duration_s: float) -> int:
@@ -78,6 +77,7 @@ class BackupTaker:
     count: int
     path: Path
     clock: Callable[[], float]
+    owners: Owners | None = None
     _taken: list[Taken] = field(default_factory=list)
     _refusals: list[str] = field(default_factory=list)
     _own_writes: list[Event] = field(default_factory=list)
@@ -86,7 +86,7 @@ class BackupTaker:
         """Take the backups at their planned times, until all are taken or the plan's duration is over."""
         (self.path / FOLDER).mkdir(exist_ok=True)
         async with asyncio.TaskGroup() as group:
-            if self.plan.workload not in PLAIN_WORKLOADS:
+            if self.owners is None and not self.plan.work.is_on_registers:
                 group.create_task(self._write_own_keys())
             for number, time_s in enumerate(moments(self.plan, self.count), 1):
                 await asyncio.sleep(time_s - self.clock())
@@ -102,7 +102,7 @@ class BackupTaker:
 
     async def checks(self, events: Sequence[Event]) -> list[Check]:
         """Restore and check the backups in order, up to the first that is not valid. Empty if none was taken."""
-        writes = copies.writes_of(events if self.plan.workload in PLAIN_WORKLOADS else self._own_writes)
+        writes = copies.writes_of(events if self.plan.work.is_on_registers else self._own_writes)
         restored = []
         for taken in self._taken:
             check = await self._judge(taken, writes)
@@ -114,8 +114,9 @@ class BackupTaker:
 
     async def _judge(self, taken: Taken, writes: copies.Writes) -> Check:
         title = f"{FOLDER}/{taken.file.name}, taken at {taken.node} at {taken.began_s:.3f} s,"
+        examine = partial(self.owners.check_restored, taken.began_s, taken.ended_s) if self.owners else None
         try:
-            values = await self.backups.restored(taken.file)
+            values = await self.backups.restored(taken.file, examine)
         except (Unrestorable, HarnessError) as error:
             validity = Validity.INVALID if isinstance(error, Unrestorable) else Validity.UNKNOWN
             return Check(

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from statistics import median
 
-from dkv_harness.chaos.coverage import OWN_CHECKS, Coverage, covered_by
+from dkv_harness.chaos.coverage import Coverage, covered_by
 from dkv_harness.chaos.run import TimeoutAfterRecovery
 from dkv_harness.chaos.seeds import Attempt, Series
 from dkv_harness.chaos.triage import Row
@@ -27,6 +27,7 @@ from dkv_harness.errors import Undecided, UsageError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import PLAN, load_plan
 from dkv_harness.faults.plan.dealing import Deal, Dealer
+from dkv_harness.faults.plan.workloads import WORKLOADS
 from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.runtime.terminal import clean
 
@@ -170,7 +171,7 @@ def _workloads_in_doubt(attempt: Attempt) -> list[str]:
     undecided = {check.name for check in made if check.validity is Validity.UNKNOWN}
     if checks.WORK in undecided:
         return []
-    return [workload for workload, check in OWN_CHECKS.items() if check in undecided]
+    return [name for name, workload in WORKLOADS.items() if workload.check in undecided]
 
 
 def _fired(attempt: Attempt) -> list[str]:

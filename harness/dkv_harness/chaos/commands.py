@@ -43,7 +43,6 @@ from dkv_harness.experiment.final_phase import BOUND_S
 from dkv_harness.experiment.means import Means, means_of
 from dkv_harness.experiment.target import (
     adapter_for,
-    is_plain,
     lacking,
 )
 from dkv_harness.faults.catalog import EVERYTHING
@@ -53,6 +52,7 @@ from dkv_harness.faults.plan.dealing import Deal, Dealer, Size
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.operations import clients_for
 from dkv_harness.faults.plan.plan import Pair, Plan
+from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, WORKLOADS, Calls
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import Ability
 from dkv_harness.runtime.masking import MASK
@@ -228,7 +228,7 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
         kinds=offers.kinds_for(means, options["faults"], size, seed),
         clients=options["clients"] or clients_for(options["rate"]),
         rate=options["rate"],
-        default_clients=means.adapter is None and is_everything and is_plain(options["workload"]),
+        default_clients=means.adapter is None and is_everything and WORKLOADS[options["workload"]].calls is Calls.PLAIN,
     )
 
 
@@ -245,7 +245,7 @@ def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
         kinds=deal.kinds,
         clients=deal.clients,
         rate=deal.rate,
-        default_clients="client" in deal.beside,
+        default_clients=CLIENT.name in deal.beside,
         beside=deal.beside,
         is_dealt=True,
     )
@@ -294,7 +294,7 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
     """Do runs that differ until the budget, which counts from ``began_s``, is spent."""
 
     def attempt(deal: Deal, path: Path, within_s: float) -> Attempt:
-        cluster = replace(setting.cluster, layout=deal.size.layout, tls=deal.tls, tokens=deal.tokens)
+        cluster = replace(setting.cluster, **deal.node_options)
         varied = replace(setting, cluster=cluster, backups=deal.backups, within_s=within_s)
         # Only the first plan follows from the options alone. The others depend on which faults have fired.
         return run_or_keep(_dealt(options, deal), path, varied, may_differ=deal.seed != first_seed)
@@ -306,7 +306,7 @@ def _spend(options: dict[str, Any], out: Path, setting: Setting, began_s: float)
     adapter = None
     if means.adapter is not None:
         settings = _settings(options["settings"], system)
-        adapter = adapter_for(system, options["workload"] or "register", setting.cluster.node_command, settings)
+        adapter = adapter_for(system, options["workload"] or REGISTER.name, setting.cluster.node_command, settings)
     offer, scope = offers.for_budget(options, means, adapter)
     seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(BUDGET_SEEDS)
     dealer = Dealer(offer, seed)

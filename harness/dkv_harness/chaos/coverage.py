@@ -7,11 +7,12 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from dkv_harness.checker import counts, pipelines, watches
 from dkv_harness.experiment.checks import WORK
 from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.fault import Family
+from dkv_harness.faults.plan.workloads import WORKLOADS
 from dkv_harness.history.records import Check, Validity, Verdict
+from dkv_harness.owners.model.promises import NEVER_CHECKED
 
 KEY = "covered"
 """The key of a run's ``Covered`` in its verdict's statistics."""
@@ -19,8 +20,6 @@ NEW_LEADER = "new leader"
 SNAPSHOT = "installed snapshot"
 REPEAT = "repeated write"
 MOVE = "moved slot"
-OWN_CHECKS = {"watch": watches.NAME, "pipeline": pipelines.NAME, "count": counts.NAME}
-"""The workloads whose results are not in the history, each with the check that judges them."""
 
 
 class Covered(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,6 +33,10 @@ class Covered(msgspec.Struct, frozen=True, kw_only=True):
     """The faults that fired."""
     states: dict[str, int] = {}
     """How often a rare state was seen. It may have been reached more often."""
+    checks: dict[str, int] = {}
+    """The runs in which a check held."""
+    promises: dict[str, int] = {}
+    """How often owners and scripts put a promise of dkv's manual to the test."""
 
 
 def tested_workloads(workloads: Collection[str], checks: Collection[Check]) -> dict[str, int]:
@@ -42,7 +45,7 @@ def tested_workloads(workloads: Collection[str], checks: Collection[Check]) -> d
     A violation decides a run even if other checks are open or were never made, and a known one leaves the series green.
     """
     decided = {check.name for check in checks if check.validity is not Validity.UNKNOWN}
-    return {name: int({WORK, OWN_CHECKS.get(name, WORK)} <= decided) for name in workloads}
+    return {name: int({WORK, WORKLOADS[name].check or WORK} <= decided) for name in workloads}
 
 
 def covered_by(verdict: Verdict) -> Covered:
@@ -78,7 +81,9 @@ class Coverage:
         """Count a run, unless it is undecided: such a run vouches for nothing."""
         if verdict.validity is Validity.UNKNOWN:
             return
-        for part, by_name in msgspec.structs.asdict(covered_by(verdict)).items():
+        held = [check.name for check in verdict.checks if check.validity is Validity.VALID and not check.why_not_run]
+        covered = msgspec.structs.replace(covered_by(verdict), checks=dict.fromkeys(held, 1))
+        for part, by_name in msgspec.structs.asdict(covered).items():
             sums = getattr(self.total, part)
             for name, count in by_name.items():
                 sums[name] = sums.get(name, 0) + count
@@ -89,13 +94,17 @@ class Coverage:
         families = {
             str(family): sum(n for kind, n in fired.items() if KINDS[kind].family is family) for family in Family
         }
-        return [
+        rows = [
             ("runs of each workload", _listed(self.total.workloads)),
             ("operations that succeeded", _listed(self.total.operations)),
             ("faults that fired", _listed(families)),
             ("kinds of fault that fired", f"{len(fired)} of {len({*self.scope.kinds, *fired})}"),
             ("rare states seen", _listed(self.total.states)),
+            ("runs in which a check held", _listed(self.total.checks)),
         ]
+        if self.total.promises:
+            rows.append(("promises checked", _listed(self.total.promises)))
+        return rows
 
     def left_out(self) -> list[str]:
         """Return a sentence for each reason for which something was not tested."""
@@ -115,6 +124,8 @@ class Coverage:
             ("workloads", self.scope.other_workloads, "not selected by the options"),
             ("operations", [f for f, count in self.total.operations.items() if not count], "never succeeded"),
             ("states", [state for state, count in self.total.states.items() if not count], "never seen"),
+            ("promises", [f'"{name}"' for name, count in self.total.promises.items() if not count], "not checked"),
+            ("promises on", NEVER_CHECKED if self.total.promises else (), "no chaos run checks them"),
         )
         return [
             *faults_by_reason({**self.scope.unavailable, **idle, **self.scope.other_kinds}),

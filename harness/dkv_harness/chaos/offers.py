@@ -14,6 +14,7 @@ from dkv_harness.experiment.target import promise_for, workloads_of
 from dkv_harness.faults.catalog import EVERYTHING, KINDS
 from dkv_harness.faults.kinds.shards import AddGroup
 from dkv_harness.faults.plan.dealing import Fixed, Offer, Size
+from dkv_harness.faults.plan.workloads import OWNERS
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.supervised.adapted import CLOCKS
@@ -80,6 +81,8 @@ def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None
     sizes = _accepted(_sizes(options, means.adapter), lambda size: kinds_for(means, faults, size, 0))
     wanted = [options["workload"]] if options["workload"] else workloads_of(means.adapter)
     workloads = _accepted(wanted, lambda name: promise_for(name, adapter, options["promise"]))
+    if adapter is None and OWNERS.name not in workloads:
+        workloads.append(OWNERS.name)
     scope = scope_of(means, faults, sizes, workloads)
     may_add_groups = adapter is None and faults is None and options["groups"] is None
     if may_add_groups:
@@ -91,6 +94,8 @@ def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None
         return (*selected, AddGroup.name) if may_add_groups and size.is_sharded else selected
 
     given = {**options, "rough_callers": None if faults is None else has_rough_callers(faults, options["system"])}
+    if options["node_command"]:  # It may start a version that lacks the flags for delays.
+        given |= {name: options[name] or 0.0 for name in ("round_trip_s", "flush_s")}
     fixed = Fixed(**{each.name: given[each.name] for each in fields(Fixed)})
     return Offer(sizes=sizes, workloads=workloads, kinds=kinds, fixed=fixed, is_dkv=adapter is None), scope
 

@@ -36,10 +36,12 @@ from dkv_harness.faults.fault import Fault, Kind
 from dkv_harness.faults.kinds.shards import AddGroup
 from dkv_harness.faults.plan.operations import keys_of
 from dkv_harness.faults.plan.plan import ROUGH_EVERY, Plan, PlannedOperation
+from dkv_harness.faults.plan.workloads import CLIENT, COUNT, OWNERS, PIPELINE, WATCH
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.interfaces import Client, NotApplied, Unknown
+from dkv_harness.owners.workload import TAGGED_KEY, Owners
 from dkv_harness.systems.clients.dkv_default_clients import DefaultClients
 from dkv_harness.systems.clients.dkv_rough import RoughClient
 from dkv_harness.workloads.clients import Clients
@@ -159,19 +161,22 @@ class Run:
         self._readers: set[asyncio.Task[list[str]]] = set()
         self._group = asyncio.TaskGroup()
         self._watchers: Watchers | None = None
-        if "watch" in plan.workloads:
+        if plan.has(WATCH):
             assert target.watch is not None, "the watch workload was planned for a system without watches"
             self._watchers = Watchers(target.watch, lambda: target.system.nodes, clock)
         self._pipelines: Pipelines | None = None
-        if "pipeline" in plan.workloads:
+        if plan.has(PIPELINE):
             assert target.pipeliner is not None, "the pipeline workload was planned for a system without pipelining"
             self._pipelines = Pipelines(target.pipeliner, plan.seed, clock, plan.duration_s)
-        self._counts = Counts(target.shards, plan, clock) if "count" in plan.workloads and target.shards else None
+        self._counts = Counts(target.shards, plan, clock) if plan.has(COUNT) and target.shards else None
         self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
         self._audit: ShardAudit | None = None
         if target.shards and (target.shards.spec.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
-            self._audit = ShardAudit(target.shards, files.path, clock, plan.duration_s)
+            self._audit = ShardAudit(
+                target.shards, files.path, clock, plan.duration_s, has_markers=not plan.has(OWNERS)
+            )
             experiment.order.by_key = True
+        self._owners: Owners | None = None
         experiment.own_violations = self._own_violations
         if target.leases is not None:
             target.leases.clock = clock
@@ -179,6 +184,20 @@ class Run:
         self._backups: BackupTaker | None = None
         if backups and target.backups is not None:
             self._backups = BackupTaker(target.backups, world, plan, backups, files.path, clock)
+
+    def _new_owners(self) -> Owners:
+        assert self._target.shards is not None, "owners were planned for another system than dkv"
+        world = self._experiment.world
+        planned_keys = world.busy_keys
+        world.busy_keys = lambda: [*planned_keys(), *[TAGGED_KEY] * len(planned_keys())]  # Half of the moves take it.
+        starts_s = [start_s for start_s, _ in wrong_clock_spans(self._plan.faults, ())]
+        return Owners(
+            self._target.shards,
+            self._plan,
+            self._experiment.clock,
+            is_sharded=self._audit is not None,
+            clocks_right_until_s=min(starts_s, default=math.inf),
+        )
 
     async def run(self, within_s: float = math.inf) -> Verdict:
         """Execute the plan and return the verdict. Raises HarnessError if the system does not start.
@@ -217,6 +236,8 @@ class Run:
                 await self._finish()
             if self._watchers is not None:
                 self._watchers.stop()
+            if self._owners is not None:
+                await self._owners.stop()
             verdict = self._verdict()
             if self._hold and experiment.is_stopped:
                 await self._wait_cancelled()
@@ -246,6 +267,11 @@ class Run:
         self._assumptions.append(assumptions.empty(found))
         if self._counts is not None:
             await self._counts.prepare()
+        if self._plan.has(OWNERS):
+            self._owners = self._new_owners()
+            await self._owners.prepare()
+            if self._backups is not None:
+                self._backups.owners = self._owners
         if self._controller is not None:
             self._nemesis.own_kinds = self._controller.kinds
             self._nemesis.prolong = self._controller.prolong
@@ -268,6 +294,8 @@ class Run:
             nemesis = group.create_task(self._inject_faults())
             beside = (self._renewals, self._backups, self._audit, self._pipelines, self._counts, self._late_grants())
             chores = [chore.run() for chore in beside if chore is not None]
+            if self._owners is not None:
+                chores.append(self._owners.run(self._group))
             tasks = [*map(group.create_task, (reading, *chores, self._run_clients(nemesis)))]
             await asyncio.wait((nemesis,))
             if self._controller is not None and not nemesis.cancelled():
@@ -290,6 +318,8 @@ class Run:
 
     def _workload_checks(self) -> list[Check]:
         found = [] if self._counts is None else [self._counts.answers.check()]
+        if self._owners is not None:
+            found.append(self._owners.check())
         if self._target.leases is not None:
             found.append(self._target.leases.check(wrong_clock_spans(self._plan.faults, self._experiment.faults)))
         return found
@@ -299,6 +329,10 @@ class Run:
             client = self._target.rough_client(self._plan.timeout_s, f"dkv-rough {self._plan.seed} {number}")
             self._rough_clients.append(client)
             return client
+        if self._target.shards is not None and self._plan.tries_once(number):
+            single = self._target.shards.client(self._plan.timeout_s)
+            single.try_once()
+            return single
         if self._target.default_clients is None or not self._plan.has_defaults(number):
             return None
         self._default_clients = self._default_clients or self._target.default_clients()
@@ -321,7 +355,7 @@ class Run:
             await experiment.finish()
             return
         await asyncio.gather(*self._readers)
-        await experiment.finish(self._audit.finish if self._audit else None)
+        await experiment.finish(self._after_reads)
         if self._watchers is not None:
             experiment.announce("waiting until all watchers have caught up")
             client = self._target.system.client(READ_S)
@@ -336,6 +370,13 @@ class Run:
             experiment.announce("restoring the backups")
             self._assumptions.append(self._backups.assumption())
             experiment.checks += await self._backups.checks(experiment.events)
+
+    async def _after_reads(self) -> None:
+        if self._audit is not None:
+            await self._audit.finish()
+        if self._owners is not None:
+            self._experiment.announce("checking the owners' keys")
+            await self._owners.finish()
 
     def _verdict(self) -> Verdict:
         experiment = self._experiment
@@ -377,7 +418,7 @@ class Run:
         if self._target.shards is not None:
             repeats = sum(each.repeated_writes for each in self._rough_clients if isinstance(each, RoughClient))
             states[coverage.SNAPSHOT] = self._target.shards.installed_snapshots()
-            states[coverage.REPEAT] = repeats + (self._audit.repeats if self._audit else 0)
+            states[coverage.REPEAT] = repeats + sum(each.repeats for each in (self._audit, self._owners) if each)
             states[coverage.MOVE] = self._audit.moved_slots if self._audit else 0
         succeeded = Counter[str]()
         for event in experiment.events:
@@ -386,9 +427,15 @@ class Run:
         for fault, why_not in due:
             fired[fault.kind] += why_not == ""
         workloads = coverage.tested_workloads(self._plan.workloads, [*experiment.checks, experiment.work, *own])
-        if "client" in workloads and self._default_clients is None:
-            workloads["client"] = 0  # Among very few clients, the rough callers have taken its places.
-        return coverage.Covered(workloads=workloads, operations=dict(succeeded), faults=dict(fired), states=states)
+        if CLIENT.name in workloads and self._default_clients is None:
+            workloads[CLIENT.name] = 0  # Among very few clients, the rough callers have taken its places.
+        return coverage.Covered(
+            workloads=workloads,
+            operations=dict(succeeded),
+            faults=dict(fired),
+            states=states,
+            promises=self._owners.promises if self._owners else {},
+        )
 
     async def _read_at(self, nodes: Sequence[str]) -> None:
         """Start recorded reads of the most recently used keys at these nodes, without waiting for the answers."""

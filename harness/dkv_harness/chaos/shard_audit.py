@@ -95,6 +95,8 @@ class ShardAudit:
     path: Path
     clock: Callable[[], float]
     end_s: float
+    has_markers: bool = True
+    """A run with owners needs no markers, since owners check the same and more."""
     _epochs: Epochs = field(default_factory=Epochs)
     _markers: list[Marker] = field(default_factory=list)
     _violation: Check | None = None
@@ -110,9 +112,10 @@ class ShardAudit:
 
     async def run(self) -> None:
         async with self.system.session(self.system.nodes, REQUEST_TIMEOUT_S) as client, asyncio.TaskGroup() as group:
-            group.create_task(self._write(client))
-            group.create_task(self._revisit(client))
-            group.create_task(self._hedge())
+            if self.has_markers:
+                group.create_task(self._write(client))
+                group.create_task(self._revisit(client))
+                group.create_task(self._hedge())
             for rotation in itertools.count():
                 if self.clock() >= self.end_s:
                     return

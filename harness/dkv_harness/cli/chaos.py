@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import re
+import textwrap
 import time
 from pathlib import Path
 from typing import Any
@@ -19,6 +20,7 @@ from dkv_harness.checker.promises.ladder import ISOLATIONS
 from dkv_harness.cli.options import node_options, port_offset_option
 from dkv_harness.cluster.configuration.layout import GROUPS_MAX, PER_NODE
 from dkv_harness.exits import ended, wants_json
+from dkv_harness.faults.plan.workloads import WORKLOADS
 
 PLANNED = (
     "nodes",
@@ -40,10 +42,15 @@ PLANNED = (
 """The options that are stored in a run's plan. ``--replay`` and ``--shrink`` read them from that plan."""
 VARIED = ("duration_s", "faults", "workload", "rate")
 """The options whose defaults do not hold under ``--budget``."""
-WORKLOADS = (
-    *("register", "write", "txn", "store", "bank", "list-append"),
-    *("watch", "pipeline", "client", "lock", "append", "set", "counter", "incr", "count"),
-)
+HEADINGS = {
+    "How long": "--budget --time --seed --seeds --known",
+    "Cluster": "--system --nodes --groups --replicas --setting --node-command --port-offset",
+    "Conditions": "--tls --tokens --production --round-trip --flush",
+    "Load": "--workload --promise --rate --clients --backups --flood",
+    "Faults": "--faults --every --lasting --network --fuse --writeback",
+    "After a violation": "--keep-going --hold --replay --shrink --reruns --shrink-time",
+}
+"""The headings of the help, with their options. The rest follow under "Other options"."""
 LONGEST_S = 86_400.0
 RATE_MAX = 100_000.0
 EVERY_S_MIN = 0.1
@@ -73,6 +80,31 @@ class Age(Time):
         return math.inf if value == "never" else super().convert(value, parameter, context)
 
 
+class ChaosCommand(click.Command):
+    """A command whose help has the options in groups, and then the names of all workloads and faults."""
+
+    def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        from dkv_harness.faults.catalog import KINDS  # Imported late, so that the other subcommands start quickly.
+
+        rows = {each.opts[0]: row for each in self.get_params(context) if (row := each.get_help_record(context))}
+        sections = {heading: [*map(rows.pop, flags.split())] for heading, flags in HEADINGS.items()}
+        sections["Other options"] = [*rows.values()]
+        sections["Workloads"] = [(name, each.does) for name, each in WORKLOADS.items() if each.needs]
+        sections["Workloads for dkv only"] = [(name, each.does) for name, each in WORKLOADS.items() if not each.needs]
+        families: dict[str, list[str]] = {}
+        for name, kind in KINDS.items():
+            families.setdefault(kind.family, []).append(name)
+        sections["Families and kinds of fault"] = [(family, _in_lines(names)) for family, names in families.items()]
+        for heading, its_rows in sections.items():
+            with formatter.section(heading):
+                formatter.write_dl(its_rows, col_max=22)
+
+
+def _in_lines(names: list[str]) -> str:
+    """Wrap names for the help. Click would break them at their hyphens, unless the text begins with a backspace."""
+    return "\b\n" + textwrap.fill(", ".join(names), 64, break_on_hyphens=False)
+
+
 def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int, ...]:
     seeds: list[int] = []
     for part in () if text is None else text.split(","):
@@ -93,7 +125,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     return int(text)
 
 
-@click.command("chaos", epilog=exit_codes("dkv-harness chaos"))
+@click.command("chaos", cls=ChaosCommand, epilog=exit_codes("dkv-harness chaos"))
 @click.option(
     "--budget",
     "budget_s",
@@ -136,22 +168,17 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--faults",
     default="all",
     show_default=True,
-    help="Families and kinds, with commas; see `doctor`. `everything` adds the families `clients`, `resets` and "
-    "`slow` to `all`, for dkv `rough` callers, and for another system its disks, links and clocks.",
+    help="Families and kinds, with commas; see the list below. Or `none`, or `everything`, which adds to `all` "
+    "the families `clients`, `resets` and `slow`, for dkv `rough` callers, "
+    "and for another system its disks, links and clocks.",
 )
 @click.option(
     "--workload",
-    type=click.Choice(WORKLOADS),
+    type=click.Choice([*WORKLOADS]),
+    metavar="NAME",
     default="register",
     show_default=True,
-    help="write: hardly any reads; txn: each read and write as a transaction; "
-    "store: transactions with compare, else and delete, pages and "
-    "prefix deletions; bank: transfers between accounts, whose sum must hold; "
-    "list-append: transactions that read and append to lists, which show every isolation anomaly; "
-    "watch: with watchers beside the clients; "
-    "pipeline: with clients that send many requests on one connection; "
-    "count: with clients that count keys, list folders and wait for keys; "
-    "client: by dkv's Python clients, shared and with their default settings.",
+    help="What the clients do; see the list below.",
 )
 @click.option(
     "--promise",

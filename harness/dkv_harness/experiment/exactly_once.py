@@ -28,7 +28,7 @@ class _KeyWrites:
 
 
 def presence(
-    events: Sequence[Event], finals: Sequence[Event], workload: str, leaders: Iterable[tuple[str, float]] = ()
+    events: Sequence[Event], finals: Sequence[Event], model: str, leaders: Iterable[tuple[str, float]] = ()
 ) -> Check:
     """Check that every acknowledged write appears exactly once in the final reads.
 
@@ -38,13 +38,13 @@ def presence(
     ``finals`` are completed reads after which nothing was written. ``leaders`` pairs each leader with the time when it
     was first seen.
     """
-    if workload in ("register", "store", "bank"):
+    if model in ("register", "store", "bank"):
         return Check(name=NAME, validity=Validity.VALID, detail={"by": "final reads in the history"})
     keys = _writes_by_key(events)
-    flaw = _counter_violation if workload == "counter" else _list_violation
+    flaw = _counter_violation if model == "counter" else _list_violation
     for final in finals:
         if final.key is not None and (sentence := flaw(final, keys.get(final.key, _KeyWrites()))):
-            if workload != "counter" and (loss := _loss(events, finals, leaders)):
+            if model != "counter" and (loss := _loss(events, finals, leaders)):
                 sentence = f"{loss}; {sentence}"
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=final.key, time_s=final.time_s)
     if not finals:

@@ -30,7 +30,7 @@ from dkv_harness.experiment.invariants import DURABLE, Invariants
 from dkv_harness.experiment.log_sizes import LogFollower
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.online_checker import OnlineChecker
-from dkv_harness.experiment.target import BY_TRANSACTIONS, Target
+from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.plan.plan import Plan
@@ -111,7 +111,7 @@ class Experiment:
         invariants = Invariants(target.exact_terms, target.log_indexes)
         self.observer = Observer(self.world, self.clock, files.sample, self._on_poll, invariants)
         self.world.poll = partial(self.observer.poll, digests=True)
-        self.world.busy_keys = lambda: [each for key in self.busy_keys() for each in stored_keys(key, plan.workload)]
+        self.world.busy_keys = lambda: [each for key in self.busy_keys() for each in stored_keys(key, plan.work)]
         self._logs = LogFollower(files.cluster / "nodes", self.clock, files.log_sizes)
         self._health: dict[str, Assumption] = {}
         self._violated = asyncio.Event()
@@ -220,7 +220,7 @@ class Experiment:
         self._health["after"] = final.health
         self._observing.cancel()  # Stop the background polls, since the remaining steps poll the nodes themselves.
         if after_reads is not None and final.has_read_all:
-            await after_reads()
+            await final.wait_for(after_reads())
         self.checks += await final.compare()
         if gossip_checks.NAME not in self._left_out:
             self.checks.append(await final.wait_gossip())
@@ -268,7 +268,7 @@ class Experiment:
             restarted_without_files=bool(self.world.lives) and not has_files and not has_lost_power,
             lost_old_writes=has_lost_power and disks is not None and disks.writeback_s == math.inf,
             cas_never_created=self.target.cas_creates and advice.cas_never_created(self.events),
-            has_transactions=self.plan.workload in BY_TRANSACTIONS,
+            has_transactions=self.plan.work.has_isolation,
         )
 
     def figures(self) -> dict[str, Any]:

@@ -16,7 +16,7 @@ all its earlier replies were correct.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
@@ -129,6 +129,12 @@ class FinalPhase:
             )
         finals = [each for each in events if each.type is EventType.OK and each.f == "read" and each.time_s >= from_s]
         return exactly_once.presence(events, finals, model, self._observer.invariants.leaders.values())
+
+    async def wait_for(self, step: Awaitable[None]) -> None:
+        """Await a step of the caller's own, whose time the bounds of the later steps do not count."""
+        began_s = self._clock()
+        await step
+        self._healing_s += self._clock() - began_s
 
     async def compare(self) -> list[Check]:
         """Wait until the cluster is at rest, then check the placement and the digests (steps 5 and 6)."""

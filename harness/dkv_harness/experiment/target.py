@@ -25,8 +25,8 @@ from dkv_harness.faults.disk import mounts
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
 from dkv_harness.faults.injectors.split_network import SplitNetwork
 from dkv_harness.faults.links import Links
-from dkv_harness.faults.plan.operations import WORKLOADS
 from dkv_harness.faults.plan.plan import Pair
+from dkv_harness.faults.plan.workloads import LIST_APPEND, TXN, WORKLOADS, Calls, Workload
 from dkv_harness.faults.world import Clocks, DataFiles, Disks, FaultHooks, Kernel, World
 from dkv_harness.interfaces import CLIENTS, Backups, Certificates, Client, Gossip, Link, Members, Network, System
 from dkv_harness.systems import registry
@@ -49,12 +49,6 @@ from dkv_harness.systems.supervised.dkv_backups import DkvBackups
 from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
-BY_CAS = ("append", "set", "counter")
-BY_TRANSACTIONS = ("txn", "bank", "list-append")
-NEEDS = dict.fromkeys(BY_CAS, "cas") | dict.fromkeys(BY_TRANSACTIONS, "transaction")
-NEEDS |= {"watch": "watch", "lock": "lock"}
-"""For each workload, the operation that an adapter must support in addition to read and write."""
-DKV_ONLY = ("store", "pipeline", "client", "incr", "count")
 CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
 
@@ -168,7 +162,7 @@ def build(
     if spec.system == DKV:
         command = shlex.join(NODE_COMMAND) if spec.node_command is None else spec.node_command
         spec = replace(spec, node_command=_configured(path, command, settings or {}))
-        return _dkv_target_for(workload, DkvSystem(RunDir(path), spec, kernel=kernel))
+        return _dkv_target_for(WORKLOADS[workload].calls, DkvSystem(RunDir(path), spec, kernel=kernel))
     spec.check_fits(registry.name_of(spec.system))
     adapter = adapter_for(spec.system, workload, spec.node_command, settings)
     adapted = AdaptedSystem(adapter, RunDir(path), spec, kernel=kernel, clock=next(iter(clocks_of(kinds)), None))
@@ -188,12 +182,8 @@ def adapter_for(
     """
     kind = registry.find(system)
     name = registry.name_of(system)
-    if workload in DKV_ONLY:
-        raise UsageError(f"the workload {workload} is for dkv; {name} has {_workloads(kind)}")
-    if (needed := NEEDS.get(workload, "read")) not in kind.operations:
-        raise UsageError(f"the workload {workload} needs a {needed}, which {name} lacks; it has {_workloads(kind)}")
-    if workload in BY_CAS and not kind.cas_creates:
-        raise UsageError(f"the workload {workload} needs a cas that creates keys; {name} has {_workloads(kind)}")
+    if obstacle := _obstacle(WORKLOADS[workload], kind, name):
+        raise UsageError(f"the workload {workload} {obstacle}; {name} has {', '.join(workloads_of(kind))}")
     adapter = kind(() if node_command is None else words_of(node_command), {**kind.fault_settings, **(settings or {})})
     adapter.require()
     if (typed := set(settings or ()) - set(kind.fault_settings)) and (names := adapter.setting_names()) is not None:
@@ -201,16 +191,22 @@ def adapter_for(
     return adapter
 
 
-def _workloads(adapter: type[Adapter]) -> str:
-    return ", ".join(workloads_of(adapter))
+def _obstacle(workload: Workload, adapter: type[Adapter], name: str = "") -> str:
+    """Return why the system ``name`` cannot run the workload, or ""."""
+    if workload.needs is None:
+        return "is for dkv"
+    if workload.needs not in adapter.operations:
+        return f"needs a {workload.needs}, which {name} lacks"
+    if workload.needs == "cas" and not adapter.cas_creates:
+        return "needs a cas that creates keys"
+    return ""
 
 
 def workloads_of(adapter: type[Adapter] | None) -> list[str]:
     """Return the workloads that an adapter's system can run, or with None those of dkv."""
     if adapter is None:
         return [*WORKLOADS]
-    able = [name for name in NEEDS if NEEDS[name] in adapter.operations and (adapter.cas_creates or name not in BY_CAS)]
-    return ["register", "write", *able]
+    return [name for name, workload in WORKLOADS.items() if not _obstacle(workload, adapter)]
 
 
 def lacking(adapter: type[Adapter], workload: str) -> set[str]:
@@ -218,19 +214,20 @@ def lacking(adapter: type[Adapter], workload: str) -> set[str]:
 
     In the workload ``txn`` that is only ``delete``, because an adapter's transactions cannot delete.
     """
-    return set(registry.OPERATIONS) - set(adapter.operations) if workload != "txn" else {"delete"}
+    return set(registry.OPERATIONS) - set(adapter.operations) if workload != TXN.name else {"delete"}
 
 
 def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Promise:
     """Return the consistency level to check: the one ``asked`` for, or else the adapter's. Raises UsageError."""
-    if workload not in BY_TRANSACTIONS:
+    if not WORKLOADS[workload].has_isolation:
         if asked is not None:
-            raise UsageError(f"--promise is for the workloads {', '.join(BY_TRANSACTIONS)}, not for {workload}")
+            names = [name for name, each in WORKLOADS.items() if each.has_isolation]
+            raise UsageError(f"--promise is for the workloads {', '.join(names)}, not for {workload}")
         return Promise.LINEARIZABLE
     name = asked or (adapter.isolation() if adapter else Promise.LINEARIZABLE)
     if name not in ISOLATIONS:
         raise UsageError(f"transactions are judged as {', '.join(ISOLATIONS)}, not as {name!r}")
-    if workload != "list-append" and not Promise(name).reads_one_state:
+    if workload != LIST_APPEND.name and not Promise(name).reads_one_state:
         raise UsageError(
             f"{name} promises nothing that the workload {workload} could check: take list-append, or name a stronger "
             "--promise to see it violated"
@@ -245,23 +242,18 @@ def _refuse_misspelt(system: str, typed: set[str], names: set[str]) -> None:
         raise UsageError(f"{system} has no setting {strange}: {advice:.{ADVICE_CHARS_MAX}}")
 
 
-def is_plain(workload: str) -> bool:
-    """Whether dkv's clients do this workload by get, set and delete alone."""
-    return workload not in ("lock", "store", "incr", *BY_TRANSACTIONS)
-
-
-def _dkv_target_for(workload: str, system: DkvSystem) -> Target:
+def _dkv_target_for(calls: Calls, system: DkvSystem) -> Target:
     """Make the ``Target`` of a dkv cluster with the workload's kinds of clients."""
     rough: MakeClient = RoughClient
     leases = None
-    if workload == "lock":
+    if calls is Calls.LOCKS:
         registers = FencedRegisters()
         system.make_client, rough = partial(LockClient, registers), partial(RoughLockClient, registers)
         leases = registers.leases
-    elif workload == "incr":
+    elif calls is Calls.INCR:
         system.make_client = IncrClient
         rough = RoughIncrClient
-    elif not is_plain(workload):
+    elif calls is Calls.TRANSACTIONS:
         system.make_client = TxnClient
         rough = RoughTxnClient
 
@@ -313,6 +305,7 @@ def dkv_target(system: DkvSystem) -> Target:
 def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workload: str = "register") -> Target:
     """Make the ``Target`` of a system other than dkv. Only what its adapter promises is checked."""
     adapter = system.adapter
+    calls = WORKLOADS[workload].calls
     registers = FencedRegisters()
 
     system.operator.links = network or system.operator.ports
@@ -323,9 +316,9 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         effects = partial(_effects, network, carried)
 
     def for_workload(client: Client) -> Client:
-        if workload == "lock":
+        if calls is Calls.LOCKS:
             return LockedRegisters(registers, client)
-        return TxnRegisters(client) if workload == "txn" else client
+        return TxnRegisters(client) if workload == TXN.name else client
 
     return Target(
         system,
@@ -342,7 +335,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
         kernel=network,
         own_system=None if system.name in registry.BUILT_IN else system,
         log_indexes=adapter.log_indexes,
-        ordered_tokens=adapter.ordered_tokens and workload not in ("lock", *BY_TRANSACTIONS),
+        ordered_tokens=adapter.ordered_tokens and calls is Calls.PLAIN,
         digests=None if type(adapter).digest is Adapter.digest else system.digests,
         recovery_s=adapter.recovery_s,
         reads_at_followers=adapter.reads_at_followers,

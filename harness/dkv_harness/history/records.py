@@ -125,6 +125,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     ``sentence`` tells the user what went wrong, and is empty if nothing did. ``key``, ``time_s`` and ``operations`` say
     where to look. ``operations`` are the few that prove the violation, in the form of ``Operation.as_dict``.
+    ``last_operations`` led up to it, at a client that is not in the history, and are lines of text.
     """
 
     name: str
@@ -133,6 +134,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     key: str | None = None
     time_s: float | None = None
     operations: tuple[dict[str, Any], ...] = ()
+    last_operations: tuple[str, ...] = ()
     detail: dict[str, Any] = {}
 
     @property

@@ -339,6 +339,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
                 "key": check.key,
                 "time_s": check.time_s,
                 "detail": check.detail,
+                "last_operations": check.last_operations,
                 "detail_in_words": check.why_not_run or fields.in_words(check.detail),
             }
             for check in verdict.checks

@@ -88,7 +88,7 @@ def story(check: Check) -> list[str]:
     """
     operations = summary.story(check)
     if not operations:
-        return []
+        return [*map(clean, check.last_operations)]
     zero_s = operations[0].invoke_s
     culprit = summary.culprit(check, operations)
     bars = overlap(operations)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dkv_harness.faults.plan.plan import PlannedOperation
+from dkv_harness.faults.plan.workloads import BANK, LIST_APPEND, STORE, TXN, Workload
 from dkv_harness.history.events import EventType
 from dkv_harness.interfaces import Client, Mismatch, NotApplied, Unknown, Version
 from dkv_harness.systems.clients.dkv_incr import IncrClient
@@ -57,21 +58,21 @@ class Call:
         self.effect = effect
 
 
-async def perform(operation: PlannedOperation, workload: str, client: Client, actor: Actor, known: Known) -> EventType:
+async def perform(operation: PlannedOperation, model: str, client: Client, actor: Actor, known: Known) -> EventType:
     """Run one operation, record it, and return how it ended. Only ``NotApplied`` and ``Unknown`` are caught."""
     f = operation.f
     key = operation.key
-    if workload == "store":
+    if model == "store":
         f, call = _store_call(operation, client, known)
-    elif workload == "bank":
+    elif model == "bank":
         call = _bank_call(operation, client)
-    elif workload == "transactions":
+    elif model == "transactions":
         f = "txn"
         call = _list_append_call(operation, client)
     else:
         if f == "cas" and not known.cas_creates and known.versions.get(key, ABSENT).value is None:
             f = "write"
-        call = _call(f, operation, workload, client, known)
+        call = _call(f, operation, model, client, known)
     actor.invoke(f, key, call.invoked)
     try:
         value = await call.run()
@@ -85,11 +86,11 @@ async def perform(operation: PlannedOperation, workload: str, client: Client, ac
     return actor.end(EventType.OK, f, key, value, client.node)
 
 
-def _call(f: str, operation: PlannedOperation, workload: str, client: Client, known: Known) -> Call:
+def _call(f: str, operation: PlannedOperation, model: str, client: Client, known: Known) -> Call:
     key = operation.key
     value = operation.value
     if f == "read":
-        return Call(None, lambda: _read(client, key, workload, known), effect=False)
+        return Call(None, lambda: _read(client, key, model, known), effect=False)
     if f == "delete":
         return Call(None, lambda: _delete(client, key, known))
     if f == "write":
@@ -103,9 +104,9 @@ def _call(f: str, operation: PlannedOperation, workload: str, client: Client, kn
     return Call(value, lambda: _loop(client, key, value, change, known))
 
 
-def stored_keys(key: str, workload: str) -> list[str]:
+def stored_keys(key: str, workload: Workload) -> list[str]:
     """Return the keys of the store that one key of the plan stands for in this workload."""
-    names = {"txn": PARTS, "store": transactions.NAMES, "bank": bank.ACCOUNTS, "list-append": list_append.LISTS}
+    names = {TXN: PARTS, STORE: transactions.NAMES, BANK: bank.ACCOUNTS, LIST_APPEND: list_append.LISTS}
     return [f"{key}/{name}" for name in names.get(workload, ())] or [key]
 
 
@@ -132,7 +133,7 @@ def _store_call(operation: PlannedOperation, client: Client, known: Known) -> tu
         return [[key, version.value] for key, version in page]
 
     async def transact() -> Any:
-        before = {key: known.order.before(key) for key in stored_keys(operation.key, "store")}
+        before = {key: known.order.before(key) for key in stored_keys(operation.key, STORE)}
         answer, changed = await client.transact(asked, revisions)
         for key, version in changed.items():
             known.saw(key, version)
@@ -147,10 +148,10 @@ def _store_call(operation: PlannedOperation, client: Client, known: Known) -> tu
     return f, Call(asked, transact if f == "txn" else lambda: client.delete_prefix(asked))
 
 
-async def _read(client: Client, key: str, workload: str, known: Known) -> Any:
+async def _read(client: Client, key: str, model: str, known: Known) -> Any:
     version = await client.read(key)
     known.saw(key, version)
-    return shown(version.value, workload)
+    return shown(version.value, model)
 
 
 async def _write(client: Client, key: str, value: str, known: Known) -> Any:
@@ -228,8 +229,8 @@ _CHANGES: dict[str, Callable[[str | None, Any], str]] = {
 }
 
 
-def shown(text: str | None, workload: str) -> Any:
+def shown(text: str | None, model: str) -> Any:
     """Convert a stored value to the form that the checker's models use: a list, a number, or the text itself."""
-    if workload in ("append", "set"):
+    if model in ("append", "set"):
         return json.loads(text) if text else []
-    return int(text or 0) if workload == "counter" else text
+    return int(text or 0) if model == "counter" else text

@@ -13,7 +13,7 @@ import random
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from dkv.notation import counted
 from dkv_harness.cluster.configuration.layout import Layout
@@ -26,6 +26,8 @@ from dkv_harness.faults.kinds.process import Kill, Pause
 from dkv_harness.faults.kinds.shards import MoveSlots
 from dkv_harness.faults.plan.drawing import QUIET_S, STRANDED_S, WARM_UP_S
 from dkv_harness.faults.plan.operations import clients_for
+from dkv_harness.faults.plan.workloads import LOCK, REGISTER, WATCH, WORKLOADS, Calls, Turn, Workload
+from dkv_harness.runtime.conditions_text import conditions_in
 
 T = TypeVar("T")
 
@@ -34,14 +36,17 @@ RUN_S = 20.0
 RUN_S_MIN = 8.0
 """The shortest run, with which a budget's rest is used up. Two faults fit in."""
 STRANDING_RUN_S = WARM_UP_S + STRANDED_S + QUIET_S[0]
-DKV_RATE = 150.0
-OTHER_RATE = 60.0
-"""The planned operations a second. They leave two cores the time to restart nodes."""
+DKV_RATES = (60.0, 150.0, 150.0, 450.0)
+LOW_RATE = 60.0
+"""The planned operations a second. Other systems and crowded runs have LOW_RATE, which leaves time for restarts."""
+DELAYS_S = (*[(None, None)] * 5, (0.001, 0.002), (0.001, 0.008), (0.02, 0.002))
+"""The choices for what is added to a round trip and to a flush: nothing, zones, a slow disk, and regions."""
+SECURITY = ("", "", "", "", "tokens", "tokens", "tls", "production")
 SLOWER = 3
 """The second try of an undecided run has its rate divided by this."""
 FEW_CLIENTS = 4
-"""The clients of a second try, and of runs in which more would only hinder one another: with TLS each timeout costs a
-handshake with each node, and ``list-append`` has so few keys that its transactions across groups nearly all conflict.
+"""The clients of a second try, and of *crowded* runs, in which more would hinder one another: with TLS each timeout
+costs a handshake with each node, and transactions across groups lock their keys for several commits.
 """
 HARSH_KINDS = 4
 MILD_KINDS = 3
@@ -52,11 +57,6 @@ MISSES_PER_TURN = 3
 """A kind that failed to fire this often has had its turn, so that one that never fires cannot use up the budget."""
 FIRST_KINDS = (Kill.name, Pause.name, IsolateLeader.name, PowerLoss.name, Add.name, Leave.name)
 """The faults that every cluster meets, which even a short budget must have."""
-ON_REGISTERS = ("register", "write")
-SHARING = ("watch", "client", "pipeline", "count")
-"""The workloads that only add clients to another, and so need no run of their own."""
-ACROSS_GROUPS = ("register", "txn", "store", "bank", "list-append")
-"""The workloads of which every second run is sharded, because their transactions or watches span groups."""
 SETTINGS: Mapping[str, Sequence[int | None]] = {
     "keep_entries": (2, 20, 1000, 100_000),
     "snapshot_chunk_bytes": (None, 16_384),
@@ -80,7 +80,7 @@ class Size:
 
 @dataclass(frozen=True, kw_only=True)
 class Fixed:
-    """The options that the user gave. None, or False for the flags ``tls`` and ``tokens``, leaves the choice open."""
+    """The options that the user gave. None, or False for a flag, leaves the choice open."""
 
     duration_s: float | None
     every_s: float | None
@@ -91,6 +91,9 @@ class Fixed:
     rough_callers: bool | None
     tls: bool
     tokens: bool
+    production: bool
+    round_trip_s: float | None
+    flush_s: float | None
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -121,15 +124,27 @@ class Deal:
     rough_callers: bool
     tls: bool
     tokens: bool
+    production: bool
+    round_trip_s: float | None
+    flush_s: float | None
+
+    @property
+    def node_options(self) -> dict[str, Any]:
+        """The choices that are fields of a ``ClusterSpec``."""
+        names = ("tls", "tokens", "production", "round_trip_s", "flush_s")
+        return {"layout": self.size.layout} | {name: getattr(self, name) for name in names}
 
     def __str__(self) -> str:
-        words = ["+".join((self.workload, *self.beside)), counted(self.size.nodes, "node")]
+        varied = [name for name in self.beside if WORKLOADS[name].turn is not Turn.BESIDE_ALL]
+        words = ["+".join((self.workload, *varied)), f"{self.rate:g}/s", counted(self.size.nodes, "node")]
+        conditions = conditions_in(self.node_options)
         features = {
             f"{self.size.layout.groups} groups": self.size.is_sharded,
             "rough": self.rough_callers,
             "TLS": self.tls,
             "tokens": self.tokens,
             "backups": self.backups,
+            conditions: conditions,
         }
         return ", ".join([*words, *(word for word, is_on in features.items() if is_on)])
 
@@ -168,20 +183,23 @@ class Dealer:
         size, kinds = self._size_and_kinds(workload, seed)
         beside = self._beside(workload, size)
         duration_s = fixed.duration_s or min(longest_s, self.shortest_s + RUN_S - RUN_S_MIN)
-        if self._strands((workload, *beside), kinds, longest_s):
+        if self._strands((workload.name, *beside), kinds, longest_s):
             duration_s = STRANDING_RUN_S
             kinds = [IsolateFollower.name]
         kinds = self._few(kinds, workload, size)
-        tls = fixed.tls or (is_dkv and self._once_in(6, "tls"))
-        is_crowded = tls or (size.is_sharded and workload == "list-append")
-        rate = fixed.rate or (DKV_RATE if is_dkv else OTHER_RATE)
+        security = self._in_turn("security", SECURITY) if is_dkv else ""
+        tls = fixed.tls or security == "tls"
+        production = fixed.production or security == "production"
+        round_trip_s, flush_s = self._in_turn("delays", DELAYS_S) if is_dkv else (None, None)
+        is_crowded = tls or production or (size.is_sharded and workload.calls is Calls.TRANSACTIONS)
+        rate = fixed.rate or (self._in_turn("rate", DKV_RATES) if is_dkv and not is_crowded else LOW_RATE)
         # Rough callers are only a quarter of the clients, so a workload loses little if its first runs have them.
-        is_rough = is_dkv and (self._runs[workload] == 0 or self._once_in(2, "rough"))
-        self._runs[workload] += 1
+        is_rough = is_dkv and (self._runs[workload.name] == 0 or self._once_in(2, "rough"))
+        self._runs[workload.name] += 1
         return Deal(
             seed=seed,
             size=size,
-            workload=workload,
+            workload=workload.name,
             beside=beside,
             kinds=tuple(kinds),
             duration_s=duration_s,
@@ -191,7 +209,10 @@ class Dealer:
             backups=int(is_dkv and self._once_in(3, "backups")) if fixed.backups is None else fixed.backups,
             rough_callers=is_rough if fixed.rough_callers is None else fixed.rough_callers,
             tls=tls,
-            tokens=fixed.tokens or (is_dkv and self._once_in(4, "tokens")),
+            tokens=fixed.tokens or security == "tokens",
+            production=production,
+            round_trip_s=round_trip_s if fixed.round_trip_s is None else fixed.round_trip_s,
+            flush_s=flush_s if fixed.flush_s is None else fixed.flush_s,
         )
 
     def slower(self, deal: Deal, in_doubt: Collection[str]) -> Deal:
@@ -199,7 +220,7 @@ class Dealer:
 
         The workloads ``in_doubt`` stay, or a node that never answers them would pass the second try.
         """
-        dropped = {"pipeline", "count"}.difference(in_doubt)
+        dropped = set(self._offered(Turn.BESIDE_SOME)).difference(in_doubt)
         return replace(
             deal,
             rate=self._fixed.rate or deal.rate / SLOWER,
@@ -221,20 +242,30 @@ class Dealer:
     def _once_in(self, times: int, topic: str) -> bool:
         return self._in_turn(topic, range(times)) == 0
 
-    def _workload(self) -> str:
+    def _offered(self, turn: Turn) -> list[str]:
+        return [name for name in self._offer.workloads if WORKLOADS[name].turn is turn]
+
+    def _workload(self) -> Workload:
         """Choose the workload. The first run has registers, whose violations are the easiest to read."""
-        names = [name for name in self._offer.workloads if name not in SHARING] or self._offer.workloads
-        return "register" if "register" in names and not self._runs else self._in_turn("workload", names)
+        names = self._offered(Turn.OWN_RUN) or self._offer.workloads[:1]
+        if REGISTER.name in names and not self._runs:
+            return REGISTER
+        return WORKLOADS[self._in_turn("workload", names)]
 
-    def _beside(self, workload: str, size: Size) -> tuple[str, ...]:
-        """Choose the workloads that share the run. ``pipeline`` and ``count`` are too heavy to come together."""
-        names = ["watch", "client"] if workload in ON_REGISTERS else []
-        names.append(self._in_turn(f"beside {size.is_sharded}", ("pipeline", "pipeline", "count", "", "", "")))
-        return tuple(name for name in names if name in self._offer.workloads and name != workload)
+    def _beside(self, workload: Workload, size: Size) -> tuple[str, ...]:
+        """Choose the workloads that share the run. Every second run has a heavy one."""
+        names = self._offered(Turn.BESIDE_ALL)
+        if workload.is_on_registers:
+            names += self._offered(Turn.BESIDE_REGISTERS)
+        heavy = self._offered(Turn.BESIDE_SOME)
+        if heavy and self._once_in(2, f"beside {size.is_sharded}"):
+            names.append(self._in_turn(f"heavy {size.is_sharded}", heavy))
+        return tuple(name for name in names if name != workload.name)
 
-    def _size_and_kinds(self, workload: str, seed: int) -> tuple[Size, list[str]]:
+    def _size_and_kinds(self, workload: Workload, seed: int) -> tuple[Size, list[str]]:
         """Choose a cluster that allows the most urgent kind. Return it with all its kinds, by urgency."""
-        is_sharded = bool(self._runs) and self._once_in(2 if workload in ACROSS_GROUPS else 5, f"sharded {workload}")
+        spans_groups = workload.calls is Calls.TRANSACTIONS or workload is REGISTER  # The latter by its watches.
+        is_sharded = bool(self._runs) and self._once_in(2 if spans_groups else 5, f"sharded {workload.name}")
         sizes = [size for size in self._offer.sizes if size.is_sharded == is_sharded] or [*self._offer.sizes]
         allowed = {size: self._offer.kinds(size, seed) for size in sizes}
         kinds = [kind for kind in KINDS if any(kind in its for its in allowed.values())]
@@ -260,25 +291,28 @@ class Dealer:
 
     def _strands(self, workloads: Collection[str], kinds: Collection[str], longest_s: float) -> bool:
         """Whether this run does nothing but cut off a watcher's node for long, as one in five with watchers does."""
-        if "watch" not in workloads or IsolateFollower.name not in kinds or any(map(self._is_first, kinds)):
+        if WATCH.name not in workloads or IsolateFollower.name not in kinds or any(map(self._is_first, kinds)):
             return False
         is_timed = self._fixed.duration_s or self._fixed.every_s or self._fixed.lasting_s
         return self._once_in(5, "stranding") and not is_timed and longest_s >= STRANDING_RUN_S
 
-    def _few(self, kinds: Sequence[str], workload: str, size: Size) -> list[str]:
+    def _few(self, kinds: Sequence[str], workload: Workload, size: Size) -> list[str]:
         """Take the most urgent kinds that can share a run. Locks always meet a pause, and groups a move of slots."""
         cluster = ClusterShape(size.nodes)
-        taken = [kind for kind in kinds if kind == MoveSlots.name or (kind, workload) == (Pause.name, "lock")]
-        always = len(taken)
-        room = {True: HARSH_KINDS, False: MILD_KINDS}
+        forced = [kind for kind in kinds if kind == MoveSlots.name or (kind == Pause.name and workload is LOCK)]
+        harsh: list[str] = []
+        mild: list[str] = []
         for name in kinds:
             kind = KINDS[name]
+            would_wait = kind.awaits_join and any(KINDS[other].awaits_join for other in harsh + mild)
+            if name in forced or would_wait:
+                continue
             is_harsh = kind.lost(kind.draw(self._rng, cluster), cluster) > 0
-            would_wait = kind.awaits_join and any(KINDS[other].awaits_join for other in taken)
-            if room[is_harsh] and name not in taken and not would_wait:
-                room[is_harsh] -= 1
-                taken.append(name)
-        return taken[always:] + taken[:always]
+            if is_harsh and len(harsh) < HARSH_KINDS:
+                harsh.append(name)
+            elif not is_harsh and len(mild) < MILD_KINDS:
+                mild.append(name)
+        return [name for name in kinds if name in harsh + mild] + forced
 
     def _settings(self, kinds: Collection[str]) -> dict[str, int]:
         drawn = {name: self._in_turn(name, choices) for name, choices in SETTINGS.items()}

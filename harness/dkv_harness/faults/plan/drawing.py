@@ -23,8 +23,17 @@ from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Draft, Family, Fa
 from dkv_harness.faults.kinds.partitions import CUT_S, IsolateFollower, IsolateLeader, MinorityLeader, Partition
 from dkv_harness.faults.kinds.process import Pause
 from dkv_harness.faults.kinds.shards import AddGroup, Moves, MoveSlots
-from dkv_harness.faults.plan import operations as workloads
-from dkv_harness.faults.plan.plan import BESIDE, DEFAULTS_EVERY, ROUGH_EVERY, Plan, PlannedOperation, described
+from dkv_harness.faults.plan import operations
+from dkv_harness.faults.plan.plan import (
+    BESIDE,
+    DEFAULTS_EVERY,
+    ROUGH_EVERY,
+    SINGLE_TRIES_EVERY,
+    Plan,
+    PlannedOperation,
+    described,
+)
+from dkv_harness.faults.plan.workloads import LOCK, OWNERS, WATCH
 from dkv_harness.faults.schedules.damaged_election import DamagedElection
 from dkv_harness.interfaces import Ability
 
@@ -395,7 +404,7 @@ def draw(
     cluster = ClusterShape(nodes)
     if every_s is None:
         fixed = _stranding((workload, *beside), kinds, chaos_s, is_dealt=is_dealt)
-        if (system, workload) == ("dkv", "lock") and Pause.name in kinds and cluster.spare and lasting_s is None:
+        if (system, workload) == ("dkv", LOCK.name) and Pause.name in kinds and cluster.spare and lasting_s is None:
             fixed += _outlasting(chaos_s)
         if is_dealt:
             faults_mix = Mix(0.0, chaos_s, (dict.fromkeys(kinds, 1.0),))
@@ -408,12 +417,14 @@ def draw(
     else:
         faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
         faults = steady_schedule(for_faults, kinds, cluster, chaos_s, every_s, lasting_s)
-    work_mix = workloads.draw_mix(for_operations, workload, without)
-    drawn = workloads.operations(for_operations, work_mix, clients, rate, duration_s)
+    work_mix = operations.draw_mix(for_operations, workload, without)
+    drawn = operations.operations(for_operations, work_mix, clients, rate, duration_s)
     pace: dict[str, Any] = {} if every_s is None else {"every_s": every_s}
     pace |= {DEFAULTS_EVERY: 3} if default_clients else {}
     pace |= {ROUGH_EVERY: 4} if rough_callers else {}
     pace |= {BESIDE: list(beside)} if beside else {}
+    if OWNERS.name in (workload, *beside) and workload != LOCK.name:  # A lock's requests always have ids.
+        pace[SINGLE_TRIES_EVERY] = 6
     plan = Plan(
         seed=seed,
         system=system,
@@ -440,7 +451,7 @@ def _outlasting(chaos_s: float) -> list[Fault]:
 def _stranding(names: Sequence[str], kinds: Sequence[str], chaos_s: float, *, is_dealt: bool) -> list[Fault]:
     """Return the long cut of a run with watchers. A dealt run may spend all its time on that, since others follow."""
     least_s = WARM_UP_S + STRANDED_S if is_dealt else STRANDED_CHAOS_S_MIN
-    if "watch" not in names or IsolateFollower.name not in kinds or chaos_s < least_s:
+    if WATCH.name not in names or IsolateFollower.name not in kinds or chaos_s < least_s:
         return []
     return [_placed(Draft(STRANDED_S, (IsolateFollower.target,)), IsolateFollower.name, 1, WARM_UP_S, STRANDED_S)]
 

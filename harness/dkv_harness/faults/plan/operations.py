@@ -1,7 +1,7 @@
 """Draws the clients' operations and their times from a seed.
 
 The load is an open loop: a slow cluster gets no less work. Written values are unique. Each key is used for a while and
-then replaced, so that it has at most KEY_OPERATIONS_MAX operations and KEY_CLIENTS_MAX clients. That keeps the history
+then replaced, so that it has few operations and at most KEY_CLIENTS_MAX clients. That keeps the history
 of every key quick to check.
 """
 
@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.fault import milli
 from dkv_harness.faults.plan.plan import PlannedOperation
+from dkv_harness.faults.plan.workloads import WORKLOADS
 
 if TYPE_CHECKING:
     import random
 
-KEY_OPERATIONS_MAX = 1000
 KEY_CLIENTS_MAX = 10
 CLIENTS = (10, 200)
 CLIENT_RATE = 30.0
@@ -27,73 +27,6 @@ CLIENT_RATE = 30.0
 
 An operation takes 10 to 50 ms on a busy machine.
 """
-LIST_OPERATIONS_MAX = 160
-"""The most operations on a key that holds a list. It is lower because each operation transfers the whole list."""
-STORE_OPERATIONS_MAX = 200
-"""The most operations on a plan's key that stands for several keys of the store. It is lower because these keys are
-checked together, and again after each change.
-"""
-
-
-@dataclass(frozen=True, slots=True)
-class Workload:
-    """The ranges from which a seed draws a workload's mix.
-
-    ``weights`` has the range of each operation's share. ``keys`` is the range of how many keys a group of clients uses
-    at a time, and ``operations`` that of how many operations a key gets before it is replaced.
-    """
-
-    weights: dict[str, tuple[float, float]]
-    keys: tuple[int, int]
-    operations: tuple[int, int]
-
-
-WORKLOADS: dict[str, Workload] = {
-    "register": Workload(
-        {"read": (0.3, 0.6), "write": (0.2, 0.5), "cas": (0.1, 0.4), "delete": (0.02, 0.1)},
-        keys=(2, 8),
-        operations=(100, KEY_OPERATIONS_MAX),
-    ),
-    "write": Workload({"write": (0.9, 1.0), "read": (0.02, 0.05)}, keys=(8, 16), operations=(100, 400)),
-    "txn": Workload(
-        {"read": (0.3, 0.6), "write": (0.2, 0.5), "cas": (0.1, 0.4), "delete": (0.02, 0.1)},
-        keys=(2, 4),
-        operations=(100, KEY_OPERATIONS_MAX),
-    ),
-    "store": Workload(
-        {
-            "txn": (0.4, 0.7),
-            "write": (0.05, 0.2),
-            "read": (0.1, 0.3),
-            "scan": (0.1, 0.2),
-            "delete-prefix": (0.02, 0.08),
-            "batch": (0.15, 0.3),
-        },
-        keys=(3, 6),
-        operations=(60, STORE_OPERATIONS_MAX),
-    ),
-    "bank": Workload({"transfer": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(3, 6), operations=(60, STORE_OPERATIONS_MAX)),
-    # The keys of list-append are replaced often, since the first insert of a key has bugs of its own.
-    "list-append": Workload({"txn": (0.8, 1.0), "read": (0.05, 0.15)}, keys=(1, 2), operations=(8, 24)),
-    "lock": Workload(
-        {"read": (0.3, 0.5), "write": (0.1, 0.3), "cas": (0.3, 0.5), "delete": (0.02, 0.1)},
-        keys=(2, 4),
-        operations=(100, KEY_OPERATIONS_MAX),
-    ),
-    "append": Workload({"append": (0.3, 0.7), "read": (0.3, 0.6)}, keys=(2, 6), operations=(40, LIST_OPERATIONS_MAX)),
-    "set": Workload({"add": (0.5, 0.8), "read": (0.1, 0.3)}, keys=(2, 6), operations=(40, LIST_OPERATIONS_MAX)),
-    "counter": Workload({"increment": (0.4, 0.7), "read": (0.3, 0.5)}, keys=(2, 6), operations=(40, 400)),
-}
-WORKLOADS["incr"] = WORKLOADS["counter"]
-"""The counter workload, by dkv's own command instead of cas."""
-WORKLOADS["watch"] = WORKLOADS["register"]
-"""The register workload, to which the run adds watchers."""
-WORKLOADS["count"] = WORKLOADS["register"]
-"""The register workload, to which the run adds clients that count, list and wait."""
-WORKLOADS["pipeline"] = WORKLOADS["register"]
-"""The register workload, beside clients that send requests ahead of their replies."""
-WORKLOADS["client"] = WORKLOADS["register"]
-"""The register workload, sent by dkv's Python clients with their default settings."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,9 +45,9 @@ def draw_mix(rng: random.Random, workload: str, without: Collection[str] = ()) -
     """Draw the mix of a workload, leaving out the operations in ``without``. Raises UsageError for an unknown name."""
     if workload not in WORKLOADS:
         raise UsageError(f"no workload is called {workload!r}: there are {', '.join(WORKLOADS)}")
-    kind = WORKLOADS[workload]
-    shares = {f: milli(rng.uniform(*bounds)) for f, bounds in kind.weights.items() if f not in without}
-    return Mix(shares, rng.randint(*kind.keys), rng.randint(*kind.operations))
+    ranges = WORKLOADS[workload].ranges
+    shares = {f: milli(rng.uniform(*bounds)) for f, bounds in ranges.weights.items() if f not in without}
+    return Mix(shares, rng.randint(*ranges.keys), rng.randint(*ranges.operations))
 
 
 @dataclass

@@ -15,6 +15,7 @@ import msgspec
 
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.fault import FAILOVER_S, Fault, milli
+from dkv_harness.faults.plan.workloads import CLIENT, WORKLOADS, Workload
 from dkv_harness.history.text import NoText, clean
 
 FORMAT = "dkv-plan"
@@ -23,6 +24,8 @@ DEFAULTS_EVERY = "default_clients_every"
 """The key in ``Plan.mix`` whose value ``n`` means that every n-th client has default settings (``has_defaults``)."""
 ROUGH_EVERY = "rough_callers_every"
 """The same for rough callers (``is_rough``). A plan without it has none."""
+SINGLE_TRIES_EVERY = "single_tries_every"
+"""The same for clients that send no ids and repeat nothing (``tries_once``)."""
 BESIDE = "workloads_beside"
 """The key in ``Plan.mix`` that lists the workloads whose own clients run beside those of ``Plan.workload``."""
 
@@ -87,22 +90,30 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def model(self) -> str:
         """The name of the checker's model that judges the workload."""
-        if self.workload == "list-append":
-            return "transactions"
-        if self.workload == "incr":
-            return "counter"
-        on_registers = ("write", "txn", "lock", "watch", "pipeline", "client", "count")
-        return "register" if self.workload in on_registers else self.workload
+        return self.work.model
+
+    @property
+    def work(self) -> Workload:
+        """The record of ``workload``."""
+        return WORKLOADS[self.workload]
+
+    def has(self, workload: Workload) -> bool:
+        return workload.name in self.workloads
 
     def has_defaults(self, client: int) -> bool:
         """Whether the client of this number uses dkv's Python clients with their default settings."""
-        every = 1 if self.workload == "client" else self.mix.get(DEFAULTS_EVERY)
+        every = 1 if self.work is CLIENT else self.mix.get(DEFAULTS_EVERY)
         return every is not None and client % int(every) == 0
 
     def is_rough(self, client: int) -> bool:
         """Whether the client of this number is a rough caller, which speaks plain HTTP and breaks connections off."""
         every = self.mix.get(ROUGH_EVERY)
         return every is not None and client % int(every) == 0
+
+    def tries_once(self, client: int) -> bool:
+        """Whether the client of this number repeats nothing. A retry that succeeds would hide a false refusal."""
+        every = self.mix.get(SINGLE_TRIES_EVERY)
+        return every is not None and client % int(every) == 1
 
 
 def to_json(plan: Plan) -> bytes:
@@ -118,6 +129,8 @@ def from_json(data: bytes) -> Plan:
         raise UsageError(f"this is not a plan: {error}") from None
     if (plan.format, plan.version) != (FORMAT, VERSION):
         raise UsageError(f"a plan of format {plan.format} {plan.version}: this testbed reads {FORMAT} {VERSION}")
+    if unknown := [name for name in plan.workloads if name not in WORKLOADS]:
+        raise UsageError(f"a plan with the workload {unknown[0]!r}: this testbed has {', '.join(WORKLOADS)}")
     faults = [msgspec.structs.replace(fault, parameters=_numbers(fault.parameters)) for fault in plan.faults]
     settings = {name: int(value) if str(value).isdecimal() else value for name, value in plan.settings.items()}
     return msgspec.structs.replace(plan, faults=tuple(faults), settings=settings)

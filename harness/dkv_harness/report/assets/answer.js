@@ -56,7 +56,8 @@ function checks(show) {
       || { valid: 'nothing wrong was found', invalid: 'violated', unknown: 'not decided' }[check.validity],
       check.time_s === null || check.validity === 'valid' ? ''
         : element('button.beside', { type: 'button', onclick: () => show(check) }, `show ${moment(check.time_s, 1e-3)}`),
-      element('small.detail', {}, check.detail_in_words)),
+      element('small.detail', {}, check.detail_in_words),
+      ...check.last_operations.map((line) => element('small.detail', {}, element('code', {}, line)))),
   ]);
   if (!rows.length) return '';
   const held = told.answer.assumptions.filter((one) => one.held);

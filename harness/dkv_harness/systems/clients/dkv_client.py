@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import TypeVar
 
 from mypy_extensions import mypyc_attr
 
-from dkv.client import AsyncClient, CasMismatch, DkvError, Event, Outcome
+from dkv.client import AsyncClient, CasMismatch, DkvError, Event, Outcome, Retry
 from dkv_harness.cluster.access.exchange import ANONYMOUS, Credentials
 from dkv_harness.interfaces import Mismatch, NotApplied, Unknown, Version
 
@@ -28,7 +29,8 @@ class DkvClient:
         self.node: str | None = None
         self._revision = 0
         self._name_of = name_of
-        self._client = AsyncClient(
+        self._new_client: Callable[..., AsyncClient] = partial(
+            AsyncClient,
             addresses,
             timeout=timeout_s,
             history=self._hear,
@@ -36,6 +38,11 @@ class DkvClient:
             ca=credentials.ca,
             spread_reads=True,  # A follower that answers with an old value has to be asked to be found.
         )
+        self._client = self._new_client()
+
+    def try_once(self) -> None:
+        """Send no ids and repeat nothing, so that each refusal reaches the history. Call it before any operation."""
+        self._client = self._new_client(idempotent=False, retry=Retry(max_attempts=1))
 
     async def read(self, key: str) -> Version:
         row = await self._do(self._client.get_row(key))

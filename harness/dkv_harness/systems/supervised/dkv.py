@@ -140,6 +140,10 @@ class DkvSystem(Supervised):
     def default_clients(self) -> DefaultClients:
         return DefaultClients(self._rest_addresses(), self._name_at, self.user)
 
+    def addresses(self) -> dict[str, str]:
+        """Return the REST address of each member, by name."""
+        return {name: facts["rest"] for name, facts in self._facts.items()}
+
     def _rest_addresses(self) -> list[str]:
         names = {node.rest: node.name for node in self.roster.nodes}
         self._addresses.update(names)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from pathlib import Path
 
 from dkv_harness.cluster.access.exchange import Credentials, Unanswered, exchange
@@ -47,7 +47,9 @@ class DkvBackups:
         body = await asyncio.to_thread(_fetch, roster.node(node).rest, credentials)
         await asyncio.to_thread(file.write_bytes, body)
 
-    async def restored(self, file: Path) -> Mapping[str, str]:
+    async def restored(
+        self, file: Path, examine: Callable[[DkvSystem], Awaitable[None]] | None = None
+    ) -> Mapping[str, str]:
         """Restore a backup into a cluster of one node, and return its keys and values.
 
         The cluster's directory is next to the file, and is kept if the cluster does not serve.
@@ -59,6 +61,8 @@ class DkvBackups:
         try:
             await system.start()
             values = await system.contents("n1")
+            if examine is not None:
+                await examine(system)
         except NodeDied as death:
             raise Unrestorable(f"the restored node ended: {' '.join(death.log_lines[-1:])}") from death
         finally:

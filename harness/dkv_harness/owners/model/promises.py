@@ -1,0 +1,77 @@
+"""The promises of dkv's manual that owners and scripts check, and those that no chaos run checks."""
+
+from __future__ import annotations
+
+from collections import Counter
+from enum import StrEnum
+
+
+class Promise(StrEnum):
+    """A promise, under the name that verdicts give it."""
+
+    REQUESTS = "valid requests are accepted"
+    WRITES = "writes answer by the key's state"
+    REVISIONS = "revisions grow"
+    CONDITIONS = "conditions decide"
+    COUNTERS = "counters add within bounds"
+    TRANSACTIONS = "comparisons choose the branch"
+    PREFIX_DELETIONS = "a prefix is deleted whole"
+    IDS = "an id takes effect once"
+    READS = "reads see acknowledged writes"
+    STALE_READS = "stale reads show a past state"
+    MIN_INDEX = "reads respect a minimum index"
+    FRESHNESS = "reads respect their freshness"
+    ONE_STATE = "an answer shows one state"
+    SCANS = "scans are in order"
+    COUNTS = "counts and folders match the keys"
+    TTL = "keys keep their time to live"
+    NOT_EARLY = "nothing expires early"
+    EXPIRY = "what is due expires for good"
+    WATCHES = "watches tell each change once"
+    WAITS = "waits end by their condition"
+    LOCK_HOLDER = "a lock stays with its holder"
+    LOCK_QUEUE = "waiters are served in order"
+    LOCK_RENEWAL = "a renewal replaces a lock's time"
+    FENCING = "fencing tokens grow"
+    LOCK_REVOCATION = "a revoked lock is not renewed"
+    CLIENT_CALLS = "clients return what was stored"
+    CLIENT_LOCKS = "clients renew their locks"
+    EPHEMERAL = "ephemeral keys follow their block"
+    RIGHTS = "access tokens have just their rights"
+    TOKEN_REVOCATION = "a revoked token sees nothing new"
+    RESTORE = "a restore keeps keys, ids and locks"
+    NEW_CLUSTER = "a restore outdates revisions and cursors"
+
+
+NEVER_CHECKED = (
+    "limits and quotas",
+    "forgotten ids",
+    "web origins",
+    "balancers",
+    "refused certificates",
+    "replaced root tokens and gossip keys",
+    "interrupted and forked clients",
+    "upgrades and `dkv recover`",
+)
+"""The topics of the manual that need another cluster or caller than a chaos run has."""
+
+
+class Broken(Exception):
+    """An answer has broken a promise."""
+
+    def __init__(self, promise: Promise, sentence: str) -> None:
+        super().__init__(f'the promise "{promise}" is broken: {sentence}')
+        self.promise = promise
+
+
+class Tally:
+    """Counts how often each promise was put to the test."""
+
+    def __init__(self) -> None:
+        self.counts = Counter[Promise]()
+
+    def expect(self, promise: Promise, holds: object, template: str, *values: object) -> None:
+        """Raise ``Broken`` unless ``holds``. The sentence is formatted only then, since a scan has many keys."""
+        self.counts[promise] += 1
+        if not holds:
+            raise Broken(promise, template.format(*values))
