@@ -33,7 +33,7 @@ class FakeBackups:
             state[log[-1].key] = log[-1].value
         self._files[file] = {key: value for key, value in state.items() if value is not None}
 
-    async def restored(self, file: Path) -> Mapping[str, str]:
+    async def restored(self, file: Path, examine: None) -> Mapping[str, str]:
         if self._bug == "damaged":
             raise Unrestorable("its checksum is wrong")
         return self._files[file]

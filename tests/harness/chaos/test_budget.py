@@ -30,6 +30,7 @@ from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.plan import operations
 from dkv_harness.faults.plan.drawing import fits
 from dkv_harness.faults.plan.plan import ROUGH_EVERY, Pair, Plan
+from dkv_harness.faults.plan.workloads import WORKLOADS
 from dkv_harness.history.records import Assumption, Check, Validity, Verdict
 from dkv_harness.systems import Ability, Adapter
 
@@ -81,7 +82,7 @@ class Machine:
         if needed_s > setting.within_s:
             raise self.cut_off
         faults = {fault.kind: int(fault.kind != self.idle_kind) for fault in plan.faults}
-        covered = {"workloads": dict.fromkeys(plan.workloads, 1), "faults": faults}
+        covered = {"workloads": dict.fromkeys(plan.workloads, 1), "faults": faults, "promises": {"kept": 2, "idle": 0}}
         slow = Assumption(name="minimum rate", held=False, sentence="only 3 a second")
         verdict = checks.verdict(self.found(len(self.plans)), [slow], {"ok": 9, "elapsed_s": 1, "covered": covered})
         recorded = {name: getattr(setting, name) for name in ("cluster", "network", "backups", "fingerprint")}
@@ -129,10 +130,13 @@ def test_ten_minutes_have_every_workload_and_kind(machine: Machine, seed: int) -
     assert 560 < machine.now_s <= 600
     assert set(machine.kinds) == {name for name, kind in KINDS.items() if kind.family not in ("clients", "resets")}
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 4
-    assert {name for plan in machine.plans for name in plan.workloads} == set(operations.WORKLOADS)
+    assert {name for plan in machine.plans for name in plan.workloads} == set(WORKLOADS)
     assert {plan.nodes for plan in machine.plans} == {3, 4, 5}
+    assert len({plan.rate for plan in machine.plans}) == 3
+    assert all("owners" in plan.workloads for plan in machine.plans)
+    assert all(plan.tries_once(1) == (plan.workload != "lock") for plan in machine.plans)
     assert {ROUGH_EVERY in plan.mix for plan in machine.plans} == {True, False}
-    for option in ("tls", "tokens", "layout"):
+    for option in ("tls", "tokens", "layout", "production", "round_trip_s", "flush_s"):
         assert len({getattr(setting.cluster, option) for setting in machine.settings}) > 1
     for plan in machine.plans:
         for place, fault in enumerate(plan.faults):
@@ -158,10 +162,25 @@ def test_given_options_are_fixed_even_at_their_defaults(machine: Machine) -> Non
     given = "--nodes 5 --groups 1 --workload register --rate 300 --time 9 --faults pause --tls --backups 0"
     machine.chaos(f"--budget 2m {given} --setting keep_entries=7")
     plans = {(p.nodes, p.workloads, p.rate, p.duration_s, p.settings["keep_entries"]) for p in machine.plans}
-    assert plans == {(5, ("register",), 300, 9, 7)}
+    assert plans == {(5, ("register", "owners"), 300, 9, 7)}
     assert {(each.cluster.layout.groups, each.cluster.tls, each.backups) for each in machine.settings} == {(1, True, 0)}
     assert {KINDS[kind].family for kind in machine.kinds} == {"pause"}
     assert not any(ROUGH_EVERY in plan.mix for plan in machine.plans)
+
+
+@pytest.mark.parametrize(
+    ("given", "delays_s"), [("--round-trip 1ms --flush 0", (0.001, 0)), ("--node-command old", (0, 0))]
+)
+def test_delays_are_not_varied_if_given_or_if_the_nodes_may_lack_them(machine: Machine, given: str, delays_s) -> None:
+    machine.chaos(f"--budget 2m --seed 1 --time 3 --faults kill {given}")
+    assert {(each.cluster.round_trip_s, each.cluster.flush_s) for each in machine.settings} == {delays_s}
+
+
+def test_green_names_the_promises_that_were_checked_and_those_that_were_not(machine: Machine) -> None:
+    checked, _, left_out = machine.chaos("--budget 70s --seed 1").stdout.partition("Left out:")
+    assert "promises checked kept 4" in " ".join(checked.split())
+    assert 'promises "idle": not checked' in left_out
+    assert "limits and quotas" in left_out
 
 
 def test_given_replicas_get_as_many_nodes(machine: Machine) -> None:

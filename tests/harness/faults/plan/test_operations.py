@@ -9,6 +9,7 @@ import pytest
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.plan import operations as workloads
 from dkv_harness.faults.plan.plan import PlannedOperation
+from dkv_harness.faults.plan.workloads import KEY_OPERATIONS_MAX, WORKLOADS
 
 
 def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int = 1) -> list[PlannedOperation]:
@@ -17,7 +18,7 @@ def drawn(workload: str, clients: int, rate: float, duration_s: float, seed: int
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("workload", list(workloads.WORKLOADS))
+@pytest.mark.parametrize("workload", list(WORKLOADS))
 @pytest.mark.parametrize("clients", [1, 7, 25])
 def test_rate_keys_and_clients(workload: str, clients: int) -> None:
     operations = drawn(workload, clients, 1000.0, 20.0)
@@ -25,7 +26,7 @@ def test_rate_keys_and_clients(workload: str, clients: int) -> None:
     assert [operation.time_s for operation in operations] == sorted(operation.time_s for operation in operations)
     assert {operation.client for operation in operations} == set(range(clients))
     counts = Counter(operation.key for operation in operations)
-    assert max(counts.values()) <= workloads.KEY_OPERATIONS_MAX
+    assert max(counts.values()) <= KEY_OPERATIONS_MAX
     users = defaultdict(set)
     for operation in operations:
         users[operation.key].add(operation.client)
@@ -40,9 +41,9 @@ def test_values_are_unique(workload: str) -> None:
 
 @pytest.mark.slow
 def test_every_operation_of_a_workload_comes_up() -> None:
-    for name, workload in workloads.WORKLOADS.items():
+    for name, workload in WORKLOADS.items():
         assert {operation.f for seed in range(5) for operation in drawn(name, 3, 100.0, 10.0, seed)} == set(
-            workload.weights
+            workload.ranges.weights
         )
 
 

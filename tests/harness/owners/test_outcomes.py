@@ -1,0 +1,73 @@
+"""What owners and scripts make of refusals, doubt and slowness."""
+
+from __future__ import annotations
+
+import math
+from unittest.mock import Mock
+
+import pytest
+from dkv_harness.owners.caller import NO_REPLY, NOT_SENT
+from dkv_harness.owners.model.operations import Command
+from dkv_harness.owners.model.promises import Broken, Promise
+from dkv_harness.owners.model.timeline import Timeline
+from dkv_harness.owners.scripts.script import Inconclusive, Script
+from dkv_harness.owners.wire import Response, request
+from dkv_harness.owners.writer import Unsettled, Writer
+
+from tests.harness.owners.sessions import session_with
+
+pytestmark = pytest.mark.asyncio
+
+DONE = Response(200, {"val": "1", "revision": 5, "found": False})
+FORGOTTEN = Response(410, {"code": "MARK_EXPIRED", "outcome": "unknown"})
+
+
+async def write(node: Mock, *, has_ids: bool = True) -> Timeline:
+    session = session_with(node)
+    timeline = Timeline(session.shared.tally)
+    await Writer(session, timeline, has_ids=has_ids).write(Command("set", "key", "1"))
+    return timeline
+
+
+async def test_a_refusal_is_believed() -> None:
+    assert (await write(Mock(side_effect=[NOT_SENT, DONE]))).row("key") is None
+
+
+async def test_after_doubt_only_an_answer_under_the_same_id_settles_a_write() -> None:
+    node = Mock(side_effect=[NO_REPLY, NOT_SENT, DONE])
+    assert (await write(node)).row("key").revision == 5
+    assert len({call.args[0].headers["Idempotency-Key"] for call in node.call_args_list}) == 1
+
+
+@pytest.mark.parametrize(("responses", "has_ids"), [([NO_REPLY], False), ([FORGOTTEN], True), ([NO_REPLY] * 99, True)])
+async def test_an_owner_gives_up_where_doubt_cannot_end(responses: list[Response], has_ids: bool) -> None:
+    with pytest.raises(Unsettled):
+        await write(Mock(side_effect=[*responses, DONE]), has_ids=has_ids)
+
+
+async def test_a_script_ends_at_an_unknown_outcome() -> None:
+    with pytest.raises(Inconclusive):
+        await Script(session_with(Mock(side_effect=[NO_REPLY, DONE])), Mock()).set("key", "1")
+
+
+@pytest.mark.parametrize(
+    ("until_s", "clocks_right_until_s", "end"),
+    [(9, math.inf, Broken), (0, math.inf, Inconclusive), (9, 0, Inconclusive)],
+)
+async def test_a_script_judges_only_while_its_times_hold(until_s, clocks_right_until_s, end) -> None:
+    script = Script(session_with(Mock(), clocks_right_until_s), Mock())
+    script.rely_on_time(until_s)
+    with pytest.raises(end):
+        script.expect(Promise.LOCK_HOLDER, "the holder", "bob", "ann")
+
+
+async def test_a_report_has_the_last_operations_and_earlier_ones_on_its_key_but_no_token() -> None:
+    session = session_with(lambda _: DONE)
+    for number in range(30):
+        await session.send(request("GET", f"/v1/kv/own/{number}", headers={"Authorization": "secret"}))
+    with session.reporting():
+        raise Broken(Promise.READS, "a read shows 'own/1' as missing")
+    _, key, lines = session.shared.report.call_args.args
+    assert key == "own/1"
+    assert [int(line.split("…/")[1].split()[0]) for line in lines] == [1, *range(22, 30)]
+    assert "secret" not in str(lines)

@@ -1,0 +1,46 @@
+"""Owners and scripts on real nodes: a sound one passes, and a broken promise is named and replayed."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+from dkv_harness.owners.model.promises import Promise
+
+from tests.system.chaos_command import chaos
+
+pytestmark = pytest.mark.slow
+
+OPTIONS = ("--workload", "owners", "--nodes", "1", "--faults", "none", "--rate", "100")
+RENEWS_NOTHING = """
+from dkv.__main__ import main
+from dkv.kv.rows import Rows
+
+Rows.renew = lambda *_: None
+main()
+"""
+
+
+def test_a_sound_node_and_its_backup_keep_the_promises(tmp_path: Path) -> None:
+    code, told = chaos(tmp_path / "run", *OPTIONS, "--seed", "3", "--time", "8", "--tokens", "--backups", "1")
+    assert code == 0, told
+    counts = told["statistics"]["covered"]["promises"]
+    assert set(counts) == set(Promise)
+    for promise in (Promise.CONDITIONS, Promise.WATCHES, Promise.FENCING, Promise.RESTORE):
+        assert counts[promise] > 0, promise
+
+
+@pytest.mark.plain
+def test_a_broken_promise_is_named_with_the_last_operations_and_is_replayed(tmp_path: Path) -> None:
+    (tmp_path / "node.py").write_text(RENEWS_NOTHING)
+    node = shlex.join([sys.executable, str(tmp_path / "node.py"), "serve"])
+    first = chaos(tmp_path / "run", *OPTIONS, "--seed", "1", "--time", "60", "--node-command", node)
+    for code, told in (first, chaos(tmp_path / "again", "--replay", str(tmp_path / "run"))):
+        assert code == 1, told
+        (check,) = (check for check in told["checks"] if check["validity"] == "invalid")
+        assert check["name"] == "owners"
+        assert check["detail"]["promise"] in told["sentence"]
+        times = check["last_operations"][-1].partition(" s ")[0]
+        assert times in Path(told["run"], "report.txt").read_text("utf-8")
