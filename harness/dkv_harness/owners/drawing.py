@@ -11,7 +11,7 @@ from dkv_harness.owners.model.timeline import Row, Timeline
 from dkv_harness.owners.model.writes import COUNTERS, RELATIONS, counter_in
 
 BYTES = "bytes/"
-NUMBERS = "n/"
+NUMBERS = "numbers/"
 RESTING = "rest/"
 BULK = "bulk/"
 BUSY_NAMES = (

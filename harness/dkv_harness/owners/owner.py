@@ -10,7 +10,8 @@ from itertools import islice
 from typing import Any
 
 from dkv.client import AsyncClient
-from dkv_harness.owners.drawing import SHORT_TTLS_S, Drawing
+from dkv_harness.owners.drawing import RESTING, SHORT_TTLS_S, Drawing
+from dkv_harness.owners.model.lifetime import QUICK_S
 from dkv_harness.owners.model.operations import Command
 from dkv_harness.owners.model.promises import Promise
 from dkv_harness.owners.model.timeline import Timeline
@@ -59,6 +60,7 @@ class Owner:
                 self._spawn(self._keep_doing(self._reader.read_any, self._read_pauses, ended))
                 self._spawn(self._keep_doing(self._reader.wait, 6, ended))
                 self._spawn(self._keep_doing(self.writer.repeat_any, 3 * self._read_pauses, ended))
+                self._spawn(self._keep_timing(ended))
                 with suppress(Unsettled):
                     await self._keep_writing(ended)
                     if ended.is_set():
@@ -71,8 +73,14 @@ class Owner:
 
     async def _keep_doing(self, operation: Callable[[], Awaitable[None]], pauses: float, ended: asyncio.Event) -> None:
         while not ended.is_set():
-            await operation()
             await self.session.pause(pauses)
+            await operation()
+
+    async def _keep_timing(self, ended: asyncio.Event) -> None:
+        while not ended.is_set():
+            await self._reader.scan_strongly(RESTING)
+            await asyncio.sleep(QUICK_S / 3)
+            await self.session.shared.pace.sleep(2)
 
     async def _keep_writing(self, ended: asyncio.Event) -> None:
         rng = self.session.rng
@@ -104,7 +112,7 @@ class Owner:
         await healed.wait()
         give_up_s = self._clock() + LAST_READS_S
         while self._clock() < give_up_s:
-            if await self._reader.scan_all() and not self._awaits_expiry():
+            if await self._reader.scan_strongly() and not self._awaits_expiry():
                 break
             await asyncio.sleep(POLL_S)
         for watcher in self._watchers.values():

@@ -19,6 +19,7 @@ from dkv_harness.owners.wire import Json, Response, command_json, item_in, reque
 FRESHNESS_S = 0.2
 UNCONFIRMED_S = 2.0
 """What a read may be older than its ``freshness``. Without a leader, a node goes by when it heard a message."""
+STRONG = {"level": "strong"}
 WAIT_S = 0.4
 PAGE_KEYS = 1000
 PAGES_MAX = 20
@@ -46,7 +47,7 @@ class Reader:
         self._expect = timeline.tally.expect
 
     async def read_any(self) -> None:
-        reads = (self._get_any, self._get_several, self._scan_any, self.scan_all, self._count)
+        reads = (self._get_any, self._get_several, self._scan_any, self._scan_all, self._count)
         await self._rng.choice(reads)()
 
     async def get(self, key: str, node: str = "") -> None:
@@ -65,9 +66,10 @@ class Reader:
             item = item_in(response.body, shows_ttl="meta" in form)
         self._judge(judge_items, self._window(level), {key: item})
 
-    async def scan_all(self) -> bool:
-        """Read all keys linearizably, and return whether that was answered."""
-        return await self._scan(Level(Promise.READS, self._clock()), PAGES_MAX, {"prefix": self._session.prefix})
+    async def scan_strongly(self, folder: str = "") -> bool:
+        """Read keys through the log, which times their expiry. Return whether that was answered."""
+        level = Level(Promise.READS, self._clock(), STRONG)
+        return await self._scan(level, PAGES_MAX, {"prefix": self._session.prefix + folder})
 
     async def wait(self) -> None:
         key = self._drawing.key()
@@ -114,6 +116,9 @@ class Reader:
         if not response.code:
             window = self._window(level, is_one_state=not self._timeline.is_sharded)
             self._judge(judge_count, window, prefix, response.body["count"])
+
+    async def _scan_all(self) -> None:
+        await self._scan(self._level(), PAGES_MAX, {"prefix": self._session.prefix})
 
     async def _scan_any(self) -> None:
         rng = self._rng
@@ -165,7 +170,7 @@ class Reader:
         min_index = {"X-DKV-Min-Index": str(timeline.newest_revision)}
         levels = (
             Level(Promise.READS, now_s),
-            Level(Promise.READS, now_s, {"level": "strong"}),
+            Level(Promise.READS, now_s, STRONG),
             Level(Promise.STALE_READS, -math.inf, {"level": "weak"}),
             Level(Promise.STALE_READS, -math.inf, {"level": "none"}),
             Level(Promise.MIN_INDEX, timeline.newest_revision_s, {"level": "none"}, min_index),
@@ -181,7 +186,7 @@ class Reader:
             level = Level(Promise.STALE_READS, -math.inf)
         if shared.is_sharded and level.promise is not Promise.READS:
             is_one_state = False
-        return Window(level.promise, level.since_s, min(until_s, now_s), now_s, is_one_state)
+        return Window(level.promise, level.since_s, min(until_s, now_s), now_s, is_one_state, level.query == STRONG)
 
     async def _ask(self, level: Level, path: str, node: str = "", **query: Any) -> Response:
         return await self._session.send_valid(request("GET", path, headers=level.headers, **level.query, **query), node)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -13,6 +12,7 @@ from urllib.parse import unquote
 from dkv.client.requests.protocol import Request
 from dkv_harness.owners.caller import TIMEOUT_S, Caller
 from dkv_harness.owners.model.promises import Broken, Promise, Tally
+from dkv_harness.owners.pace import Pace
 from dkv_harness.owners.wire import Response
 from dkv_harness.runtime.terminal import shortened
 
@@ -34,8 +34,7 @@ class Shared:
     tally: Tally
     report: Callable[[Broken, str, list[str]], None]
     """Takes a violation, with its key or prefix, and the last operations."""
-    pause_s: float
-    """The mean pause between two operations."""
+    pace: Pace
     is_sharded: bool
     clocks_right_until_s: float
     links_quick_until_s: float
@@ -70,8 +69,8 @@ class Session:
     def note(self, sent_s: float, asked: str, answered: str) -> None:
         self._operations.append((f"{sent_s:.3f} to {self.shared.clock():.3f} s  {asked}", answered))
 
-    async def pause(self, factor: float = 1.0) -> None:
-        await asyncio.sleep(self.rng.uniform(0, 2 * factor * self.shared.pause_s))
+    async def pause(self, mean_pauses: float = 1.0) -> None:
+        await self.shared.pace.sleep(self.rng.uniform(0, 2 * mean_pauses))
 
     @contextmanager
     def reporting(self) -> Iterator[None]:

@@ -30,6 +30,7 @@ class Watcher:
         self.is_open = False
         self.heard_s = 0.0
         self.hurries = False
+        """Once set, it neither dawdles nor resumes."""
         self._session = session
         self._timeline = timeline
         self._name = name
@@ -79,13 +80,14 @@ class Watcher:
 
     async def _take_events(self) -> str:
         """Take some events, and return the cursor after them."""
-        left = self._session.rng.choice(EVENTS_AT_A_NODE)
-        await self._take_event()
+        count = self._session.rng.choice(EVENTS_AT_A_NODE)
+        change = await self._take_event()
         await self._dawdle()
-        while (left := left - 1) > 0 or self.hurries:
+        for _ in range(count - 1):
             change = await self._take_event()
-            if left == 1:
-                self._note(f"resumes after {change}")
+        while self.hurries:
+            await self._take_event()
+        self._note(f"resumes after {change}")
         return self._events.token
 
     async def _take_event(self) -> Change:

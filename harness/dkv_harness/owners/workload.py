@@ -21,6 +21,7 @@ from dkv_harness.interfaces import Ability
 from dkv_harness.owners.caller import Caller
 from dkv_harness.owners.model.promises import Broken, Promise, Tally
 from dkv_harness.owners.owner import Owner
+from dkv_harness.owners.pace import Pace
 from dkv_harness.owners.restores import Original, check_keys
 from dkv_harness.owners.scripts import clients, keys, locks, tokens
 from dkv_harness.owners.scripts.either_client import EitherClient
@@ -36,10 +37,8 @@ TAGGED = "{tagged}"
 TAGGED_KEY = PREFIX + TAGGED
 """A key in the slot that has all keys of one owner. Faults that move busy slots take it along."""
 BULK_EVERY = 3
-"""One seed in so many has an owner with thousands of keys."""
-PLANNED_PER_PAUSE = 7.0
-PAUSE_S = (0.03, 0.15)
-"""An owner's mean pause is the time of PLANNED_PER_PAUSE operations of the plan, within these bounds."""
+BULK_RATE_MIN = 60.0
+"""One seed in so many has an owner with thousands of keys, unless the plan asks for little load."""
 CLIENT_TIMEOUT_S = 3.0
 
 Steps = Callable[[Script], Awaitable[None]]
@@ -84,7 +83,7 @@ class Owners:
             clock=lambda: steady_s() - self._origin_s,
             tally=Tally(),
             report=self._report,
-            pause_s=min(max(PLANNED_PER_PAUSE / plan.rate, PAUSE_S[0]), PAUSE_S[1]),
+            pace=Pace(plan.rate),
             is_sharded=is_sharded,
             clocks_right_until_s=clocks_right_until_s,
             links_quick_until_s=_first_delay_s(plan),
@@ -167,24 +166,24 @@ class Owners:
     def _roles(self) -> list[Role]:
         roles = [Role("spread"), Role(TAGGED), Role("no-ids", has_ids=False)]
         turn, rest = divmod(self._plan.seed, BULK_EVERY)
-        if rest == 0:
+        if rest == 0 and self._plan.rate >= BULK_RATE_MIN:
             roles.append(Role(("bulk", f"{TAGGED}bulk")[turn % 2], has_bulk=True))
         return roles
 
     async def _own(self, role: Role) -> None:
         async with self._system.session(self._system.nodes) as client:
             for session in self._sessions(role.name):
+                await session.pause(4)
                 self._owners[role] = Owner(session, client, has_ids=role.has_ids, has_bulk=role.has_bulk)
                 await self._owners[role].run(self._ended, self._healed)
-                await session.pause()
 
     async def _perform(self, row: Sequence[Steps], name: str) -> None:
         turns = itertools.cycle(self._rng(name).sample(row, len(row)))
         async with cast_for(self._system) as cast:
             for session in self._sessions(name):
+                await session.pause(8)
                 with session.reporting(), suppress(Inconclusive, DkvError):
                     await next(turns)(Script(session, cast))
-                await session.pause(10)
 
     def _sessions(self, name: str) -> Iterator[Session]:
         """Yield sessions with new prefixes, until the load ends or a promise is broken."""

@@ -6,7 +6,7 @@ import itertools
 import math
 import random
 from collections.abc import Callable
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 from dkv_harness.cluster.access.exchange import ANONYMOUS
 from dkv_harness.owners.caller import Caller
@@ -34,7 +34,7 @@ def session_with(answer: Callable[[Request], Response], clocks_right_until_s: fl
         clock=itertools.count().__next__,
         tally=Tally(),
         report=Mock(),
-        pause_s=0,
+        pace=AsyncMock(),
         is_sharded=False,
         clocks_right_until_s=clocks_right_until_s,
         links_quick_until_s=math.inf,

@@ -82,8 +82,8 @@ async def requests_of_owners_and_scripts() -> list[Request]:
     timeline = Timeline(session.shared.tally)
     drawing = Drawing(session.rng, timeline, session.prefix)
     reader = Reader(session, timeline, drawing)
-    for write in islice(drawing.writes(), 1000):
-        requests.append(session.shared.caller.identified(request_for(session.rng, write)))
+    for write in islice(drawing.writes(), 2000):
+        agree(session.shared.caller.identified(request_for(session.rng, write)))
     for _ in range(200):
         await reader.read_any()
         await reader.wait()

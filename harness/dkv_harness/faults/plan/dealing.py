@@ -181,17 +181,21 @@ class Dealer:
         seed = self.next_seed
         workload = self._workload()
         size, kinds = self._size_and_kinds(workload, seed)
-        beside = self._beside(workload, size)
+        # Transactions across groups, TLS and a heavy workload each cost so much that two of them leave few successes.
+        is_two_phase = size.is_sharded and workload.calls is Calls.TRANSACTIONS
+        security = self._in_turn("security", SECURITY) if is_dkv else ""
+        if is_two_phase and security:
+            security = "tokens"
+        beside = self._beside(workload, size, has_room=not is_two_phase and security in ("", "tokens"))
         duration_s = fixed.duration_s or min(longest_s, self.shortest_s + RUN_S - RUN_S_MIN)
         if self._strands((workload.name, *beside), kinds, longest_s):
             duration_s = STRANDING_RUN_S
             kinds = [IsolateFollower.name]
         kinds = self._few(kinds, workload, size)
-        security = self._in_turn("security", SECURITY) if is_dkv else ""
         tls = fixed.tls or security == "tls"
         production = fixed.production or security == "production"
         round_trip_s, flush_s = self._in_turn("delays", DELAYS_S) if is_dkv else (None, None)
-        is_crowded = tls or production or (size.is_sharded and workload.calls is Calls.TRANSACTIONS)
+        is_crowded = tls or production or is_two_phase
         rate = fixed.rate or (self._in_turn("rate", DKV_RATES) if is_dkv and not is_crowded else LOW_RATE)
         # Rough callers are only a quarter of the clients, so a workload loses little if its first runs have them.
         is_rough = is_dkv and (self._runs[workload.name] == 0 or self._once_in(2, "rough"))
@@ -252,13 +256,13 @@ class Dealer:
             return REGISTER
         return WORKLOADS[self._in_turn("workload", names)]
 
-    def _beside(self, workload: Workload, size: Size) -> tuple[str, ...]:
-        """Choose the workloads that share the run. Every second run has a heavy one."""
+    def _beside(self, workload: Workload, size: Size, *, has_room: bool) -> tuple[str, ...]:
+        """Choose the workloads that share the run. Every second run that has room gets a heavy one."""
         names = self._offered(Turn.BESIDE_ALL)
         if workload.is_on_registers:
             names += self._offered(Turn.BESIDE_REGISTERS)
         heavy = self._offered(Turn.BESIDE_SOME)
-        if heavy and self._once_in(2, f"beside {size.is_sharded}"):
+        if heavy and has_room and self._once_in(2, f"beside {size.is_sharded}"):
             names.append(self._in_turn(f"heavy {size.is_sharded}", heavy))
         return tuple(name for name in names if name != workload.name)
 

@@ -1,12 +1,13 @@
 """A ``Lifetime`` bounds when a key or a lock with a time to live may be gone, and when it must be.
 
 The lower bound is plain: the time to live, from when the write was first sent. The upper bound counts only time with a
-leader, which a client cannot see. But linearizable reads in quick succession prove it:
+leader, which a client cannot see. But reads through the log (``strong``) in quick succession prove it:
 
     reads that show the key   0.0  0.2  0.4 … 2.0      (outage)      7.0  7.2
     time that has counted     0.0  0.2  0.4 … 2.0                    1.0  1.2
 
 The outage adds nothing, and takes back the second that a new leader may lose. A starved machine looks like an outage.
+Other reads prove too little: a leader that cannot commit may serve them, but can neither renew nor expire a key.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class Lifetime:
         return self.ttl_s + LATE_S - self._counted_s * (1 - LATE_FRACTION)
 
     def note_alive(self, sent_s: float, answered_s: float) -> bool:
-        """Note a linearizable read that showed no expiry. Return whether ``most_left_s`` applies to that read."""
+        """Note a strong read that showed no expiry. Return whether ``most_left_s`` applies to that read."""
         if sent_s <= self._last_sent_s or answered_s >= self.clocks_right_until_s:
             return False
         if answered_s - self._last_sent_s <= QUICK_S:

@@ -107,6 +107,7 @@ class Window(Record, frozen=True):
     until_s: float
     answered_s: float
     is_one_state: bool = True
+    is_strong: bool = False
 
     @property
     def is_linearizable(self) -> bool:

@@ -127,7 +127,7 @@ def _follow_lifetime(timeline: Timeline, window: Window, key: str, row: Row, ite
     if item is None:
         lifetime.note_gone(window.answered_s)
         return
-    if not lifetime.note_alive(window.since_s, window.answered_s):
+    if not (window.is_strong and lifetime.note_alive(window.since_s, window.answered_s)):
         return
     expect = timeline.tally.expect
     expect(Promise.EXPIRY, lifetime.most_left_s >= 0, "at {:.3f} s {!r} still has {}", window.since_s, key, row)

@@ -79,7 +79,7 @@ async def ephemeral_key(script: Script) -> None:
     """An ephemeral key has its block's last value, and goes with the block."""
     client, other = script.rng.sample(script.cast.clients, 2)
     key = f"{script.prefix}service"
-    get = partial(other.call, script.session, other.api.get, key)
+    get = partial(other.call, script.session, other.api.get, key, "strong")
     script.rely_on_time()
     async with client.entered(client.api.ephemeral(key, "first", ttl=TTL_S)) as block:
         await client.call(script.session, block.set, "second")

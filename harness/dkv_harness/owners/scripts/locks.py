@@ -33,7 +33,7 @@ class HttpLock:
     async def take(self, who: str, ttl_s: float = LONG_S) -> int:
         """Take the lock, which is free or has passed to ``who``. Return the fencing token."""
         response = await self.ask(who, ttl_s)
-        self._script.expect(Promise.LOCK_HOLDER, f"the error of {who}, whose turn it is,", response.code, "")
+        self._script.expect(Promise.LOCK_HOLDER, f"the error of {who} for the free {self.name!r}", response.code, "")
         self._script.expect_new_token(response.body["token"])
         return int(response.body["token"])
 
@@ -53,13 +53,13 @@ class HttpLock:
     async def release(self, who: str) -> bool:
         return bool((await self._script.ask("DELETE", self.path, id=who)).body.get("found"))
 
-    async def holder(self) -> Json:
+    async def holder(self, level: str = "strong") -> Json:
         """Return the holder, which is empty if the lock is free."""
-        level = self._script.rng.choice(("linearizable", "strong"))
         return (await self._script.ask("GET", self.path, level=level)).body.get("holder") or {}
 
     async def expect_holder(self, promise: Promise, who: str | None) -> None:
-        self._script.expect(promise, f"the holder of {self.name!r}", (await self.holder()).get("label"), who)
+        holder = await self.holder("linearizable")
+        self._script.expect(promise, f"the holder of {self.name!r}", holder.get("label"), who)
 
 
 async def queue(script: Script) -> None:

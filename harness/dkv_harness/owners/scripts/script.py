@@ -113,7 +113,7 @@ class Script:
         self.expect_that(Promise.NOT_EARLY, lasted_s >= ttl_s - ROUNDING_S, sentence)
 
     async def wait_expired(self, what: str, ttl_s: float, exists: Callable[[], Awaitable[object]]) -> None:
-        """Poll a linearizable read until something is gone that has ``ttl_s`` left at most."""
+        """Poll a strong read until something is gone that has ``ttl_s`` left at most."""
         began_s = sent_s = self.clock()
         lifetime = Lifetime(ttl_s, began_s, self.shared.clocks_right_until_s)
         while await exists():

@@ -146,6 +146,7 @@ async def revocation(script: Script) -> None:
         client.watch(bearer.readable, timeout=WAIT_S) as events,
     ):
         await asyncio.sleep(LISTEN_S)
+        is_queued = (await script.ask("GET", lock.path)).body.get("waiting")
         await script.cast.admin.revoke_token(bearer.name)
         await bearer.wait_changed("is revoked")
         await script.set(key, SECRET)
@@ -157,7 +158,8 @@ async def revocation(script: Script) -> None:
         await lock.release("ann")
         script.expect(promise, "the next event of its open watch", await _first_event(events), None)
         script.expect_that(promise, (await awaited_key).code, f"its open wait has shown it {key!r}")
-        script.expect_that(promise, (await awaited_lock).code, f"it got the lock {lock.name!r}")
+        if is_queued:
+            script.expect_that(promise, (await awaited_lock).code, f"it got the lock {lock.name!r}")
 
 
 async def _first_event(events: AsyncWatch) -> WatchEvent | None:

@@ -21,7 +21,7 @@ SECOND = Batch([put("a", "2"), put("b", "2")])
 
 
 def at(time_s: float, *, is_one_state: bool = True) -> Window:
-    return Window(Promise.READS, time_s, time_s + 0.01, time_s + 0.01, is_one_state)
+    return Window(Promise.READS, time_s, time_s + 0.01, time_s + 0.01, is_one_state, is_strong=True)
 
 
 def stale_at(time_s: float) -> Window:
