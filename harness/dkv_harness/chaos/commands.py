@@ -248,6 +248,7 @@ def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
         default_clients=CLIENT.name in deal.beside,
         beside=deal.beside,
         is_dealt=True,
+        is_two_phase=deal.is_two_phase,
     )
 
 

@@ -121,6 +121,8 @@ class Deal:
     clients: int
     settings: Mapping[str, int]
     backups: int
+    is_two_phase: bool
+    """Whether the workload has transactions across groups."""
     rough_callers: bool
     tls: bool
     tokens: bool
@@ -212,6 +214,7 @@ class Dealer:
             settings=self._settings(kinds) if is_dkv else {},
             backups=int(is_dkv and self._once_in(3, "backups")) if fixed.backups is None else fixed.backups,
             rough_callers=is_rough if fixed.rough_callers is None else fixed.rough_callers,
+            is_two_phase=is_two_phase,
             tls=tls,
             tokens=fixed.tokens or security == "tokens",
             production=production,

@@ -342,6 +342,8 @@ QUIET_S = (1.5, 8.0)
 """A run ends with a quiet period, in which the clients work without faults. It takes QUIET_SHARE of the run, within the
 bounds QUIET_S.
 """
+TWO_PHASE_QUIET_SHARE = 0.35
+"""A transaction across groups needs a leader in each, which faults that follow one another seldom leave it."""
 TIMEOUT_S = (0.7, 2.5)
 """The range of the clients' timeout, from about one election to several. It is drawn once for each seed."""
 
@@ -380,6 +382,7 @@ def draw(
     rough_callers: bool = False,
     beside: Sequence[str] = (),
     is_dealt: bool = False,
+    is_two_phase: bool = False,
 ) -> tuple[Plan, list[PlannedOperation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
 
@@ -388,6 +391,7 @@ def draw(
     ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
     settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead. ``beside``
     names workloads that share the run. With ``is_dealt``, each of ``kinds`` comes in turn (``dealt_schedule``).
+    With ``is_two_phase``, clients get the longest timeout and a longer quiet period.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     # So that 60 and 60.0 give the same plan.
@@ -398,7 +402,11 @@ def draw(
         random.Random(f"dkv-plan {seed} {part}") for part in ("faults", "operations", "clients", "settings")
     )
     quiet_s = milli(min(max(duration_s * QUIET_SHARE, QUIET_S[0]), QUIET_S[1], duration_s / 2))
-    if is_dealt:
+    timeout_s = milli(for_clients.uniform(*TIMEOUT_S))
+    if is_two_phase:
+        timeout_s = TIMEOUT_S[1]
+        quiet_s = milli(duration_s * TWO_PHASE_QUIET_SHARE)
+    elif is_dealt:
         quiet_s = min(quiet_s, QUIET_S[0])
     chaos_s = milli(duration_s - quiet_s)
     cluster = ClusterShape(nodes)
@@ -434,7 +442,7 @@ def draw(
         quiet_s=quiet_s,
         clients=clients,
         rate=rate,
-        timeout_s=milli(for_clients.uniform(*TIMEOUT_S)),
+        timeout_s=timeout_s,
         settings={**(_settings(for_settings, duration_s, rate) if system == "dkv" else {}), **(settings or {})},
         mix={"faults": faults_mix.described(), "operations": work_mix.described()} | pace,
         faults=faults,
