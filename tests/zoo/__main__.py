@@ -3,7 +3,9 @@
 Each mutant is run with seed after seed until it is found in one run or that run's time is over; the table and all
 trials go to ``results/zoo``. What is in the JSON already, for this very commit, is not run again.
 
-With ``--blind SEED`` no option is chosen for a mutant: it gets plans of ``chaos --budget``.
+With ``--score SET`` no option is chosen for a mutant: the nodes carry a whole set through one ``chaos --budget``.
+The same command resumes. Its exit code is 0 when the score is complete, 3 at ``--limit``, and 4 if it needs
+``--blame``.
 """
 
 from __future__ import annotations
@@ -13,17 +15,18 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from tests.zoo import blind, table, trials
-from tests.zoo.held_out import HELD_OUT
+from tests.zoo import table, trials
 from tests.zoo.mutant import Mutant
-from tests.zoo.mutants import MUTANTS
+from tests.zoo.mutants import MUTANTS, SETS
+from tests.zoo.score import Scorer
+from tests.zoo.score_sheet import Sheet
 from tests.zoo.trials import Laboratory, Trial
 
 JSON, MARKDOWN = "zoo.json", "zoo.md"
 
 
 def main() -> int:
-    """Exit code 1 if a trial missed its mutant, or a control run raised an alarm. A blind score may have misses."""
+    """Exit code 1 if a trial missed its mutant, or a control run raised an alarm. A score may have misses."""
     arguments = _parser().parse_args()
     laboratory = Laboratory(
         version=arguments.version or trials.version(),
@@ -32,10 +35,8 @@ def main() -> int:
         port_offset=arguments.port_offset,
         network=arguments.network,
     )
-    if arguments.blind is not None:
-        mutants = [*_chosen(arguments.only, MUTANTS | HELD_OUT)]
-        blind.measure(laboratory, mutants, arguments.blind, arguments.budget, arguments.tries, arguments.out)
-        return 0
+    if arguments.score:
+        return _score(arguments, laboratory)
     done = trials.load(arguments.out / JSON)
     known = {trial.key for trial in done}
     wanted = _controls(arguments, laboratory) if arguments.control else _hunts(arguments, laboratory)
@@ -52,6 +53,20 @@ def main() -> int:
         (arguments.out / MARKDOWN).write_text(table.document(done, MUTANTS))
     (arguments.out / MARKDOWN).write_text(table.document(done, MUTANTS))
     return 1 if failed else 0
+
+
+def _score(arguments: argparse.Namespace, laboratory: Laboratory) -> int:
+    folder = laboratory.runs / f"{arguments.score}-{arguments.first}-{arguments.budget:g}s"
+    blank = Sheet(arguments.score, arguments.first, arguments.budget, laboratory.version)
+    options = ["--network", laboratory.network, "--port-offset", str(laboratory.port_offset)]
+    scorer = Scorer(folder, blank, options, arguments.limit)
+    if arguments.blame:
+        scorer.blame(arguments.blame)
+    code = scorer.work(arguments.replays)
+    arguments.out.mkdir(parents=True, exist_ok=True)
+    (arguments.out / f"{arguments.score}.md").write_text(scorer.sheet.document())
+    print(scorer.sheet.summary())
+    return code
 
 
 def _hunts(arguments: argparse.Namespace, laboratory: Laboratory) -> Iterator[Trial]:
@@ -79,19 +94,22 @@ def _chosen(only: list[str], mutants: dict[str, Mutant]) -> Iterable[Mutant]:
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.zoo", description=__doc__)
     parser.add_argument("--seeds", type=int, default=10)
-    parser.add_argument("--first", type=int, default=1, help="the first seed")
+    parser.add_argument("--first", "--seed", type=int, default=1, help="the first seed, or that of the budget")
     parser.add_argument("--time", type=float, default=50.0, help="seconds of chaos in a run; its end takes some more")
     parser.add_argument("--only", action="append", default=[], metavar="NAME", help="repeatable")
     parser.add_argument("--control", type=int, default=0, metavar="RUNS", help="of the node as it is, in their place")
-    parser.add_argument("--blind", type=int, metavar="SEED", help="measure what a budget with this seed finds")
-    parser.add_argument("--budget", default="10m", help="for --blind")
-    parser.add_argument("--tries", type=int, default=3, help="for --blind: the most plans that a mutant gets")
     parser.add_argument("--system", choices=("dkv", "etcd"), default="dkv", help="for --control")
     parser.add_argument("--network", choices=("auto", "kernel", "hook"), default="auto")
     parser.add_argument("--port-offset", type=int, default=0)
     parser.add_argument("--runs", type=Path, default=Path("runs/zoo"), help="directories of runs that need a look")
     parser.add_argument("--out", type=Path, default=trials.RESULTS)
     parser.add_argument("--version", default="", help="what the trials are filed under; default: git describe")
+    score = parser.add_argument_group("the score of a budget")
+    score.add_argument("--score", choices=SETS, help="the set of mutants")
+    score.add_argument("--budget", type=float, default=600.0, metavar="SECONDS")
+    score.add_argument("--limit", type=float, default=3600.0, metavar="SECONDS", help="of wall time for this call")
+    score.add_argument("--replays", type=int, default=2, help="the most suspects of a violation to replay alone")
+    score.add_argument("--blame", action="append", metavar="NAME", help="the mutant of the open violation, or nobody")
     return parser
 
 

@@ -1,8 +1,4 @@
-"""Mutants that were written after ``chaos --budget`` was designed, and for which nothing in it was tuned.
-
-They are measured only by ``--blind``. Their faults and workloads are guesses of where each might show, and some may
-show nowhere.
-"""
+"""Ten mutants that were written after the first design of ``chaos --budget``. Only ``--score`` measures them."""
 
 from __future__ import annotations
 
@@ -10,77 +6,87 @@ from dkv.kv.locks import Locks
 from dkv.kv.sharded.migration import Migration
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.read_index import ReadRounds, RemoteReads
-from tests.zoo.mutant import Mutant, edit
+from tests.zoo.effects import before, recording
 
 _MUTANTS = (
-    Mutant(
+    recording(
         "create-overwrites",
         "A cas that expects no key succeeds although there is one.",
-        (edit(KeyValue, "_set", ("if command.cas != revision", "if command.cas and command.cas != revision")),),
+        KeyValue,
+        "_set",
+        ("command.cas != revision", "command.cas != revision and (command.cas or not ACTS(command.key))"),
     ),
-    Mutant(
+    recording(
         "delete-ignores-its-cas",
         "A conditional delete removes a newer value.",
-        (edit(KeyValue, "_delete", ("command.cas not in (ANY_REVISION, revision)", "False")),),
-        workload="store",
+        KeyValue,
+        "_delete",
+        ("(ANY_REVISION, revision)", "(ANY_REVISION, revision) and not ACTS(command.key)"),
     ),
-    Mutant(
+    recording(
         "only-the-first-comparison",
         "A transaction checks only the first of its comparisons.",
-        (edit(KeyValue, "_transact", ("(transaction.compares,", "(transaction.compares[:1],")),),
-        workload="bank",
+        KeyValue,
+        "_transact",
+        before(
+            "branch = transaction.then",
+            "if failed and ACTS(*[each.key for each in (*transaction.compares, *transactions.commands_in(command))]):",
+            "    failed = None",
+        ),
     ),
-    Mutant(
+    recording(
         "repeated-delete-runs-again",
         "The id of a delete is not remembered: its repetition removes a newer value.",
-        (edit(KeyValue, "_execute_once", ("is not _BUSY", "is not _BUSY and op is not Op.DELETE")),),
-        faults="rough",
+        KeyValue,
+        "_execute_once",
+        ("is not _BUSY", "is not _BUSY and not (op is Op.DELETE and ACTS(key, if_repeated=command_id))"),
     ),
-    Mutant(
+    recording(
         "anybody-releases",
         "A release frees the lock whoever holds it.",
-        (edit(Locks, "_release", (" and lock.holder.id == command.value", "")),),
-        faults="rough",
-        workload="lock",
+        Locks,
+        "_release",
+        ("lock.holder.id == command.value", "(lock.holder.id == command.value or ACTS(name))"),
     ),
-    Mutant(
+    recording(
         "renewal-adds-no-time",
         "A renewal is acknowledged, but the lock expires as before.",
-        (edit(Locks, "_renew", (", until_ms=clock_ms + command.ttl_ms", "")),),
-        faults="rough,pause",
-        workload="lock",
+        Locks,
+        "_renew",
+        (", until_ms=clock_ms + command.ttl_ms", ""),
+        before("held = ", "ACTS(command.key)"),
     ),
-    Mutant(
+    recording(
         "late-readers-join-a-round",
         "Reads that came after a round began are served at that round's index.",
+        ReadRounds,
+        "begin",
         (
-            edit(
-                ReadRounds,
-                "begin",
-                ("self._waiting.append", "(self._running[-1].readers if self._running else self._waiting).append"),
-            ),
+            "self._waiting.append",
+            "(self._running[-1].readers if self._running and ACTS('*') else self._waiting).append",
         ),
-        faults="delay,jitter",
     ),
-    Mutant(
+    recording(
         "any-read-index-will-do",
         "A follower takes the answer to an earlier question for that to its latest, and reads an old state.",
-        (edit(RemoteReads, "answered", ("self._asked[0].ticket <= ticket", "ticket")),),
-        faults="duplicate,reorder,delay",
+        RemoteReads,
+        "answered",
+        ("self._asked[0].ticket <= ticket", "ticket"),
+        before("question = ", "if ticket < self._asked[0].ticket: ACTS('*')", depth=2),
     ),
-    Mutant(
+    recording(
         "move-revives-deleted-keys",
         "A key that is deleted while its slot moves is back afterwards.",
-        (edit(Migration, "_take_copy", ("self._rows.disown(key)", "pass")),),
-        groups=3,
-        faults="move-slots",
+        Migration,
+        "_take_copy",
+        ("self._rows.disown(key)", "if self._rows.get(key): ACTS(key)"),
     ),
-    Mutant(
+    recording(
         "move-ends-before-the-freeze",
         "A slot's copy counts as complete while its old group still takes writes.",
-        (edit(Migration, "next_copy", (" and self.ownership.phase is Phase.FROZEN", "")),),
-        groups=3,
-        faults="move-slots",
+        Migration,
+        "next_copy",
+        ("self.ownership.phase is Phase.FROZEN", "(self.ownership.phase is Phase.FROZEN or ACTS('*'))"),
     ),
 )
 HELD_OUT = {mutant.name: mutant for mutant in _MUTANTS}

@@ -122,7 +122,8 @@ def watching(mutants: Iterable[Mutant]) -> Mutant:
 
 
 def _edited(function: FunctionType, changes: tuple[tuple[str, str], ...]) -> FunctionType:
-    source = textwrap.dedent(inspect.getsource(function))
+    function = inspect.unwrap(function)  # Another mutant may have edited it already.
+    source = getattr(function, "edited_source", None) or textwrap.dedent(inspect.getsource(function))
     for old, new in changes:
         assert source.count(old) == 1, f"{function.__qualname__} has {old!r} {source.count(old)} times, not once"
         source = source.replace(old, new)
@@ -138,6 +139,7 @@ def _edited(function: FunctionType, changes: tuple[tuple[str, str], ...]) -> Fun
     made: dict[str, Any] = {}
     exec(code, function.__globals__, made)
     (mutated,) = (value for value in vars(made[owner]).values() if isinstance(value, FunctionType))
+    vars(mutated)["edited_source"] = source
     return mutated
 
 

@@ -6,7 +6,9 @@ from tests.zoo.backups import BACKUPS
 from tests.zoo.callers import CALLERS
 from tests.zoo.consensus import CONSENSUS
 from tests.zoo.counts import COUNTS
+from tests.zoo.held_out import HELD_OUT
 from tests.zoo.pipelines import PIPELINES
+from tests.zoo.promises import PROMISES
 from tests.zoo.serving import SERVING
 from tests.zoo.shards import SHARDS
 from tests.zoo.storage import STORAGE
@@ -16,3 +18,7 @@ MUTANTS = {
     mutant.name: mutant
     for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS, *COUNTS)
 }
+
+SETS = {"held-out": HELD_OUT, "promises": PROMISES}
+"""Further mutants, for which no options are chosen. A node can carry a whole set."""
+SCORED = HELD_OUT | PROMISES

@@ -9,26 +9,49 @@ from __future__ import annotations
 import gc
 import os
 import sys
+from pathlib import Path
 
 from dkv.errors import VerdictExit
+from dkv.runtime import reload_signals
+
+SCORE_FOLDER = "ZOO_SCORE_FOLDER"
+"""The environment variable that leads a node to its score."""
+
+
+def carry(folder: str) -> None:
+    """Apply the mutants that the score in this folder lists, and record their effects there."""
+    reload_signals.ignore()
+    _import_node()
+    from tests.zoo import effects
+    from tests.zoo.mutants import SCORED
+
+    effects.recorder.path = Path(folder, effects.EFFECTS)
+    try:
+        for name in Path(folder, effects.CARRIED).read_text().split():
+            SCORED[name].apply()
+    except AssertionError as error:  # Python would only warn of it, and start a node without the mutant.
+        sys.exit(str(error))
+
+
+def _import_node() -> None:
+    gc.disable()  # These two lines make the imports as quick as in ``dkv serve``.
+    os.environ.setdefault("SSL_CERT_FILE", os.devnull)
+    import dkv.node.node  # noqa: F401 - all imports precede the patches, so a forked mutant is the same as a started one
 
 
 def main() -> None:
     """Exit code 64 for a mutant that there is not; else dkv's own."""
-    gc.disable()  # These two lines make the imports as quick as in ``dkv serve``.
-    os.environ.setdefault("SSL_CERT_FILE", os.devnull)
-    import dkv.node.node  # noqa: F401 - all imports precede the patches, so a forked mutant is the same as a started one
-    from tests.zoo.held_out import HELD_OUT
+    _import_node()
     from tests.zoo.mutant import watching
-    from tests.zoo.mutants import MUTANTS
+    from tests.zoo.mutants import MUTANTS, SCORED
 
     arguments = sys.argv[1:]
     if arguments[:1] == ["--mutant"]:
         name = arguments[1] if len(arguments) > 1 else ""
-        if name not in MUTANTS | HELD_OUT:
+        if name not in MUTANTS | SCORED:
             print(f"no mutant is called {name!r}: there are {', '.join(MUTANTS)}", file=sys.stderr)
             sys.exit(VerdictExit.USAGE)
-        (MUTANTS | HELD_OUT)[name].apply()
+        (MUTANTS | SCORED)[name].apply()
         arguments = arguments[2:]
     elif arguments[:1] == ["--watch"]:
         watching(MUTANTS.values()).apply()

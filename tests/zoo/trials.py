@@ -103,13 +103,13 @@ class Laboratory:
             replicas=mutant.replicas if mutant else None,
         )
 
-    def make(self, trial: Trial, replay: Path | None = None) -> Trial:
-        """Run it to its end, by the plan of the run ``replay`` if that is given."""
+    def make(self, trial: Trial) -> Trial:
+        """Run it to its end."""
         path = self.runs / f"{trial.mutant or 'control-' + trial.system}-{trial.seed}"
         shutil.rmtree(path, ignore_errors=True)
         path.parent.mkdir(parents=True, exist_ok=True)
         began = time.monotonic()
-        code, said = _run(self._command(trial, path, replay), trial.time_s + SLACK_S)
+        code, said = _run(self._command(trial, path), trial.time_s + SLACK_S)
         outcome = OUTCOMES.get(code, Outcome.TROUBLE)
         trial = msgspec.structs.replace(
             trial,
@@ -125,10 +125,10 @@ class Laboratory:
             shutil.rmtree(path, ignore_errors=True)
         return trial
 
-    def _command(self, trial: Trial, path: Path, replay: Path | None) -> list[str]:
+    def _command(self, trial: Trial, path: Path) -> list[str]:
         command = [sys.executable, "-m", "dkv_harness", "chaos", "--output", "json", "--out", str(path)]
         command += ["--network", self.network, "--port-offset", str(self.port_offset)]
-        command += ["--replay", str(replay)] if replay else _plan_options(trial)
+        command += _plan_options(trial)
         if trial.mutant:
             node = [sys.executable, "-m", "tests.zoo.node", "--mutant", trial.mutant, "serve"]
             command += ["--node-command", shlex.join(node)]
