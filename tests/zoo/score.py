@@ -180,7 +180,7 @@ class Scorer:
         """Run ``chaos`` on nodes with these mutants, and interrupt it if it outlasts the block."""
         (self._folder / CARRIED).write_text("\n".join(mutants))
         (self._folder / EFFECTS).write_text("")
-        paths = os.pathsep.join([str(Path(__file__).with_name("startup")), str(ROOT)])
+        paths = os.pathsep.join([str(Path(__file__).with_name("startup")), str(ROOT), str(ROOT / "harness")])
         environment = {**os.environ, "PYTHONPATH": paths, SCORE_FOLDER: str(self._folder)}
         command = [sys.executable, "-m", "dkv_harness", "chaos", *options, *self._options, "--out", str(out)]
         with (
