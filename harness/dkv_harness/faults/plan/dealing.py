@@ -49,7 +49,7 @@ FEW_CLIENTS = 4
 costs a handshake with each node, and transactions across groups lock their keys for several commits.
 """
 HARSH_KINDS = 4
-MILD_KINDS = 3
+MILD_KINDS = 4
 """A run has HARSH_KINDS kinds that make voters unavailable and so come in turn, and MILD_KINDS that overlap them."""
 SHARD_KINDS = 2
 """So many kinds of the family ``shards`` come first in a sharded run, since no other run can have them."""
@@ -271,8 +271,7 @@ class Dealer:
 
     def _size_and_kinds(self, workload: Workload, seed: int) -> tuple[Size, list[str]]:
         """Choose a cluster that allows the most urgent kind. Return it with all its kinds, by urgency."""
-        spans_groups = workload.calls is Calls.TRANSACTIONS or workload is REGISTER  # The latter by its watches.
-        is_sharded = bool(self._runs) and self._once_in(2 if spans_groups else 5, f"sharded {workload.name}")
+        is_sharded = self._is_sharded(workload)
         sizes = [size for size in self._offer.sizes if size.is_sharded == is_sharded] or [*self._offer.sizes]
         allowed = {size: self._offer.kinds(size, seed) for size in sizes}
         kinds = [kind for kind in KINDS if any(kind in its for its in allowed.values())]
@@ -287,6 +286,14 @@ class Dealer:
         self._rng.shuffle(sizes)
         size = min(sizes, key=lambda size: abs(size.nodes - nodes))
         return size, [kind for kind in kinds if kind in allowed[size]]
+
+    def _is_sharded(self, workload: Workload) -> bool:
+        """Shard every second run of a workload whose transactions or watches span groups, and a third of the rest."""
+        if not self._runs:
+            return False
+        if workload.calls is Calls.TRANSACTIONS or workload is REGISTER:
+            return self._once_in(2, f"sharded {workload.name}")
+        return self._once_in(3, "sharded")
 
     def _urgency(self, kind: str) -> tuple[int, int]:
         """Return the key by which kinds are sorted: the fewest turns first, and among those the most misses."""
