@@ -6,10 +6,10 @@ import asyncio
 
 from dkv_harness.runtime.awake_clock import steady_s
 
-PLANNED_PER_PAUSE = 6.0
-PAUSE_S = (0.03, 0.5)
+PLANNED_PER_PAUSE = 3.0
+PAUSE_S = (0.025, 0.5)
 """A pause is the time of PLANNED_PER_PAUSE operations of the plan, within these bounds."""
-LAGS_PER_PAUSE = 8
+LAGS_PER_PAUSE = 5
 """A pause is also this many times as long as the event loop wakes a task late. That tells load, and not faults."""
 NEWEST_FRACTION = 0.1
 """The weight of the newest lag in the average."""

@@ -8,7 +8,6 @@ from functools import partial
 
 from dkv.client import AsyncClient, BadRequest, DkvError
 from dkv.client.watches.watch_aio import AsyncWatch
-from dkv_harness.owners.caller import TIMEOUT_S
 from dkv_harness.owners.model.operations import Change
 from dkv_harness.owners.model.promises import Broken, Promise
 from dkv_harness.owners.model.timeline import Timeline
@@ -16,6 +15,8 @@ from dkv_harness.owners.model.watches import Mirror
 from dkv_harness.owners.session import Session
 from dkv_harness.owners.wire import request
 
+OPEN_S = 0.5
+"""The timeout for opening a watch. It is short, because the owner's writes wait for it."""
 EVENTS_AT_A_NODE = (1, 3, 10, 30, 100, 700)
 """The choices for how many events a watcher takes before it resumes. Many of these ends fall within one write."""
 DAWDLES_S = (0.0, 0.0, 0.0, 0.0, 0.3, 2.0)
@@ -41,14 +42,14 @@ class Watcher:
     async def open(self) -> None:
         """Begin at a scan's cursor, or without one. ``is_open`` says whether that has worked."""
         if self._session.rng.random() < 0.5:
-            page = await self._session.send_valid(request("GET", "/v1/kv", prefix=self._name, limit=2))
+            page = await self._session.send_valid(request("GET", "/v1/kv", prefix=self._name, limit=2), "", OPEN_S)
             if not page.code:
                 self._events = self._watch(token=page.body["token"])
                 self._next_page = page.body["next"]
                 self.is_open = True
             return
         with suppress(DkvError, TimeoutError):
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(OPEN_S):
                 await self._events.__aenter__()
             self.is_open = True
 

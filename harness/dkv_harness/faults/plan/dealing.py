@@ -26,7 +26,7 @@ from dkv_harness.faults.kinds.process import Kill, Pause
 from dkv_harness.faults.kinds.shards import MoveSlots
 from dkv_harness.faults.plan.drawing import QUIET_S, STRANDED_S, WARM_UP_S
 from dkv_harness.faults.plan.operations import clients_for
-from dkv_harness.faults.plan.workloads import LOCK, REGISTER, WATCH, WORKLOADS, Calls, Turn, Workload
+from dkv_harness.faults.plan.workloads import LIST_APPEND, LOCK, REGISTER, WATCH, WORKLOADS, Calls, Turn, Workload
 from dkv_harness.runtime.conditions_text import conditions_in
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ RUN_S_MIN = 8.0
 STRANDING_RUN_S = WARM_UP_S + STRANDED_S + QUIET_S[0]
 DKV_RATES = (60.0, 150.0, 150.0, 450.0)
 LOW_RATE = 60.0
-"""The planned operations a second. Other systems and crowded runs have LOW_RATE, which leaves time for restarts."""
+"""The planned operations a second. Other systems and costly runs have LOW_RATE, which leaves time for restarts."""
 DELAYS_S = (*[(None, None)] * 5, (0.001, 0.002), (0.001, 0.008), (0.02, 0.002))
 """The choices for what is added to a round trip and to a flush: nothing, zones, a slow disk, and regions."""
 SECURITY = ("", "", "", "", "tokens", "tokens", "tls", "production")
@@ -46,7 +46,7 @@ SLOWER = 3
 """The second try of an undecided run has its rate divided by this."""
 FEW_CLIENTS = 4
 """The clients of a second try, and of *crowded* runs, in which more would hinder one another: with TLS each timeout
-costs a handshake with each node, and transactions across groups lock their keys for several commits.
+costs a handshake with each node, and ``list-append`` has so few keys that its transactions across groups conflict.
 """
 HARSH_KINDS = 4
 MILD_KINDS = 4
@@ -196,9 +196,10 @@ class Dealer:
         kinds = self._few(kinds, workload, size)
         tls = fixed.tls or security == "tls"
         production = fixed.production or security == "production"
-        round_trip_s, flush_s = self._in_turn("delays", DELAYS_S) if is_dkv else (None, None)
-        is_crowded = tls or production or is_two_phase
-        rate = fixed.rate or (self._in_turn("rate", DKV_RATES) if is_dkv and not is_crowded else LOW_RATE)
+        round_trip_s, flush_s = self._in_turn("delays", DELAYS_S) if is_dkv and not is_two_phase else (None, None)
+        is_crowded = tls or production or (is_two_phase and workload is LIST_APPEND)
+        is_quick = is_dkv and not (is_crowded or is_two_phase)
+        rate = fixed.rate or (self._in_turn("rate", DKV_RATES) if is_quick else LOW_RATE)
         # Rough callers are only a quarter of the clients, so a workload loses little if its first runs have them.
         is_rough = is_dkv and (self._runs[workload.name] == 0 or self._once_in(2, "rough"))
         self._runs[workload.name] += 1
