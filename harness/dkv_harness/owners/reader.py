@@ -11,7 +11,7 @@ from dkv_harness.owners.caller import TIMEOUT_S
 from dkv_harness.owners.drawing import BYTES, Drawing
 from dkv_harness.owners.model.operations import Command, Item, Listing, Window
 from dkv_harness.owners.model.promises import Promise
-from dkv_harness.owners.model.reads import judge_count, judge_items, judge_listing
+from dkv_harness.owners.model.reads import judge_awaited, judge_count, judge_items, judge_listing
 from dkv_harness.owners.model.timeline import Timeline
 from dkv_harness.owners.session import Session
 from dkv_harness.owners.wire import Json, Response, command_json, item_in, request
@@ -88,7 +88,7 @@ class Reader:
             holds = revision == 0
         template = "a wait for {!r} with {} got {}"
         self._expect(Promise.WAITS, holds != bool(response.code), template, key, condition, response.body)
-        self._judge(judge_items, self._window(level), {key: item_in(response.body, shows_ttl=False)})
+        self._judge(judge_awaited, self._window(level), key, item_in(response.body, shows_ttl=False))
 
     async def _get_any(self) -> None:
         await self.get(self._drawing.key(), self._session.shared.caller.nodes()[0])  # Also at a node that is cut off.

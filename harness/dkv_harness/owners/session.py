@@ -80,8 +80,13 @@ class Session:
         except* Broken as group:
             broken = group.exceptions[0]
             assert isinstance(broken, Broken), "a session has nested its task groups"
-            key = self.prefix + str(broken).partition(f"'{self.prefix}")[2].partition("'")[0]
+            key = self._key_in(str(broken))
             self.shared.report(broken, key, self._last_operations(key))
+
+    def _key_in(self, sentence: str) -> str:
+        """Return the first of the session's keys that a sentence quotes by ``repr``, or else the prefix."""
+        quoted = sentence.partition(f"'{self.prefix}")[2].partition("'")[0]
+        return self.prefix + quoted.encode("ascii", "backslashreplace").decode("unicode_escape", "ignore")
 
     def _last_operations(self, key: str) -> list[str]:
         operations = [*self._operations]

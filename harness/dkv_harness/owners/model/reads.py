@@ -1,4 +1,4 @@
-"""Judges gets, scans and counts against an owner's timeline. Each function raises ``Broken``.
+"""Judges gets, waits, scans and counts against an owner's timeline. Each function raises ``Broken``.
 
 What a read shows of one key fits some of the states in its window. No key may fit none, and in an answer that promises
 one state, all keys must have a state in common. Say that a batch changes a and b from 1 to 2, and leads to state 8:
@@ -36,6 +36,15 @@ def judge_items(timeline: Timeline, window: Window, items: Items) -> None:
     if window.is_linearizable and is_atomic and common == _bits(states[-1:]):
         step = timeline.steps[states[-1]]  # Later reads must show this write too, although it may still be open.
         step.known_s = min(step.known_s, window.until_s)
+
+
+def judge_awaited(timeline: Timeline, window: Window, key: str, item: Item | None) -> None:
+    """Judge what a wait shows. Unlike a get, it may also have seen the key between two commands of a batch."""
+    written = timeline.states(window)[1:]
+    for state, row in timeline.versions.get(key, ()):
+        if state in written and _objection(window, row, item) is None:
+            return
+    judge_items(timeline, window, {key: item})
 
 
 def judge_listing(timeline: Timeline, window: Window, listing: Listing) -> None:

@@ -154,12 +154,14 @@ async def revocation(script: Script) -> None:
             level = script.rng.choice(("none", "linearizable"))
             for read in (request("GET", f"/v1/kv/{key}", level=level), request("GET", "/v1/kv", prefix=key)):
                 response = await script.session.send(bearer.signed(read), node)
-                script.expect_that(promise, SECRET not in str(response.body), f"{node} has shown it {key!r}")
+                script.expect_that(
+                    promise, SECRET not in str(response.body), f"{node} has shown {key!r} to a revoked token"
+                )
         await lock.release("ann")
-        script.expect(promise, "the next event of its open watch", await _first_event(events), None)
-        script.expect_that(promise, (await awaited_key).code, f"its open wait has shown it {key!r}")
+        script.expect(promise, "the next event of a revoked token's open watch", await _first_event(events), None)
+        script.expect_that(promise, (await awaited_key).code, f"an open wait has shown {key!r} to a revoked token")
         if is_queued:
-            script.expect_that(promise, (await awaited_lock).code, f"it got the lock {lock.name!r}")
+            script.expect_that(promise, (await awaited_lock).code, f"a revoked token got the lock {lock.name!r}")
 
 
 async def _first_event(events: AsyncWatch) -> WatchEvent | None:

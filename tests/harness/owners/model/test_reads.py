@@ -6,9 +6,9 @@ import math
 from itertools import accumulate
 
 import pytest
-from dkv_harness.owners.model.operations import Answer, Batch, Item, Listing, Result, Window
+from dkv_harness.owners.model.operations import Answer, Batch, Command, Item, Listing, Result, Window
 from dkv_harness.owners.model.promises import Promise
-from dkv_harness.owners.model.reads import judge_count, judge_items, judge_listing
+from dkv_harness.owners.model.reads import judge_awaited, judge_count, judge_items, judge_listing
 from dkv_harness.owners.model.writes import judge_write
 
 from tests.harness.owners.model.timelines import after, broken_by, extend, put
@@ -103,6 +103,15 @@ def test_an_expiry_is_missed_only_after_proven_time_with_a_leader(gaps_s, clocks
             judge_items(timeline, at(time_s), {"a": OLD})
 
     assert broken_by(keep_reading) is promise
+
+
+def test_only_a_wait_that_is_open_during_a_batch_sees_between_its_commands() -> None:
+    timeline = after()
+    batch = Batch([put("a"), Command("delete", "a")])
+    judge_write(timeline, batch, Answer([Result(False, 10, "1"), Result(True, 10)]), 1, 2)
+    assert broken_by(judge_awaited, timeline, at(1.5), "a", OLD) is None
+    assert broken_by(judge_awaited, timeline, at(2.5), "a", OLD) is Promise.READS
+    assert broken_by(judge_items, timeline, at(1.5), {"a": OLD}) is Promise.READS
 
 
 def test_an_expired_key_comes_back_only_in_stale_reads() -> None:
