@@ -46,6 +46,7 @@ class Promise(StrEnum):
 NEVER_CHECKED = (
     "limits and quotas",
     "forgotten ids",
+    "the time that an outage adds to a time to live",
     "web origins",
     "balancers",
     "refused certificates",

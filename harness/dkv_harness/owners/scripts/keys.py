@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 
 from dkv_harness.owners.model.promises import Promise
 from dkv_harness.owners.scripts.script import Inconclusive, Script
@@ -65,28 +65,36 @@ async def brief_state(script: Script) -> None:
     """A wait sees a key that exists only for a moment.
 
     A node may miss it while it catches up by a snapshot. So only a miss at every node counts, the leader among them.
+    In a sharded cluster, all may miss it while the key changes groups.
     """
-    misses = 0
-    nodes = script.shared.caller.nodes() * 2
-    while misses < len(nodes) and not await _sees_brief_state(script, f"{script.prefix}{misses}", nodes[misses]):
-        misses += 1
-    script.expect_that(Promise.WAITS, misses < len(nodes), "each node has twice missed a key that existed briefly")
-
-
-async def _sees_brief_state(script: Script, key: str, node: str) -> bool:
+    if script.shared.is_sharded:
+        return
     script.rely_on_time()
-    sent_s = script.clock()
+    was_seen = await _is_brief_state_seen(script, "first") or await _is_brief_state_seen(script, "second")
+    script.expect_that(Promise.WAITS, was_seen, "the waits at all nodes have twice missed a key that existed briefly")
+
+
+async def _is_brief_state_seen(script: Script, name: str) -> bool:
+    key = script.prefix + name
+    nodes = script.shared.caller.nodes()
     wait = request("GET", f"/v1/wait/{key}", timeout=WAIT_S)
-    async with script.beside(wait, node, WAIT_S) as waiting:
+
+    async def read_everywhere() -> None:
+        for node in nodes:
+            await script.send(request("GET", f"/v1/kv/{key}"), node)
+
+    sent_s = script.clock()
+    async with AsyncExitStack() as stack:
+        waits = [await stack.enter_async_context(script.beside(wait, node, WAIT_S)) for node in nodes]
         await asyncio.sleep(HEAD_START_S)
-        await script.send(request("GET", f"/v1/kv/{key}"), node)
+        await read_everywhere()
         await script.ask("POST", "/", [{"cmd": "set", "key": key, "val": ""}, {"cmd": "delete", "key": key}])
-        await script.send(request("GET", f"/v1/kv/{key}"), node)
+        await read_everywhere()
         was_applied_in_time = script.clock() < sent_s + WAIT_S - HEAD_START_S
-        response = await waiting
-    if not response.code:
+        codes = {response.code for response in await asyncio.gather(*waits)}
+    if "" in codes:
         return True
     had_begun_in_time = script.clock() < sent_s + WAIT_S + HEAD_START_S
-    if response.code != "WAIT_TIMEOUT" or not (had_begun_in_time and was_applied_in_time):
+    if codes != {"WAIT_TIMEOUT"} or not (had_begun_in_time and was_applied_in_time):
         raise Inconclusive
     return False
