@@ -6,13 +6,13 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
+from enum import Enum, auto
 from itertools import islice
 from typing import Any
 
 from dkv.client import AsyncClient
 from dkv_harness.owners.drawing import RESTING, SHORT_TTLS_S, Drawing
 from dkv_harness.owners.model.lifetime import QUICK_S
-from dkv_harness.owners.model.operations import Command
 from dkv_harness.owners.model.promises import Promise
 from dkv_harness.owners.model.timeline import Timeline
 from dkv_harness.owners.reader import Reader
@@ -24,12 +24,22 @@ CHANGES_MAX = 100_000
 WRITES_MAX = 3000
 """An owner ends after this many writes or changes, since its timeline keeps them all."""
 BRIEF_WATCH_S = 3.0
-"""One watcher stays for the whole prefix. Another takes a new key or folder at this interval."""
 LAST_READS_S = 10.0
 """How long the keys are read at the end, while some have yet to expire. That is enough to prove one overdue."""
 SILENCE_S = 30.0
 """How long a watch that is behind may be silent in a healed cluster. Its client leaves a dead stream after 9 s."""
 POLL_S = 0.1
+
+
+class Watch(Enum):
+    """The watches of an owner."""
+
+    STEADY = auto()
+    """Of the whole prefix, all the time."""
+    BRIEF = auto()
+    """Of another key or folder every BRIEF_WATCH_S."""
+    LATE = auto()
+    """Of the whole prefix, but read only at the end, from a history that has been through restarts and snapshots."""
 
 
 class Owner:
@@ -45,8 +55,7 @@ class Owner:
         self._client = client
         self._clock = shared.clock
         self._read_pauses = 6 if has_bulk else 2
-        self._watchers: dict[float | None, Watcher] = {}
-        """The watchers, by how long they last."""
+        self._watchers: dict[Watch, Watcher] = {}
         self._group = asyncio.TaskGroup()
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -87,29 +96,37 @@ class Owner:
         for write in islice(self.drawing.writes(), WRITES_MAX):
             if ended.is_set() or len(self.timeline.changes) > CHANGES_MAX:
                 return
+            earlier = len(self.timeline.changes)
             await self.writer.write(write)
-            if isinstance(write, Command) and rng.random() < 0.4:
-                self._spawn(self._reader.get(write.key, self.session.shared.caller.nodes()[0]))
+            if (changed := self.timeline.changes[earlier:]) and rng.random() < 0.5:
+                self._spawn(self._reader.get(rng.choice(changed).change.key, self.session.shared.caller.nodes()[0]))
             if rng.random() < 0.2:
                 await self._open_watchers()
             if rng.random() < 0.3:  # Writes come in bursts, so that some meet what the last one has left half done.
                 await self.session.pause(4)
 
     async def _open_watchers(self) -> None:
-        part = self.session.rng.choice([(self.drawing.key(), True), (self.drawing.folder(), False)])
-        for lasting_s, (name, is_key) in {None: (self.session.prefix, False), BRIEF_WATCH_S: part}.items():
-            if lasting_s in self._watchers and self._watchers[lasting_s].is_open:
+        rng = self.session.rng
+        for kind in Watch:
+            if kind in self._watchers and self._watchers[kind].is_open:
                 continue
+            name, is_key = self.session.prefix, False
+            if kind is Watch.BRIEF:
+                name, is_key = rng.choice([(self.drawing.key(), True), (self.drawing.folder(), False)])
             watcher = Watcher(self.session, self.timeline, self._client, name, is_key=is_key)
-            await watcher.open()
-            if watcher.is_open:
-                self._watchers[lasting_s] = watcher
-                self._spawn(watcher.follow(lasting_s))
+            await watcher.open(by_scan=kind is Watch.LATE or rng.random() < 0.5)
+            if not watcher.is_open:
+                return
+            self._watchers[kind] = watcher
+            if kind is not Watch.LATE:
+                self._spawn(watcher.follow(BRIEF_WATCH_S if kind is Watch.BRIEF else None))
 
     async def _finish(self, healed: asyncio.Event) -> None:
         for watcher in self._watchers.values():
             watcher.hurries = True
         await healed.wait()
+        if Watch.LATE in self._watchers:
+            self._spawn(self._watchers[Watch.LATE].follow(None))
         give_up_s = self._clock() + LAST_READS_S
         while self._clock() < give_up_s:
             if await self._reader.scan_strongly() and not self._awaits_expiry():

@@ -39,9 +39,9 @@ class Watcher:
         self._events: AsyncWatch = self._watch()
         self._next_page: str | None = None
 
-    async def open(self) -> None:
+    async def open(self, *, by_scan: bool) -> None:
         """Begin at a scan's cursor, or without one. ``is_open`` says whether that has worked."""
-        if self._session.rng.random() < 0.5:
+        if by_scan:
             page = await self._session.send_valid(request("GET", "/v1/kv", prefix=self._name, limit=2), "", OPEN_S)
             if not page.code:
                 self._events = self._watch(token=page.body["token"])
