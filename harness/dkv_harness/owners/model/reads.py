@@ -25,15 +25,15 @@ ESTIMATE_S = 2.0
 
 def judge_items(timeline: Timeline, window: Window, items: Items) -> None:
     states = timeline.states(window)
-    is_atomic = _are_atomic(timeline, states)
+    is_one_state = window.is_one_state and _are_atomic(timeline, states)
     common = _bits(states)
     timeline.tally.counts[window.promise] += 1
     for key, item in items.items():
         common &= _fitting_states(timeline, window, states, key, item)
-        if window.is_one_state and is_atomic and len(items) > 1:
+        if is_one_state and len(items) > 1:
             template = "a read shows {!r} as {}, but the keys before it as they were at another time"
             timeline.tally.expect(Promise.ONE_STATE, common, template, key, item or "missing")
-    if window.is_linearizable and is_atomic and common == _bits(states[-1:]):
+    if window.is_linearizable and is_one_state and common == _bits(states[-1:]):
         step = timeline.steps[states[-1]]  # Later reads must show this write too, although it may still be open.
         step.known_s = min(step.known_s, window.until_s)
 

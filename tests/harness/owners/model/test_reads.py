@@ -152,3 +152,10 @@ def test_a_scan(keys: str, options: dict, promise: Promise | None) -> None:
 )
 def test_a_count_beside_a_batch(window: Window, counts: list[int]) -> None:
     assert [count for count in range(4) if not broken_by(judge_count, after(FIRST), window, "", count)] == counts
+
+
+def test_pages_of_two_earlier_states_do_not_prove_the_open_write_that_they_look_like() -> None:
+    timeline = after(FIRST, Command("delete", "a"))
+    pages = Window(Promise.READS, 0.9, 2.1, 2.1, is_one_state=False)
+    judge_items(timeline, pages, {"a": None, "b": OLD})
+    assert broken_by(judge_items, timeline, at(2.2), {"a": OLD}) is None
