@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -10,6 +11,7 @@ from dkv_harness.owners.caller import NO_REPLY, NOT_SENT
 from dkv_harness.owners.model.operations import Command
 from dkv_harness.owners.model.promises import Broken, Promise
 from dkv_harness.owners.model.timeline import Timeline
+from dkv_harness.owners.scripts import tokens
 from dkv_harness.owners.scripts.script import Inconclusive, Script
 from dkv_harness.owners.wire import Response, request
 from dkv_harness.owners.writer import Unsettled, Writer
@@ -59,6 +61,17 @@ async def test_a_script_judges_only_while_its_times_hold(until_s, clocks_right_u
     script.rely_on_time(until_s)
     with pytest.raises(end):
         script.expect(Promise.LOCK_HOLDER, "the holder", "bob", "ann")
+
+
+async def test_waiting_for_the_change_of_a_token_keeps_the_time_on_which_a_script_relies(monkeypatch) -> None:
+    monkeypatch.setattr(tokens, "SHARDED_CHANGE_S", 0)
+    session = session_with(Mock())
+    session.shared = replace(session.shared, is_sharded=True)
+    script = Script(session, Mock())
+    script.rely_on_time(1)
+    await tokens.Bearer(script).wait_changed("is revoked")
+    with pytest.raises(Inconclusive):
+        script.expect_that(Promise.TOKEN_REVOCATION, False, "it got the lock, which may have expired before")
 
 
 async def test_a_report_has_the_last_operations_and_earlier_ones_on_its_key_but_no_token() -> None:

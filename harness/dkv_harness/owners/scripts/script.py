@@ -92,6 +92,10 @@ class Script:
         """Let the following expectations hold only until then, and only while the nodes' clocks are right."""
         self._valid_until_s = min(until_s - ROUNDING_S, self.shared.clocks_right_until_s)
 
+    def rely_on_clocks(self) -> None:
+        """Like ``rely_on_time``, but keep the time on which the script relies already."""
+        self.rely_on_time(self._valid_until_s)
+
     def expect(self, promise: Promise, what: str, found: object, right: object) -> None:
         self.expect_that(promise, found == right, f"{what} is {found!r:.300} and not {right!r:.300}")
 

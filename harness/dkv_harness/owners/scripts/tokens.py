@@ -46,7 +46,7 @@ class Bearer:
         script = self._script
         script.session.note(script.clock(), f"the token {self.name}", how)
         if script.shared.is_sharded:
-            script.rely_on_time()
+            script.rely_on_clocks()
             await asyncio.sleep(SHARDED_CHANGE_S)
 
 
