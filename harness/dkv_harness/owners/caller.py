@@ -11,7 +11,7 @@ from itertools import chain
 
 from dkv.client.locking.locks import random_id
 from dkv.client.requests.protocol import Reply, Request
-from dkv.client.transport.http1 import ReplyReader, Target, encoded
+from dkv.client.transport.http1 import StreamedReply, Target, encoded
 from dkv.runtime import transports
 from dkv_harness.cluster.access.exchange import Credentials
 from dkv_harness.owners.wire import Response, with_headers
@@ -85,17 +85,20 @@ class Caller:
             reader, writer = await self._connection(node, target)
         except OSError:  # This includes the timeout, as it does below.
             return NOT_SENT
-        parser = ReplyReader()
-        reply = None
+        parser = StreamedReply()
+        is_reusable = False
         try:
             async with asyncio.timeout(timeout_s):
                 transports.write(writer, encoded(target, request))
-                while reply is None:
-                    reply = parser.feed(await reader.read(READ_BYTES))
+                while not (parser.is_complete or _is_watch(parser.head)):
+                    parser.feed(await reader.read(READ_BYTES))
+            reply = parser.whole()
+            is_reusable = parser.is_complete and reply.headers.get("connection") != "close"
         except OSError:
             return NO_REPLY
         finally:
-            if parser.keeps_alive:
+            parser.close()
+            if is_reusable:
                 self._idle[node].append((reader, writer))
             else:
                 writer.transport.abort()
@@ -110,6 +113,11 @@ class Caller:
             writer.transport.abort()
         async with asyncio.timeout(TIMEOUT_S):
             return await asyncio.open_connection(target.host, target.port, ssl=self._tls)
+
+
+def _is_watch(head: Reply | None) -> bool:
+    """Whether a node has accepted a watch. That reply has no end, so its head is the answer."""
+    return head is not None and "event-stream" in head.headers.get("content-type", "")
 
 
 def _parsed(reply: Reply) -> Response:
