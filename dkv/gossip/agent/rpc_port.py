@@ -62,6 +62,7 @@ class RpcPort:
         self._spawn = spawn
         self._wake = wake
         self._server: asyncio.Server | None = None
+        self._is_closed = False
         self._connections: set[_Connection] = set()
         self.address: Address | None = None
 
@@ -80,6 +81,7 @@ class RpcPort:
 
     async def close(self) -> None:
         """Stop listening, and close each connection once its output is written or the time is up."""
+        self._is_closed = True
         if self._server is not None:
             self._server.close()
         for connection in self._connections:
@@ -107,6 +109,9 @@ class RpcPort:
             connection.news.set()
 
     def _arrive(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._is_closed:  # It was accepted just before ``close``.
+            writer.transport.abort()
+            return
         if len(self._connections) >= SESSIONS_MAX:
             self._tally.refused["rpc busy"] += 1
             writer.transport.abort()

@@ -130,6 +130,7 @@ class Listening:
         self._timeout_s = timeout_s
         self._links = links
         self._server: asyncio.Server | None = None
+        self._is_closed = False
         self._writers: dict[asyncio.StreamWriter, None] = {}
 
     async def open(self, sock: socket.socket) -> None:
@@ -138,12 +139,16 @@ class Listening:
 
     def close(self) -> None:
         """Stop listening and abort all connections."""
+        self._is_closed = True
         if self._server is not None:
             self._server.close()
         for writer in self._writers:
             writer.transport.abort()
 
     def _arrive(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if self._is_closed:  # It was accepted just before ``close``.
+            writer.transport.abort()
+            return
         if len(self._writers) >= STREAMS_MAX:
             oldest = next(iter(self._writers))
             del self._writers[oldest]

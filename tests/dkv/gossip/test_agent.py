@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import socket
+from contextlib import suppress
 from pathlib import Path
 
 import msgspec
@@ -209,6 +211,21 @@ async def test_of_two_members_of_one_name_the_later_is_silent(tmp_path: Path) ->
         addresses = {member.name: member.address for member in one.agent.members()}
         assert addresses["n2"] == two.agent.address
         await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, n3=ALIVE), "all still")
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("passes", range(5))
+@pytest.mark.parametrize("port", ["gossip", "rpc"])
+async def test_a_connection_that_arrives_during_the_stop_is_closed(tmp_path: Path, port: str, passes: int) -> None:
+    async with world(tmp_path) as made:
+        one = await made.ours("n1", profile=QUICK)
+        with socket.create_connection(one.rpc if port == "rpc" else one.agent.address) as caller:
+            caller.setblocking(False)
+            for _ in range(passes):  # The loop takes a few passes from the accept to the agent's callback.
+                await asyncio.sleep(0)
+            await one.agent.stop()
+            with suppress(ConnectionResetError):
+                assert await asyncio.wait_for(asyncio.get_running_loop().sock_recv(caller, 1), 5) == b""
 
 
 @pytest.mark.asyncio

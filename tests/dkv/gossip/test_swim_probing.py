@@ -82,7 +82,7 @@ def test_a_late_ack_or_one_over_tcp_saves_the_target(over_tcp: bool) -> None:
     assert bench.events() == []
 
 
-def test_a_wrong_answer_over_tcp_does_not() -> None:
+def test_wrong_tcp_ack_leaves_target_suspected() -> None:
     bench = Bench("b")
     ping, _ = bench.until(Ping)
     list(bench.run(0.55))
