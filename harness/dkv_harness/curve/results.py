@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import io
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from html import escape
 from pathlib import Path
 from typing import Any
@@ -13,12 +14,14 @@ from dkv_harness.curve.figures import TITLES, Curve, Row
 from dkv_harness.load.pages import page as pages
 from dkv_harness.load.pages.results import PAGE, PLOTS
 from dkv_harness.measures import plots, statistics, wording
-from dkv_harness.measures.plots import Curves, Line, Point
+from dkv_harness.measures.plots import Curves, Line, Panels, Point
 from dkv_harness.measures.recording import write_atomically
 from dkv_harness.measures.statistics import Spread
 
 CSV = "curve.csv"
 CLUSTER = "the cluster"
+OVERVIEW = {"rate": "requests a second", "limit": "limit, requests a second", "p50": "p50, ms", "p99": "p99, ms"}
+"""The plots that the overview joins, with their headings there."""
 
 
 def table(curve: Curve) -> list[list[str]]:
@@ -68,19 +71,27 @@ def _remarks(curve: Curve) -> Iterator[str]:
             yield f"{row.variant.label} is {row.variant.text}"
     if any(row.rounds for row in curve.rows):
         yield f"{_pace(curve)}: the median of the rounds (least–greatest), and the sum of their failed requests."
-    yield from _other_limits(curve)
+    for bottleneck, labels in _bottlenecks(curve).items():
+        yield f"The limit was {bottleneck}, and not the cluster, with {curve.factor} {', '.join(labels)}."
     if not curve.is_complete:
         yield "The curve is not complete: it has the runs that had ended."
 
 
-def _other_limits(curve: Curve) -> Iterator[str]:
-    """Yield a sentence for each thing but the cluster that was a limit."""
+def _bottlenecks(curve: Curve) -> dict[str, list[str]]:
+    """Return each thing but the cluster that was a limit, with the labels of its rows."""
     labels: dict[str, list[str]] = {}
     for row in curve.rows:
         if row.bottleneck not in ("", CLUSTER):
             labels.setdefault(row.bottleneck, []).append(row.variant.label)
-    for bottleneck, those in labels.items():
-        yield f"The limit was {bottleneck}, and not the cluster, with {curve.factor} {', '.join(those)}."
+    return labels
+
+
+def _searches(curve: Curve) -> str:
+    """Describe the searches briefly, for a plot's subtitle."""
+    causes = [f"{bottleneck} ({', '.join(labels)})" for bottleneck, labels in _bottlenecks(curve).items()]
+    if causes:
+        return f"Limited by {' and '.join(causes)}."
+    return "One search for each value."
 
 
 def _pace(curve: Curve) -> str:
@@ -130,7 +141,7 @@ def write_csv(out: Path, curve: Curve) -> None:
 
 def charts(curve: Curve) -> list[Curves]:
     """Return the plots that have a point. The values stand evenly spaced, in the order in which they were typed."""
-    ticks = tuple(enumerate(row.variant.label for row in curve.rows))
+    ticks = tuple(enumerate(map(_tick, curve.rows)))
 
     def chart(stem: str, title: str, finding: str, unit: str, line: Line) -> Curves:
         return Curves(stem, f"{title} by {curve.factor}", finding, curve.factor, unit, ticks, (line,), log_x=False)
@@ -139,10 +150,9 @@ def charts(curve: Curve) -> list[Curves]:
         return _line([row.spread(figure) for row in curve.rows])
 
     limits = [statistics.spread([row.limit_per_s]) if row.limit_per_s else None for row in curve.rows]
-    searches = next(_other_limits(curve), "One search for each value.")
     rounds = f"{_pace(curve)}. Marks are medians; whiskers go from the least to the greatest round."
     found = [
-        chart("limit", "Highest rate", searches, "requests a second", _line(limits)),
+        chart("limit", "Highest rate", _searches(curve), "requests a second", _line(limits)),
         chart("p50", "Median latency", rounds, "ms", of_rounds("p50_ms")),
         chart("p99", "99th percentile of latency", rounds, "ms", of_rounds("p99_ms")),
         chart("stall", "Longest stall", rounds, "ms", of_rounds("stall_ms")),
@@ -152,12 +162,27 @@ def charts(curve: Curve) -> list[Curves]:
     return [each for each in found if each.lines[0].points]
 
 
+def _tick(row: Row) -> str:
+    if row.failures:
+        return f"{row.variant.label}\nFAILED"
+    return row.variant.label
+
+
+def overview(curve: Curve, title: str) -> Panels:
+    """Return rate and latency as one picture."""
+    panels = [replace(chart, y_label=OVERVIEW[chart.stem]) for chart in charts(curve) if chart.stem in OVERVIEW]
+    finding = f"Latency {_pace(curve).lower()}."
+    if any(row.limit_per_s for row in curve.rows):
+        finding += f" {_searches(curve)}"
+    return Panels("overview", title, finding, curve.factor, tuple(panels))
+
+
 def _line(values: Sequence[Spread | None]) -> Line:
     return Line(wording.OURS, tuple(Point(place, value) for place, value in enumerate(values) if value))
 
 
 def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
-    """Write the page, and each of its plots as a file too. ``facts`` describe the set-up."""
+    """Write the page, each of its plots as a file too, and their overview. ``facts`` describe the set-up."""
     title = f"Rate and latency by {curve.factor}"
     remarks = "".join(f"<p>{escape(remark)}</p>" for remark in _remarks(curve))
     parts = [
@@ -171,6 +196,9 @@ def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
         image = plots.svg(chart)
         write_atomically(out / PLOTS / f"{chart.stem}.svg", image.encode())
         parts.append(pages.picture(chart.title, image))
+    joined = overview(curve, title)
+    if joined.panels:
+        write_atomically(out / PLOTS / f"{joined.stem}.svg", plots.svg(joined).encode())
     write_atomically(out / PAGE, pages.document(title, parts, facts).encode())
 
 

@@ -61,6 +61,17 @@ class Curves:
 
 
 @dataclass(frozen=True, slots=True)
+class Panels:
+    """Line charts of one system, side by side. Each is headed by its ``y_label``."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    panels: tuple[Curves, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class RatioRow:
     """One row of a ``Forest``: the ratio of two systems under one workload, with its confidence interval."""
 
@@ -104,7 +115,7 @@ class Dots:
     log_x: bool
 
 
-Chart = Curves | Forest | Strip | Dots
+Chart = Curves | Panels | Forest | Strip | Dots
 
 
 WIDTH_IN = 8.6
@@ -112,6 +123,10 @@ HEAD_IN = 0.95
 """The height of the title, subtitle and legend, in inches."""
 FOOT_IN = 0.62
 LEGEND_COLUMNS = 5
+PANEL_GAP = 0.08
+"""The share of the width between two panels, which holds the numbers of an axis."""
+HEADROOM = 1.05
+"""Matplotlib's margin is a share of the values' range. On an axis from 0, that is too little for the highest mark."""
 FONT_STACK = "Roboto, Helvetica, Arial, sans-serif"
 FINDING_CHARACTERS_MAX = 112
 
@@ -161,6 +176,8 @@ def _draw(chart: Chart) -> Figure:
     match chart:
         case Curves():
             return _curves(chart)
+        case Panels():
+            return _panels(chart)
         case Forest():
             return _forest(chart)
         case Strip():
@@ -190,6 +207,26 @@ def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN
 def _curves(chart: Curves) -> Figure:
     rows = math.ceil(len(chart.lines) / LEGEND_COLUMNS)
     figure, axes = _page(chart, 3.3, 0.85, HEAD_IN + (rows - 1) * 0.24)
+    _lines(axes, chart)
+    axes.set_ylabel(chart.y_label)
+    _legend(figure, axes)
+    return figure
+
+
+def _panels(chart: Panels) -> Figure:
+    figure, whole = _page(chart, 1.9, 0.6, HEAD_IN + 0.1)
+    whole.set_axis_off()
+    step = (1 + PANEL_GAP) / len(chart.panels)
+    for place, panel in enumerate(chart.panels):
+        axes = whole.inset_axes((place * step, 0, step - PANEL_GAP, 1))
+        _lines(axes, panel)
+        axes.set_title(panel.y_label, loc="left", fontsize=10.5)
+        axes.set_xlabel(chart.x_label)
+        axes.tick_params(length=0)
+    return figure
+
+
+def _lines(axes: Axes, chart: Curves) -> None:
     for line in chart.lines:
         _line(axes, line)
     if chart.log_x:
@@ -197,14 +234,11 @@ def _curves(chart: Curves) -> Figure:
     if chart.log_y:
         axes.set_yscale("log")
     else:
-        axes.set_ylim(bottom=0)
+        axes.set_ylim(0, HEADROOM * axes.get_ylim()[1])
     axes.set_xticks([place for place, _ in chart.ticks], [name for _, name in chart.ticks])
     axes.set_xticks([], minor=True)
     axes.grid(axis="x", visible=chart.log_y)
     _numbers(axes.yaxis, chart.log_y)
-    axes.set_ylabel(chart.y_label)
-    _legend(figure, axes)
-    return figure
 
 
 def _line(axes: Axes, line: Line) -> None:

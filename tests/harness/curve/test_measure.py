@@ -146,7 +146,9 @@ def test_rounds_go_in_turn_at_half_of_the_lowest_limit_and_a_failed_value_stops_
     assert "The limit was the machine, and not the cluster, with nodes 3." in done.stdout
     assert [row["greatest_p99_ms"] for row in rows_in(tmp_path)] == ["0.6", "", "1.4"]
     assert "n2 has &lt;ended&gt;" in (tmp_path / "report.html").read_text()
-    assert {path.stem for path in (tmp_path / "plots").iterdir()} == {"limit", "p50", "p99", "stall"}
+    assert {path.stem for path in (tmp_path / "plots").iterdir()} == {"limit", "p50", "p99", "stall", "overview"}
+    assert (tmp_path / "plots/limit.svg").read_text().count("FAILED") == 1
+    assert (tmp_path / "plots/overview.svg").read_text().count("FAILED") == 3
     assert measure(tmp_path, "--vary", "nodes=1").exit_code == 64
 
 
