@@ -28,7 +28,7 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv.notation import counted
-from dkv_harness.bench import clients, costs, failovers, machine, matrix, run, scaling, sharding, watches
+from dkv_harness.bench import clients, costs, failovers, machine, matrix, overview, run, scaling, sharding, watches
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.events import rounds as event_rounds
 from dkv_harness.bench.hosts import RELAY_COST, hosts_with
@@ -83,6 +83,7 @@ class FigureGroup:
 
 
 GROUPS: Mapping[str, FigureGroup] = {
+    "overview": FigureGroup(overview.measure, 5, 9, "one client, 64 clients, and gets among sets"),
     "failover": FigureGroup(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write", False),
     "first-write": FigureGroup(
         failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write", False

@@ -16,7 +16,7 @@ import asyncio
 import os
 import random
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import msgspec
@@ -31,6 +31,8 @@ from dkv_harness.measures.measurements import Cell, Loop, Sample
 from dkv_harness.measures.statistics import US_PER_MS, histogram
 
 PERCENTILES = (50, 90, 99, 99.9, 100)
+BESIDE_MARGIN_S = 0.3
+"""A second load begins this much earlier and ends this much later, since generators take unequal times to start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,8 @@ class BlockResult:
     connections: int
     served: int | None = None
     """The number of replies by the servers' own counter; None if the system has none."""
+    beside: LoadResult = field(default_factory=LoadResult)
+    """The counts of a second load, which ran meanwhile."""
 
     @property
     def rate_per_s(self) -> float:
@@ -65,6 +69,26 @@ async def measure(
     after = await asyncio.to_thread(machine.cpu_s, pids)
     counted = msgspec.structs.replace(counted, completed=round(counted.completed * load.counted_share))
     return BlockResult(counted, machine.cores(before, after, counted.duration_s), load_average, connections)
+
+
+async def _measure_beside(
+    other: Cell,
+    contender: Contender,
+    leader: Leader,
+    cell: Cell,
+    rng: random.Random,
+    duration_s: float,
+    connections: int,
+) -> BlockResult:
+    """Like ``measure``, while a second generator sends the load of ``other``."""
+    try:
+        async with asyncio.TaskGroup() as group:
+            beside = group.create_task(measure(contender, leader, other, rng, duration_s + 2 * BESIDE_MARGIN_S))
+            await asyncio.sleep(BESIDE_MARGIN_S)
+            measured = await measure(contender, leader, cell, rng, duration_s, connections)
+    except* HarnessError as errors:
+        raise errors.exceptions[0] from None
+    return replace(measured, beside=beside.result().counted)
 
 
 def sample(contender: Contender, cell: Cell, number: int, started_s: float, measured: BlockResult) -> Sample:
@@ -253,21 +277,29 @@ class Unreliable(HarnessError):
 
 
 async def load_settled(
-    runner: Runner, contender: Contender, cell: Cell, number: int, seconds: float, connections: int = 0
+    runner: Runner,
+    contender: Contender,
+    cell: Cell,
+    number: int,
+    seconds: float,
+    connections: int = 0,
+    *,
+    beside: Cell | None = None,
 ) -> tuple[BlockResult, float]:
     """Resume the contender, measure one block, and pause it again. Return the result and its start time.
 
     The block is retried if the leader changed or the counters disagree. ``number`` is the round, which seeds the
     requests. Raises Unreliable after ATTEMPTS tries, Unmeasurable if the load is refused, and HarnessError for other
-    failures.
+    failures. ``beside`` is a second load for the same nodes.
     """
+    run_block = partial(_measure_beside, beside) if beside else measure
 
     async def once() -> tuple[BlockResult, float, str]:
         leader = await contender.resume_all()
         targets = contender.targets(cell, leader)
         started_s = runner.elapsed_s
         before = await contender.served(targets)
-        measured = await measure(contender, leader, cell, _rng_for(runner, cell, number), seconds, connections)
+        measured = await run_block(contender, leader, cell, _rng_for(runner, cell, number), seconds, connections)
         now = await contender.served(targets)
         after = await contender.wait_settled(at_once=True)
         await contender.pause_all()
@@ -276,11 +308,12 @@ async def load_settled(
             return measured, started_s, f"the leadership moved from {leader.name} to {after.name} ({terms})"
         if before is None or now is None:
             return measured, started_s, ""
-        counted = measured.counted
+        replies = measured.counted.replies + measured.beside.replies
+        failed = measured.counted.failed + measured.beside.failed
         # The tolerance for the servers' counter. ZooKeeper counts packets: up to two per failed request, and one for
         # closing each connection.
-        unsure = 2 * counted.failed + measured.connections
-        flaw = fairness.disagreement(now - before, counted.replies, unsure, may_relay=len(targets) > 1)
+        unsure = 2 * failed + measured.connections
+        flaw = fairness.disagreement(now - before, replies, unsure, may_relay=len(targets) > 1)
         return replace(measured, served=now - before), started_s, flaw
 
     what = described(contender.name, cell, number)

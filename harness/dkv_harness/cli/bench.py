@@ -86,7 +86,8 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     restart with 1e5 and 1e6 keys), install (a snapshot under load), openloop (latency against the rate offered),
     growth-nodes and growth-keys (sets a second with 3, 5, 7 nodes; with 1e3, 1e5, 1e6 keys), watches (from a set to
     its event), pipelining (one connection beside 64), clients (1 and 8 clients, one AsyncClient) and import (both
-    beside each --build), calm (elections in ten minutes of full load).
+    beside each --build), calm (elections in ten minutes of full load), overview (one client, 64 clients, and gets
+    among sets).
 
     --into RUN measures one part more of a run that is there, on the same machine and of the same commit: other groups,
     with peers and repetitions of their own, or what is left of a run that was interrupted. Rounds that it has of all

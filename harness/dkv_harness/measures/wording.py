@@ -198,7 +198,23 @@ class FigureName:
     more_is_better: bool = False
 
 
+OVERVIEW = {
+    "lone-set": "1 client sets",
+    "lone-get": "1 client gets",
+    "get-among-sets": "1 gets while 8 set",
+    "busy-set": "64 clients set",
+    "busy-get": "64 clients get",
+    "follower-set": "64 set at a follower",
+    "large-set": "64 set 64 KiB",
+}
+"""The loads of ``--figures overview``."""
+
 FIGURES: dict[str, FigureName] = {
+    **{
+        f"{load}-{figure}": FigureName(f"{label}: {figure}", more_is_better=figure == "rate")
+        for load, label in OVERVIEW.items()
+        for figure in ("rate", "mean", "p99")
+    },
     "failover": FigureName("leader killed (kill -9) → next acknowledged write"),
     "false-elections": FigureName("elections without a reason in 10 minutes under full load"),
     "first-write": FigureName("start of the nodes → first acknowledged write"),
