@@ -1,5 +1,5 @@
-# Every push to main or to a pull request: chaos, a load test, what .ci/run does, the quick tests on the other Pythons,
-# and on macOS what is promised there. Every night: chaos for long, with everything on.
+# Every push to main or to a pull request: chaos, a load test, what .ci/run does, the quick tests on the other Pythons
+# and the oldest libraries, and on macOS what is promised there. Every night: chaos for long, with everything on.
 name: ci
 
 on:
@@ -123,6 +123,20 @@ jobs:
             pyproject.toml
             .ci/run
       - run: pip install -e '.[dev]'
+      - run: pytest -n auto -m "not slow"
+
+  lowest:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: pip install -e '.[dev]'
+      # A step of its own, since the linters ask for newer libraries than dkv does.
+      - run: pip install $(.ci/lowest)
       - run: pytest -n auto -m "not slow"
 
   macos:
