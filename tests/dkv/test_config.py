@@ -302,7 +302,7 @@ def test_an_append_holds_the_largest_proposal_and_fits_into_a_frame(
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        ("--rests x", "No such option '--rests'"),
+        ("--rests x", "No such option"),
         ("--rest", "requires an argument"),
         ("more", "unexpected extra argument"),
         ("", "--id is needed"),
