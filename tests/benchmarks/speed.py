@@ -21,12 +21,13 @@ from dkv_harness.measures.wording import ETCD_GRPC, OURS
 from tests.paths import ROOT
 
 SITES = {"loopback": [], "zones": ["--round-trip", "1ms", "--flush", "2ms"]}
+UNITS = {"rate": "per s", "mean": "mean ms", "p99": "p99 ms"}
 TIMEOUT_S = 3600
 PAGE = """# How fast is dkv beside etcd?
 
 > With 64 clients on loopback, {ours} made {our_rate} sets a second, and {theirs} made {their_rate}.
 
-Each figure is the median of its rounds, and is bold where dkv is behind. Rates are requests a second.
+Each figure is the median of its rounds, and is bold where dkv is behind.
 
 {table}
 The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopback/summary.md) and
@@ -59,10 +60,9 @@ def shown(run, system, name):
     """Return a figure with three digits, in bold if it is worse than etcd's."""
     value = median(run, system, name)
     lead = value - median(run, ETCD_GRPC, name)
-    text = wording.number(float(f"{value:.3g}"))
     if not wording.figure_name(name).more_is_better:
         lead = -lead
-        text += " ms"
+    text = wording.number(float(f"{value:.3g}"))
     return f"**{text}**" if lead < 0 else text
 
 
@@ -72,7 +72,8 @@ def table(runs):
         head += [f" {site}: dkv", " etcd"]
     rows = []
     for name, load in LOADS.items():
-        row = [f"{wording.OVERVIEW[name]}: {', '.join(load.figures)}"]
+        units = "; ".join(UNITS[figure] for figure in load.figures)
+        row = [f"{wording.OVERVIEW[name]} ({units})"]
         for run in runs.values():
             for system in (OURS, ETCD_GRPC):
                 figures = [shown(run, system, f"{name}-{figure}") for figure in load.figures]
@@ -83,10 +84,10 @@ def table(runs):
 
 def page(runs):
     run = runs["loopback"]
-    configurations = run.manifest["configurations"]
+    versions = run.manifest["versions"]
     return PAGE.format(
-        ours=f"dkv {run.manifest['versions']['dkv']}",
-        theirs=configurations[f"{ETCD_GRPC}, 3 nodes"]["version"],
+        ours=versions[OURS].partition(",")[0],
+        theirs=versions[ETCD_GRPC],
         our_rate=shown(run, OURS, "busy-set-rate"),
         their_rate=shown(run, ETCD_GRPC, "busy-set-rate"),
         table=table(runs),
