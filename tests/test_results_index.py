@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,11 @@ RESULTS = Path(__file__).parent.parent / "results"
 def test_the_committed_index_is_what_the_directories_say() -> None:
     """If this fails: ``python -m tests.results_index results``."""
     assert (RESULTS / index.README).read_text("utf-8") == index.index(RESULTS)
+
+
+def test_no_result_has_a_path_of_the_machine_that_made_it() -> None:
+    files = [path for run in index.kept_runs(RESULTS) for path in run.rglob("*") if path.is_file()]
+    assert [path for path in files if re.search(rb"(?<![\w.])/(tmp|home|root|work|Users)/", path.read_bytes())] == []
 
 
 def test_every_result_says_what_it_is() -> None:

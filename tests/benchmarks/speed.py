@@ -98,7 +98,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--out", type=Path, required=True, help="the folder of the runs and their table")
     parser.add_argument("--plain", action="store_true", help="to learn what a compiled installation gains")
-    parser.add_argument("--rounds", default="5")
+    parser.add_argument("--rounds", default="4")
     parser.add_argument("--seconds", default="1", help="of each round")
     options = parser.parse_args()
     text = page({site: bench(site, options) for site in SITES})
