@@ -292,7 +292,9 @@ async def load_settled(
     requests. Raises Unreliable after ATTEMPTS tries, Unmeasurable if the load is refused, and HarnessError for other
     failures. ``beside`` is a second load for the same nodes.
     """
-    run_block = partial(_measure_beside, beside) if beside else measure
+    run_block: Callable[..., Awaitable[BlockResult]] = measure
+    if beside is not None:
+        run_block = partial(_measure_beside, beside)
 
     async def once() -> tuple[BlockResult, float, str]:
         leader = await contender.resume_all()
