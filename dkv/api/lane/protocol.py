@@ -26,11 +26,11 @@ from dkv.api.lane.heads import HEAD_BYTES_MAX, Head, Heads
 from dkv.api.lane.hot import HotExchange, HotRoutes
 from dkv.api.lane.pipeline import Pipeline, Pipelined
 from dkv.api.response import Response, StreamedResponse
-from dkv.api.unsent import LARGE_BYTES, PROGRESS_BYTES, Unsent
+from dkv.api.unsent import KERNEL_BYTES, PROGRESS_BYTES, Unsent
 from dkv.errors import Busy
 from dkv.protocol import pipelining
 from dkv.runtime.connection_errors import contained, end_connection
-from dkv.runtime.tls import HELLO
+from dkv.runtime.tls import BACKLOG_SLICE_BYTES, HELLO
 
 BODY_BYTES_MAX: Final = 128 * 1024
 """A request with a larger body is left to aiohttp, where the body is counted against the memory limit and has a timeout
@@ -42,6 +42,9 @@ BUFFER_BYTES_MAX: Final = HEAD_BYTES_MAX + BODY_BYTES_MAX
 
 UNREAD_BYTES_MAX: Final = 64 * 1024
 """How many bytes of replies a client may leave unread before its further requests are no longer served."""
+
+COPIED_BYTES_MAX: Final = KERNEL_BYTES + BACKLOG_SLICE_BYTES
+"""A body up to this size is written at once, which is quicker. A reader of a shared body holds as much anyway."""
 
 PARTIAL_REQUEST_WAIT_S: Final = 1.0
 """How long the lane waits for the rest of a partial request. Then it hands over to aiohttp, where the node's timeouts
@@ -413,7 +416,7 @@ class Lane(asyncio.Protocol):
             response.closes = False
         if head.asks_for_pipelining and head.keep_alive and not response.closes:
             response.head += _ANNOUNCEMENT
-        is_large = len(response.body) >= LARGE_BYTES
+        is_large = len(response.body) > COPIED_BYTES_MAX
         data = response.encode(keep_alive=head.keep_alive, minor_version=head.minor_version, without_body=is_large)
         if is_large:
             self._write()
