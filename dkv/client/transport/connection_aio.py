@@ -26,7 +26,8 @@ _NEVER: Final = float("inf")
 FLUSH_S: Final = 0.002
 """uvloop writes at the end of a pass of the loop. A timer of this length fires after that."""
 
-REQUESTS_PER_WRITE = 16
+REQUESTS_PER_WRITE: Final = 16
+"""So many pipelined requests leave before the pass of the loop ends, so the node works while the next are made."""
 
 CLOSED_AFTER_PING: Final = Failed(Failure.NOT_SENT, "the server hung up")
 """The outcome behind a proxy that takes one request on each connection. The ping has named the right cluster."""
@@ -115,7 +116,7 @@ class Connection(asyncio.Protocol):
             self._arm(exchange.deadline)
         if self._in_flight_max == 1 or len(self._unsent) == REQUESTS_PER_WRITE:
             self._send()
-        elif not self._is_due:  # All requests of one pass of the loop leave in one write.
+        elif not self._is_due:  # The other requests of one pass of the loop leave in one write.
             self._is_due = True
             self._loop.call_soon(self._send)
 
