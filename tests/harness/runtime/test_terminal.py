@@ -58,6 +58,8 @@ ASCII = ({"PYTHONIOENCODING": "ascii"}, {"LC_ALL": "C", "PYTHONUTF8": "0"})
 def own_strings() -> Iterator[str]:
     """What stands in quotes in the harness's sources; of docstrings only those that are a verb's help."""
     for path in Path(terminal.__file__).parents[1].rglob("*.py"):
+        if path.match("owners/drawing.py"):  # It has keys and values, which are escaped like a user's.
+            continue
         tree = ast.parse(path.read_text("utf-8"))
         comments = {id(node.value) for node in ast.walk(tree) if isinstance(node, ast.Expr)}
         for node in ast.walk(tree):
