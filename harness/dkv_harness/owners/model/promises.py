@@ -47,6 +47,7 @@ NEVER_CHECKED = (
     "limits and quotas",
     "forgotten ids",
     "the time that an outage adds to a time to live",
+    "how soon clients renew and delete ephemeral keys",
     "web origins",
     "balancers",
     "refused certificates",
