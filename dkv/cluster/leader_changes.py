@@ -64,16 +64,16 @@ class LeaderChanges:
 
     async def while_leading(self, group: GroupId, leader: str, answer: Awaitable[T]) -> T:
         """Await ``answer``. If ``leader`` is replaced first, cancel it and raise ``LeadershipLost``."""
-        timeout = asyncio.timeout(None)
-        wait = self.watch(group, leader, partial(timeout.reschedule, 0.0))
         try:
-            async with timeout:
-                return await answer
+            async with asyncio.timeout(None) as timeout:
+                wait = self.watch(group, leader, partial(timeout.reschedule, 0.0))
+                try:
+                    return await answer
+                finally:
+                    wait.end()
         except TimeoutError:
             if not timeout.expired():
                 raise
-        finally:
-            wait.end()
         raise replaced(leader)
 
     def _check(self) -> None:
