@@ -23,6 +23,7 @@ from dataclasses import replace
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import assumptions, checks, exactly_once, gossip_checks, shard_checks
+from dkv_harness.experiment.invariants import is_at_rest
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import chosen
@@ -273,12 +274,13 @@ class FinalPhase:
         return found
 
     async def _settle(self) -> Sequence[NodeSample]:
-        """Poll until all nodes have applied the same index or the deadline passes. Return the samples, with digests."""
+        """Poll until all nodes rest at the same index or the deadline passes. Return the samples, with digests."""
         give_up = self._give_up()
         while True:
             samples = await self._observer.poll(digests=True)
             same = len({sample.applied for sample in samples}) == 1 and all(sample.role for sample in samples)
-            if (samples and same) or self._clock() > give_up:
+            is_applying = self._observer.invariants.log_indexes and not is_at_rest(samples)
+            if (same and not is_applying) or self._clock() > give_up:
                 return samples
             await asyncio.sleep(POLL_S)
 

@@ -86,7 +86,7 @@ class Invariants:
             self.furthest = sample
 
     def finish(self, last: Sequence[NodeSample]) -> None:
-        """Check that no committed entry is gone. ``last`` samples every node after healing, when writes have ended."""
+        """Check that no committed entry is gone. ``last`` samples every node after healing (see ``is_at_rest``)."""
         if self.furthest is None:
             return
         for sample in last:
@@ -222,6 +222,18 @@ class Invariants:
     def _violated(self, name: str, sentence: str, time_s: float) -> None:
         sentence = sentence if self.group == HOME else f"in group {self.group}, {sentence}"
         self.violations.setdefault(name, Check(name=name, validity=Validity.INVALID, sentence=sentence, time_s=time_s))
+
+
+def is_at_rest(samples: Sequence[NodeSample]) -> bool:
+    """Whether one poll shows no entry that is committed and has yet to be applied.
+
+    A log grows without clients too, as long as a key or a lock has a time to live. Such an entry is not a lost one.
+    """
+    one_poll = Invariants()
+    for sample in samples:
+        one_poll.feed(sample, life=0)
+    one_poll.finish(samples)
+    return PRESERVED not in one_poll.violations
 
 
 def _disk(sample: NodeSample) -> str:

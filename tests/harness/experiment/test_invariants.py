@@ -5,8 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from dkv_harness.experiment.invariants import COMMIT, COMPLETE, DURABLE, ELECTION, PREFIX, PRESERVED, Invariants
-from dkv_harness.history.records import NodeSample, Validity
+from dkv_harness.experiment.invariants import (
+    COMMIT,
+    COMPLETE,
+    DURABLE,
+    ELECTION,
+    PREFIX,
+    PRESERVED,
+    Invariants,
+    is_at_rest,
+)
+from dkv_harness.history.records import NodeSample, ReplicaSample, Validity
 
 
 def sample(time_s: float, node: str, role: str = "follower", **more: Any) -> NodeSample:
@@ -96,3 +105,21 @@ def test_silence_is_not_safety() -> None:
     invariants = Invariants()
     invariants.feed(NodeSample(time_s=0, node="n1", process="dead"), 0)
     assert {check.validity for check in invariants.checks()} == {Validity.UNKNOWN}
+
+
+def replica_of(node, role, commit, applied):
+    return sample(1.0, node, replicas=(ReplicaSample(group=2, role=role, commit=commit, applied=applied),))
+
+
+@pytest.mark.parametrize(
+    ("poll", "expected"),
+    [
+        (LAST, True),
+        ([sample(1.0, "n1", "leader", commit=400, applied=399)], False),
+        ([replica_of("n1", "leader", 8, 7)], False),
+        ([replica_of("n1", "leader", 7, 7), replica_of("n2", "follower", 8, 8)], False),
+        ([replica_of("n1", "leader", 8, 8), replica_of("n2", "follower", 2, 1)], True),
+    ],
+)
+def test_a_cluster_is_not_at_rest_while_it_applies_an_entry_of_its_own(poll, expected):
+    assert is_at_rest(poll) == expected
