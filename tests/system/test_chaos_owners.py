@@ -25,7 +25,7 @@ main()
 
 def test_a_sound_node_and_its_backup_keep_the_promises(tmp_path: Path) -> None:
     code, told = chaos(tmp_path / "run", *OPTIONS, "--seed", "3", "--time", "8", "--tokens", "--backups", "1")
-    assert code == 0, told
+    assert code == 0, told["sentence"]
     counts = told["statistics"]["covered"]["promises"]
     assert set(counts) == set(Promise)
     for promise in (Promise.CONDITIONS, Promise.WATCHES, Promise.FENCING, Promise.RESTORE):

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from dataclasses import dataclass
 
-from dkv_harness.owners.model.operations import Window
+from dkv_harness.errors import HarnessError
+from dkv_harness.owners.model.operations import Listing, Window
 from dkv_harness.owners.model.promises import Promise
 from dkv_harness.owners.model.reads import judge_listing
 from dkv_harness.owners.owner import Owner
@@ -17,6 +19,9 @@ REVISION_GAP = 10**9
 LOCK_TTL_S = 10**6
 """Longer than any run, also on a fast clock."""
 REPEATED_WRITES = 10
+SCANS_MAX = 20
+SCAN_PAUSE_S = 0.2
+"""A scan that fails is begun again, since a starved machine may let a page time out."""
 
 
 @dataclass(frozen=True)
@@ -69,14 +74,21 @@ class Original:
 
 async def check_keys(owner: Owner, restored: Session, began_s: float, ended_s: float) -> int:
     """Judge an owner's keys and ids in a backup of that time. Return their greatest revision. Raises ``Broken``."""
-    query = {"prefix": owner.session.prefix}
     reader = Reader(restored, owner.timeline, owner.drawing)
-    pages, _ = await reader.pages(Level(Promise.RESTORE, began_s), PAGES_MAX, query)
-    if not pages:
-        return 0
-    listing = listing_of(pages, query, is_complete=pages[-1]["next"] is None)
+    listing = await _whole_listing(reader, Level(Promise.RESTORE, began_s), owner.session.prefix)
     judge_listing(owner.timeline, Window(Promise.RESTORE, began_s, ended_s, restored.shared.clock()), listing)
     earlier = [each for each in owner.writer.settled if each.answered_s < began_s]
     for settled in earlier[-REPEATED_WRITES:]:
         await repeat(restored, settled)
     return max((item.revision for _, item in listing.items), default=0)
+
+
+async def _whole_listing(reader: Reader, level: Level, prefix: str) -> Listing:
+    """Raises ``HarnessError`` if no scan comes to its end, so that keys which nobody has seen do not pass."""
+    query = {"prefix": prefix}
+    for _ in range(SCANS_MAX):
+        pages, _first_page_s = await reader.pages(level, PAGES_MAX, query)
+        if pages and pages[-1]["next"] is None:
+            return listing_of(pages, query, is_complete=True)
+        await asyncio.sleep(SCAN_PAUSE_S)
+    raise HarnessError(f"the new cluster answered none of {SCANS_MAX} scans of {prefix!r} to the end")

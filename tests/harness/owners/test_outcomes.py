@@ -7,10 +7,13 @@ from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
+from dkv_harness.errors import HarnessError
+from dkv_harness.owners import restores
 from dkv_harness.owners.caller import NO_REPLY, NOT_SENT
 from dkv_harness.owners.model.operations import Command
 from dkv_harness.owners.model.promises import Broken, Promise
 from dkv_harness.owners.model.timeline import Timeline
+from dkv_harness.owners.owner import Owner
 from dkv_harness.owners.scripts import tokens
 from dkv_harness.owners.scripts.script import Inconclusive, Script
 from dkv_harness.owners.wire import Response, request
@@ -84,3 +87,14 @@ async def test_a_report_has_the_last_operations_and_earlier_ones_on_its_key_but_
     assert key == "own/1"
     assert [int(line.split("…/")[1].split()[0]) for line in lines] == [1, *range(22, 30)]
     assert "secret" not in str(lines)
+
+
+@pytest.mark.parametrize(("timeouts", "end"), [(3, Broken), (restores.SCANS_MAX, HarnessError)])
+async def test_an_empty_backup_does_not_pass_because_its_scans_time_out(timeouts, end, monkeypatch) -> None:
+    monkeypatch.setattr(restores, "SCAN_PAUSE_S", 0)
+    empty = Response(200, {"items": [], "next": None})
+    session = session_with(Mock(side_effect=[DONE, *[NO_REPLY] * timeouts, empty]))
+    owner = Owner(session, Mock(), has_ids=False, has_bulk=False)
+    await owner.writer.write(Command("set", "own/key", "1"))
+    with pytest.raises(end):
+        await restores.check_keys(owner, session, began_s=100, ended_s=101)
