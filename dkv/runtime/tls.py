@@ -51,10 +51,13 @@ BACKLOG_SLICE_BYTES: Final = 3 * RECORD_BYTES
 WRITING_S: Final = 0.01
 """A pass of the event loop goes on with no further backlog after this time, a tenth of a heartbeat."""
 
-STEPS_PER_PASS: Final = 4
-STEPS_S: Final = 0.002
-"""A pass of the event loop takes at most so many handshake steps, and begins none after this time. A step takes 1 to
-10 ms, so hundreds at once would stall Raft long enough to cause elections.
+STEPS_PER_PASS: Final = 32
+STEPS_S_MIN: Final = 0.002
+STEPS_S_MAX: Final = 0.02
+STEPS_FRACTION: Final = 0.25
+"""A pass of the event loop takes at most so many handshake steps. They get ``STEPS_FRACTION`` of the time that other
+work took since the last steps, within the two bounds. A step takes 1 to 10 ms, so hundreds at once would stall Raft
+long enough to cause elections. But with one step in each of a busy node's long passes, a few dials would time out.
 """
 
 READERS_MAX: Final = 128
@@ -103,6 +106,7 @@ class Pacer:
     """
 
     def __init__(self, share: float = 1.0) -> None:
+        self._share = share
         self._rest_factor = 1 / share - 1
         self._rests_until = self._ended = 0.0
         self.buffers = Buffers()
@@ -160,15 +164,16 @@ class Pacer:
 
     def _pass(self) -> None:
         began = time.thread_time()
+        others_s = began - self._ended
+        steps_s = min(max(self._share * STEPS_FRACTION * others_s, STEPS_S_MIN), STEPS_S_MAX)
         for _ in range(STEPS_PER_PASS):
             host = next(iter(self._waiting))
             steps = self._waiting.pop(host)
             if len(steps) > 1:
                 self._waiting[host] = steps
             steps.popleft()()
-            if not self._waiting or time.thread_time() > began + STEPS_S:
+            if not self._waiting or time.thread_time() > began + steps_s:
                 break
-        others_s = began - self._ended
         self._ended = time.thread_time()
         self._rests_until = time.monotonic() + min((self._ended - began) * self._rest_factor, REST_GROWTH * others_s)
         self._soon = self._next_pass() if self._waiting else None

@@ -143,6 +143,16 @@ async def test_a_pacer_with_a_share_rests_as_far_as_other_work_needs_the_time(mo
     assert (done, rests_s) == ([1], [pytest.approx(rest_s, abs=100)])
 
 
+@pytest.mark.parametrize(("others_s", "steps"), [(0.001, 1), (0.04, 4), (5, 7)])
+async def test_a_long_pass_has_room_for_more_handshakes(monkeypatch, others_s, steps):
+    monkeypatch.setattr(tls.time, "thread_time", lambda: others_s + 0.003 * len(done))
+    pacer, done = tls.Pacer(), []
+    for _ in range(8):
+        pacer.add(lambda: done.append(None))
+    await asyncio.sleep(0)
+    assert len(done) == steps
+
+
 async def test_handshakes_take_turns_with_everything_else(monkeypatch):
     monkeypatch.setattr(tls.time, "thread_time", float)
     pacer, done, seen = tls.Pacer(), [], []
