@@ -217,7 +217,8 @@ class Probes:
 
         self._busy_until[node] = now + TIMEOUT_S
         headers = {**self._credentials, **self._nodes.cluster_header(), **LAST_ON_CONNECTION}
-        self.due.append(Probe(Send(node, Request("GET", path, headers=headers), TIMEOUT_S), report))
+        send = Send(node, Request("GET", path, headers=headers), TIMEOUT_S, takes_kept_connection=False)
+        self.due.append(Probe(send, report))
 
     def _on_leader(self, reply: Reply) -> None:
         self._nodes.hear_leader(msgspec.json.decode(reply.body, type=_Leader).rest, reply.headers)

@@ -74,6 +74,8 @@ class Send(msgspec.Struct, frozen=True):
     """If given, send the request only on a connection whose node has named this cluster (``strangers``)."""
     wait_s: float = 0.0
     """How long the request asks the node to wait."""
+    takes_kept_connection: bool = True
+    """False for a probe that ends its connection. Probes come when a node is slow, and so is a dial to that node."""
 
     def request_within(self, left_s: float) -> Request:
         """Return the request to write when ``left_s`` of the timeout is left.

@@ -396,7 +396,7 @@ class Pool:
     def _reuse(self, connection: Connection, node: _Node, was_long: bool) -> None:
         """Give a free connection to an exchange that waits for a new one, which takes long at a flooded node."""
         for dialled, exchange in node.dialling.items():
-            if exchange.send.is_long:  # There are few of these, and each has its permit to dial.
+            if exchange.send.is_long or not exchange.send.takes_kept_connection:  # Few of either kind dial at once.
                 continue
             if exchange.is_over or not connection.may_carry(exchange.send, self._loop.time()):
                 break
@@ -526,6 +526,8 @@ class Pool:
         for idle in (node.idle, node.idle_long):
             while idle and idle[0].idle_since_s < now - IDLE_S_MAX:
                 idle.popleft().close()
+        if not send.takes_kept_connection:
+            return None
         while idle := (node.idle if node.idle and not send.is_long else node.idle_long):
             connection = idle.pop()
             if connection.may_carry(send, now):

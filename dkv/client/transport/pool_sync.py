@@ -366,6 +366,8 @@ class Pool:
                 connection.discard()
 
     def _take(self, send: Send) -> Connection | None:
+        if not send.takes_kept_connection:
+            return None
         for _ in range(IDLE_MAX):
             with self._lock:
                 try:

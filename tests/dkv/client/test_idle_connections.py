@@ -1,9 +1,21 @@
-"""How many idle connections the blocking client keeps, and of which nodes."""
+"""How many idle connections a client keeps, and of which nodes."""
 
+import asyncio
+import socket
+from contextlib import AsyncExitStack, closing
+from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
+from msgspec.structs import replace
 
+from dkv.client.kernel.probes import Probes
+from dkv.client.requests.protocol import Request
+from dkv.client.requests.steps import Send
+from dkv.client.transport import pool_aio
 from dkv.client.transport.pool_sync import Pool
 
 
@@ -28,3 +40,26 @@ def test_a_burst_keeps_its_connections_and_a_former_leader_makes_room(returned, 
             )
     still_open = [sum(each.is_open for each in connections) for connections in nodes]
     assert still_open == kept
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("is_blocking", [True, False])
+async def test_a_probe_for_the_leader_leaves_the_calls_their_connection(is_blocking):
+    async def tell_port(request):
+        return web.json_response(request.transport.get_extra_info("peername")[1])
+
+    async with RawTestServer(tell_port) as server:
+        address = f"127.0.0.1:{server.port}"
+        probes = Probes(Mock(known=[address], cluster_header=dict))
+        probes.want_leader(0.0, None, None)
+        probe = replace(probes.take()[0].send, timeout_s=60)
+        call = Send(address, Request("GET", "/"), 60)
+        async with AsyncExitStack() as stack:
+            if is_blocking:
+                exchange = partial(asyncio.to_thread, stack.enter_context(closing(Pool())).exchange)
+            else:
+                pool = pool_aio.Pool(None, lambda found: socket.socket(*found[:3]))
+                stack.push_async_callback(pool.close)
+                exchange = pool.exchange
+            before, probed, after = [(await exchange(send)).body for send in (call, probe, call)]
+    assert before == after != probed
