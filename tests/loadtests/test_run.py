@@ -98,7 +98,7 @@ def test_numbers_have_ranges(make: Make, option: str, value: float) -> None:
 def test_keys_that_could_not_be_written_are_not_recorded_as_written(make: Make, trouble: str | None) -> None:
     run = make()
     run.cluster._write = lambda batches: trouble
-    run._preload_if_harmless = run._preload
+    run._preload_if_harmless = lambda: run._preload.write(run.cluster, "", run.plan)
     run.begin()
     assert run._began_preloaded is (trouble is None)
 

@@ -20,9 +20,8 @@ from dkv.notation import counted
 from dkv_harness.cluster.processes import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.load.clients import records
-from dkv_harness.load.clients.targets import NoCluster
 from dkv_harness.load.cluster import polling
+from dkv_harness.load.cluster.preload import Preload
 from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
@@ -76,10 +75,7 @@ class CoordinatingRun(Run):
         self.verdict: Verdict | None = None
         """The verdict on the last test."""
         self._out: Path | None = None
-        self._preloaded: object = None
-        """What the keys were written for, or were tried to be."""
-        self._unfilled = ""
-        """Why the keys were not written first, if a user would expect that."""
+        self._preload = Preload(self.options, self.say)
         self._manifest: dict[str, Any] = {}
         self._unprinted: list[screen.Line] = []
         self._concluded: list[str] = []
@@ -165,44 +161,18 @@ class CoordinatingRun(Run):
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
         if plan.workload:
-            self._preload()
+            self._preload.write(self.cluster, self.environment.host, plan)
         elif plan.events or may_start:
             self._preload_if_harmless()
 
     def _preload_if_harmless(self) -> None:
-        """Write the keys, or else gets would find nothing, or an earlier test's values.
-
-        A cluster that the testbed does not run is written to only by the load. A locustfile's users may have own keys.
-        """
+        """Only the load writes to a cluster outside the testbed, and a locustfile's users may have other keys."""
         if self.cluster.run_dir and self._has_only_packaged_users:
-            room_bytes = min(records.FILL_BYTES_MAX, records.FILL_QUOTA_SHARE_MAX * self.cluster.quota_bytes())
-            keys_max = records.fillable_keys(self.plan.value_bytes, room_bytes)
-            if self.options.dkv_keys <= keys_max:
-                self._preload()
-            else:
-                self._unfilled = f"that needs --dkv-keys {keys_max} or fewer"
+            self._preload.write_if_small(self.cluster, self.environment.host, self.plan)
         elif self._has_our_users and str(self.options.dkv_value_size).strip():
-            self._unfilled = "here only --dkv-workload does that"
+            self._preload.why_not = "here only --dkv-workload does that"
         else:
-            self._unfilled = ""
-
-    def _preload(self) -> None:
-        """Write each key once. Only a workload depends on that, so any other test begins even if it fails."""
-        options = self.options
-        workload = self.plan.workload
-        if self._preloaded == (wanted := (self.environment.host, options.dkv_keys, self.plan.value_bytes)):
-            return
-        who = f"{options.dkv_workload} ({workload.title})" if workload else options.dkv_system
-        self.say(f"{who}: writing {options.dkv_keys:,} records first")
-        self._unfilled = ""
-        try:
-            self.cluster.fill(self.value)
-        except NoCluster as error:
-            if workload:
-                raise
-            self._unfilled = "the cluster did not take them"
-            self.say(masked(f"{who}: {error}"))
-        self._preloaded = wanted
+            self._preload.why_not = ""
 
     def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
@@ -233,7 +203,7 @@ class CoordinatingRun(Run):
         plan = self.plan
         options = self.options
         self._nodes_at_start = self.cluster.node_count
-        self._began_preloaded = self._preloaded is not None and not self._unfilled
+        self._began_preloaded = self._preload.is_done
         may_be_kept = bool(self._out or plan.finds_limit or plan.events)
         is_shown = bool(getattr(options, "html_file", None) or self.environment.web_ui)
         self.ledger.keeps_seconds = may_be_kept or is_shown or any(term.event is not None for term in plan.terms)
@@ -348,7 +318,7 @@ class CoordinatingRun(Run):
         super()._close()
 
     def _stop(self) -> None:
-        self._preloaded = None
+        self._preload.forget()
         ran_s = time.monotonic() - self._started_s
         is_by_locustfile = runners.is_stopped_by_locustfile() and not self.plan.finds_limit
         has_run_time = getattr(self.options, "run_time", None) and not self.environment.shape_class
@@ -454,7 +424,7 @@ class CoordinatingRun(Run):
             troubles=[*self._all_troubles()],
             wanted_users=self._wanted_users,
             own_exit_code=self.environment.process_exit_code,
-            unfilled=self._unfilled,
+            unfilled=self._preload.why_not,
             given_up=self._course.trouble,
             proxy=self.cluster.proxy,
         )
