@@ -22,20 +22,27 @@ from tests.system.testbed import Testbed
 pytestmark = pytest.mark.slow
 
 UNTIL = """
-import gevent
+import faulthandler
+
+import gevent.util
 from locust import events
 
 @events.test_start.add_listener
 def begin(environment, **_):
     def wait():
         seen = lambda: {name for name, _ in environment.stats.entries}
-        while not (seen() >= set(%r.split()) and environment.dkv.timeline.spans):
+        while not (seen() >= set(%(names)r.split()) and environment.dkv.timeline.spans):
             gevent.sleep(0.1)
         environment.runner.quit()
 
     gevent.spawn(wait)
+    gevent.spawn_later(%(patience_s)r, gevent.util.print_run_info)
+    faulthandler.dump_traceback_later(%(patience_s)r + 10, exit=True)
 """
-"""A second locustfile, which ends the run when it has had these requests and a look at the cluster."""
+"""A second locustfile, which ends the run when it has had these requests and a look at the cluster.
+
+A run that hangs prints where, and exits.
+"""
 
 
 @contextmanager
@@ -51,7 +58,7 @@ def locust(*arguments: str, **environ: Path) -> Iterator[subprocess.Popen[str]]:
 
 def run_until(names: str, folder: Path, flags: str, **environ: Path) -> tuple[str, str]:
     """dkv's table and the HTML report."""
-    (folder / "until.py").write_text(UNTIL % names)
+    (folder / "until.py").write_text(UNTIL % {"names": names, "patience_s": PATIENCE_S})
     usual = ["-f", f"loadtests/,{folder}/until.py", "--headless", "--only-summary", "--dkv-timeout", str(PATIENCE_S)]
     with locust(*usual, "--html", str(folder / "report.html"), *flags.split(), **environ) as run:
         out, _ = run.communicate(timeout=2 * PATIENCE_S)
