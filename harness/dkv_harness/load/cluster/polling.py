@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from typing import TypeVar
 
-from gevent import sleep
+from gevent import sleep, spawn
 from gevent.pool import Group
+from gevent.util import wrap_errors
 
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.measurements.timeline import Poll, Timeline
+
+T = TypeVar("T")
 
 POLL_S = 0.25
 """How often the cluster is polled for the chart. Elections take longer, so none is missed."""
@@ -35,7 +39,7 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     def keep_polling() -> None:
         nonlocal poll
         while True:
-            poll = cluster.poll()
+            poll = _shielded(cluster.poll)
             note()
             sleep(POLL_S)
 
@@ -49,5 +53,16 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
 
 def usage(cluster: UnderLoad, timeline: Timeline) -> None:
     while True:
-        timeline.used(time.time(), cluster.usage())
+        timeline.used(time.time(), _shielded(cluster.usage))
         sleep(1.001 - time.time() % 1)
+
+
+def _shielded(poll: Callable[[], T]) -> T:
+    """Call ``poll`` in a greenlet of its own, which runs to its end even if the caller is killed.
+
+    A poll asks the nodes from a pool of threads. A kill within ``threading`` can release a lock that another one holds.
+    """
+    result: T | Exception = spawn(wrap_errors(Exception, poll)).get()
+    if isinstance(result, Exception):
+        raise result
+    return result
