@@ -65,6 +65,13 @@ def test_users_connect_before_the_measured_time_and_get_their_last_answers(tmp_p
     assert "requirement held: failures=0" in out
 
 
+def test_the_python_client_connects_before_the_measured_time_too(testbed: Testbed, tmp_path: Path) -> None:
+    testbed.up(1)
+    flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-keys 9 --dkv-client Client --dkv-rate 1000 -t 1s"
+    _, out = load(tmp_path, flags, CONNECTED)
+    assert int(re.findall(r"connections: (\d+)", out)[0]) >= 20, out  # The probe of the latency opens ten at most.
+
+
 @pytest.mark.parametrize("processes", ["", "--processes 1"])
 def test_a_last_request_that_hangs_fails_by_its_timeout(processes: str, tmp_path: Path) -> None:
     with serving(answering_after(PATIENCE_S)) as url:

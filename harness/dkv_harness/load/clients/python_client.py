@@ -8,9 +8,18 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
+from gevent.lock import Semaphore
+from gevent.pool import Group
+
 from dkv.client import Client, DkvError, Event, EventType
 from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.targets import Access
+
+OPENING_KEY = "load"
+OPENING_LEVELS = ("none", "weak")
+"""The gets that open connections. Those of the first level spread over the nodes, and the others go to the leader."""
+AHEAD_MAX = 256
+"""A ``Client`` keeps no more idle connections than this."""
 
 
 class PythonClient:
@@ -27,7 +36,7 @@ class PythonClient:
         spreads_reads: bool = False,
     ) -> None:
         def on_event(event: Event) -> None:
-            if event.node and event.type is EventType.OK:
+            if event.node and event.type is EventType.OK and not self._opening.locked():
                 on_answer(event.node)
 
         kind: Any = Client
@@ -39,6 +48,27 @@ class PythonClient:
             addresses, timeout_s, history=on_event, token=access.token, ca=access.tls, spread_reads=spreads_reads
         )
         self._is_async = is_async
+        self._users = 0
+        self._connected_users = 0
+        self._opening = Semaphore()
+
+    def open_ahead(self) -> None:
+        """Count another user, and have the client open a connection for each user so far.
+
+        The client dials only when all its connections are in use, so this sends as many gets at once as there are
+        users. After a failure it sends no more, since a cluster that does not serve should not hold up the test.
+        """
+        self._users += 1
+        with self._opening:
+            users = min(self._users, AHEAD_MAX)
+            if users > self._connected_users:
+                is_served = all(self._get_at_once(users, level) for level in OPENING_LEVELS)
+                self._connected_users = users if is_served else AHEAD_MAX
+
+    def _get_at_once(self, count: int, level: str) -> bool:
+        get = {"cmd": "get", "key": OPENING_KEY, "level": level}
+        codes = Group().map(lambda command: self.do(command, on_empty=lambda: None), [get] * count)
+        return not any(codes)
 
     def do(self, command: Mapping[str, Any], on_empty: Callable[[], None]) -> str | None:
         """Run one operation, including the client's retries. Return its error code, or None if it succeeded.

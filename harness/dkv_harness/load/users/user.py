@@ -81,6 +81,8 @@ class KvUser(FastHttpUser):
         is_raw = not (self.proxy_host or run.python_client or run.foreign)
         is_before_load = run.pacer is not None and run.pacer.is_paused
         self._connects_ahead = is_raw and (access.tls is not None or is_before_load)
+        if run.python_client:
+            self._connects_ahead = is_before_load
         self._is_balanced = run.cluster.is_balanced
         self._follows_invitations = run.options.dkv_reads != flags.SPREAD and not self._is_balanced
         if access.tls is not None:
@@ -141,6 +143,9 @@ class KvUser(FastHttpUser):
 
     def _connect_ahead(self) -> None:
         """Open this user's share of the connections. All users may wait for the leader, but seldom for one follower."""
+        if self.run_of.python_client:
+            self.run_of.python_client.open_ahead()
+            return
         nodes = self.run_of.nodes
         pool = self._connections or self._join_pool()
         for node in nodes.known:
