@@ -67,9 +67,40 @@ def test_users_connect_before_the_measured_time_and_get_their_last_answers(tmp_p
 
 def test_the_python_client_connects_before_the_measured_time_too(testbed: Testbed, tmp_path: Path) -> None:
     testbed.up(1)
-    flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-keys 9 --dkv-client Client --dkv-rate 1000 -t 1s"
-    _, out = load(tmp_path, flags, CONNECTED)
+    flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-keys 9 --dkv-client Client --dkv-rate 1000"
+    _, out = load(tmp_path, flags, CONNECTED + AFTER % "env.dkv._course.measured_s")
     assert int(re.findall(r"connections: (\d+)", out)[0]) >= 20, out  # The probe of the latency opens ten at most.
+
+
+SLOW_TO_CONNECT = """
+import gevent
+from dkv_harness.load.clients.pool import Pool
+
+Pool.open_ahead = lambda *_: gevent.sleep(2)
+"""
+STOPPED_IN_WARM_UP = """
+import os, signal
+import gevent
+from dkv_harness.load.pacing.warm_up import WarmUp
+
+def stop(*_):
+    os.kill(os.getpid(), signal.SIGTERM)
+    gevent.sleep(60)
+
+WarmUp.start_users = stop
+"""
+
+
+def test_the_run_time_counts_from_when_the_users_are_connected(tmp_path: Path) -> None:
+    with serving(answering_after(0)) as url:
+        _, out = load(tmp_path, f"-H {url} -t 5s --dkv-rate 5", SLOW_TO_CONNECT)
+    assert float(re.findall(r"([\d.]+) s, open loop", out)[0]) >= 5, out
+
+
+def test_a_test_that_ends_in_its_warm_up_meets_no_requirement(tmp_path: Path) -> None:
+    with serving(answering_after(0)) as url:
+        code, out = load(tmp_path, f"-H {url} --dkv-rate 20 --dkv-require failures=0", STOPPED_IN_WARM_UP)
+    assert (code, "MISSED its planned end" in out) == (1, True), out
 
 
 @pytest.mark.parametrize("processes", ["", "--processes 1"])

@@ -37,11 +37,12 @@ def begin(environment, **_):
 
     gevent.spawn(wait)
     gevent.spawn_later(%(patience_s)r, gevent.util.print_run_info)
+    gevent.spawn_later(%(patience_s)r, lambda: print(environment.dkv.timeline.spans, flush=True))
     faulthandler.dump_traceback_later(%(patience_s)r + 10, exit=True)
 """
 """A second locustfile, which ends the run when it has had these requests and a look at the cluster.
 
-A run that hangs prints where, and exits.
+A run that hangs prints where and what it has seen of the nodes, and exits.
 """
 
 

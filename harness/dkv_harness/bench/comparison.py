@@ -126,7 +126,8 @@ class Comparison:
 def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
     """Compare all cells, figures and events that both runs have."""
     if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
-        return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): repeat one of them")
+        advice = f"repeat one of them; {MEASURE}"
+        return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): {advice}")
     if differ := _other_settings(a, b):
         return Comparison(a, b, (), (), f"the runs have different settings ({differ}); {MEASURE}")
     rows = [*_cells(a, b, rng), *_figures(a, b, rng), *_limits(a, b), *_events(a, b)]

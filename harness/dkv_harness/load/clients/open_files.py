@@ -6,6 +6,7 @@ import errno
 import io
 import os
 import resource
+import sys
 from contextlib import suppress
 
 WANTED = 10_000
@@ -24,10 +25,15 @@ def raise_limit() -> None:
             resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
+def limit() -> int:
+    """Return how many files this process may have open."""
+    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+    return sys.maxsize if soft == resource.RLIM_INFINITY else soft
+
+
 def check_room() -> None:
     """Raise OSError if only the RESERVE is left. A new file gets the lowest free number, which shows that."""
-    soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     with io.FileIO(os.devnull) as file:  # gevent's ``os.close`` would keep the file until the next turn of its loop.
         lowest_free = file.fileno()
-    if 0 < soft <= lowest_free + RESERVE:
+    if limit() <= lowest_free + RESERVE:
         raise OSError(errno.EMFILE, MESSAGE)

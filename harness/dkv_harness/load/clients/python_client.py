@@ -12,7 +12,8 @@ from gevent.lock import Semaphore
 from gevent.pool import Group
 
 from dkv.client import Client, DkvError, Event, EventType
-from dkv_harness.load.clients import asyncio_loop, records
+from dkv_harness.load.clients import asyncio_loop, open_files, records
+from dkv_harness.load.clients.replies import NO_FILES
 from dkv_harness.load.clients.targets import Access
 
 OPENING_KEY = "load"
@@ -20,6 +21,10 @@ OPENING_LEVELS = ("none", "weak")
 """The gets that open connections. Those of the first level spread over the nodes, and the others go to the leader."""
 AHEAD_MAX = 256
 """A ``Client`` keeps no more idle connections than this."""
+FILES_PER_USER = 8
+"""Connections are opened ahead for one user in so many open files. A user may need one to each node."""
+DIALS_MAX = 32
+"""The most connections that are opened at once. Hundreds would wait for each other's handshakes until they time out."""
 
 
 class PythonClient:
@@ -36,7 +41,7 @@ class PythonClient:
         spreads_reads: bool = False,
     ) -> None:
         def on_event(event: Event) -> None:
-            if event.node and event.type is EventType.OK and not self._opening.locked():
+            if event.node and event.type is EventType.OK and event.key != OPENING_KEY:
                 on_answer(event.node)
 
         kind: Any = Client
@@ -52,18 +57,18 @@ class PythonClient:
         self._connected_users = 0
         self._opening = Semaphore()
 
-    def open_ahead(self) -> None:
-        """Count another user, and have the client open a connection for each user so far.
+    def open_ahead(self, level: str) -> None:
+        """Count another user, which reads at ``level``, and have the client open a connection for each user so far.
 
-        The client dials only when all its connections are in use, so this sends as many gets at once as there are
-        users. After a failure it sends no more, since a cluster that does not serve should not hold up the test.
+        The client dials only when all its connections are in use, so this sends more and more gets at once. After a
+        failure it sends no more, since a cluster that does not serve should not hold up the test.
         """
-        self._users += 1
+        self._users = min(self._users + 1, AHEAD_MAX, open_files.limit() // FILES_PER_USER)
         with self._opening:
-            users = min(self._users, AHEAD_MAX)
-            if users > self._connected_users:
-                is_served = all(self._get_at_once(users, level) for level in OPENING_LEVELS)
-                self._connected_users = users if is_served else AHEAD_MAX
+            while self._connected_users < self._users:
+                count = min(self._users, self._connected_users + DIALS_MAX)
+                is_served = all(self._get_at_once(count, each) for each in {level, *OPENING_LEVELS})
+                self._connected_users = count if is_served else AHEAD_MAX
 
     def _get_at_once(self, count: int, level: str) -> bool:
         get = {"cmd": "get", "key": OPENING_KEY, "level": level}
@@ -78,7 +83,7 @@ class PythonClient:
         try:
             result = self._finish(lambda: self._call(command)) if self._is_async else self._call(command)
         except DkvError as error:
-            return str(error.code)
+            return NO_FILES if "ulimit -n" in str(error) else str(error.code)
         if result is None:
             on_empty()
         return None

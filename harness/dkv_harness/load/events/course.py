@@ -60,7 +60,7 @@ class Course:
         self._warm_up = WarmUp(run, self._rates)
         self._latency_s = 0.0
         """The latency without load."""
-        self._warm_up_from_s = self._warm_up_to_s = 0.0
+        self._measured_from_s = math.inf
         self.steps: list[Step] = []
         self.all_spawned = gevent.event.Event()
         self.trouble = ""
@@ -93,22 +93,26 @@ class Course:
         self.is_over = True
 
     def _prepare_users(self, rate_per_s: float) -> None:
-        self._warm_up_from_s = time.monotonic()
-        self._warm_up_to_s = math.inf
-        try:
-            self._latency_s = self._warm_up.probe_latency_s(rate_per_s)
-            self._warm_up.start_users(rate_per_s, self._latency_s)
-        finally:
-            self._warm_up_to_s = time.monotonic()
+        self._latency_s = self._warm_up.probe_latency_s(rate_per_s)
+        self._warm_up.start_users(rate_per_s, self._latency_s)
 
-    def make_up_for_warm_up(self) -> None:
-        """Let the load go on for as long as the warm-up takes. A second call, as at Ctrl-C, ends that wait."""
+    @property
+    def has_warm_up(self) -> bool:
+        """Whether the test's duration counts from the end of a warm-up. A search has one before each step instead."""
+        return bool(self._run.plan.rate_per_s) and not self._run.plan.finds_limit
+
+    @property
+    def measured_s(self) -> float:
+        """The time since the warm-up has ended, or 0."""
+        return max(0.0, time.monotonic() - self._measured_from_s)
+
+    def make_up_for_warm_up(self, run_time_s: float) -> None:
+        """Let the load go on until ``run_time_s`` were measured. A second call, as at Ctrl-C, ends that wait."""
         if self._is_making_up:
             self._is_making_up = False
             return
-        self._is_making_up = True
-        began_s = time.monotonic()
-        while self._is_making_up and time.monotonic() - began_s < self._warm_up_to_s - self._warm_up_from_s:
+        self._is_making_up = self.has_warm_up
+        while self._is_making_up and not self.is_over and self.measured_s < run_time_s:
             sleep(SHARE_S)
 
     def _wait_spawned(self) -> None:
@@ -128,6 +132,7 @@ class Course:
         """Leave the warm-up out of the measurement."""
         self._run.collect()
         self._run.ledger.begin(time.time())
+        self._measured_from_s = min(self._measured_from_s, time.monotonic())
 
     def _cut(self) -> Window:
         """End a step of a search, and return it with the requests that are still open."""

@@ -110,22 +110,27 @@ class Pacer:
                     self._add(name)
 
     @contextmanager
+    def connecting(self) -> Iterator[None]:
+        """Keep the load from beginning while a user connects inside this context."""
+        self._connecting += 1
+        try:
+            yield
+        finally:
+            self._connecting -= 1
+
+    @contextmanager
     def handshakes(self) -> Iterator[None]:
         """Pace the TLS handshakes that a user makes inside this context, before its first request."""
         at_s = perf_counter()
         if not self.is_paused:
             at_s = max(self._handshakes_from_s, at_s)
         self._handshakes_from_s = at_s + HANDSHAKES_EVERY_S
-        self._connecting += 1
-        try:
-            gevent.sleep(at_s - perf_counter())
-            with self._handshaking:
-                before_s = _awake_s()
-                yield
-            pause_s = min(3 * (_awake_s() - before_s), HANDSHAKES_PAUSE_S_MAX)
-            self._handshakes_from_s = max(self._handshakes_from_s, perf_counter() + pause_s)
-        finally:
-            self._connecting -= 1
+        gevent.sleep(at_s - perf_counter())
+        with self._handshaking:
+            before_s = _awake_s()
+            yield
+        pause_s = min(3 * (_awake_s() - before_s), HANDSHAKES_PAUSE_S_MAX)
+        self._handshakes_from_s = max(self._handshakes_from_s, perf_counter() + pause_s)
 
     def wait_until_due(self, user_class: str) -> float:
         """Wait until the calling user may send. Return the request's scheduled time, by ``perf_counter``."""

@@ -20,6 +20,8 @@ from dkv.notation import counted
 from dkv_harness.cluster.processes import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
+from dkv_harness.load.clients import open_files
+from dkv_harness.load.clients.replies import NO_FILES
 from dkv_harness.load.cluster import polling
 from dkv_harness.load.cluster.preload import Preload
 from dkv_harness.load.events import recorded_clients
@@ -314,12 +316,12 @@ class CoordinatingRun(Run):
         run_time_s = getattr(self.options, "run_time", None) or math.inf
         is_time_up = time.monotonic() - self._started_s >= run_time_s - EARLY_S
         if self.is_running and is_time_up and not (self._course.is_over or runners.is_stopped_by_locustfile()):
-            self._course.make_up_for_warm_up()
+            self._course.make_up_for_warm_up(run_time_s)
         super()._close()
 
     def _stop(self) -> None:
         self._preload.forget()
-        ran_s = time.monotonic() - self._started_s
+        ran_s = self._course.measured_s if self._course.has_warm_up else time.monotonic() - self._started_s
         is_by_locustfile = runners.is_stopped_by_locustfile() and not self.plan.finds_limit
         has_run_time = getattr(self.options, "run_time", None) and not self.environment.shape_class
         self._wanted_users = bool(has_run_time) and not is_by_locustfile
@@ -334,7 +336,11 @@ class CoordinatingRun(Run):
         """Whether the test has a planned end, and has not reached it. The rows tell that of a list of events."""
         run_time_s = getattr(self.options, "run_time", None)
         shape = self.environment.shape_class
-        if self._course.is_over or self.plan.events or (run_time_s and ran_s >= run_time_s - EARLY_S):
+        if self._course.is_over or self.plan.events:
+            return False
+        if not ran_s:  # It has ended in its warm-up.
+            return True
+        if run_time_s and ran_s >= run_time_s - EARLY_S:
             return False
         if shape is not None:
             return RAISED.noting(LISTENER, shape.tick)() is not None
@@ -410,7 +416,9 @@ class CoordinatingRun(Run):
             yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(of_tasks[0]['msg'])}")
         elif USER in raised:
             yield Reason(Cause.TASK_RAISED, f"a user raised an exception: {raised[USER]}")
-        if OWN in raised:
+        if open_files.MESSAGE in raised.get(OWN, ""):
+            yield Reason(Cause.NO_LOAD, f"Locust had too few open files to follow the cluster: {open_files.REMEDY}")
+        elif OWN in raised:
             yield Reason(Cause.DEFECT, f"{DEFECT} ({raised[OWN]})")
         if LISTENER in raised:
             what = f": {raised[LISTENER]}" if raised[LISTENER] else "; the log of its process has the traceback"
@@ -441,7 +449,7 @@ class CoordinatingRun(Run):
             cluster += f" ({self.cluster.conditions})"
         shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
         figures = verdict.ranked_figures(cluster, shares, rate_varies=self._edits.rate_varies)
-        if not self.plan.rate_per_s and verdict.window.user_s:
+        if not self.plan.rate_per_s and verdict.window.user_s and not verdict.window.latencies.failed_with(NO_FILES):
             figures += screen.lines(Rank.REMARKS, self._bottleneck(verdict.window))
         self._unprinted = [*screen.lines(Rank.FIGURES, ""), *figures]
         self._concluded = []

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import logging
 import math
 import os
 import signal
@@ -34,6 +35,8 @@ from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, PROVIDE, Master
 from dkv_harness.workloads import ycsb
 
 ANSWERS_POLL_S = 0.01
+NOTICE_S = 1.0
+"""A longer wait for the last answers is announced, since it would look like a hang."""
 TIMEOUT_SLACK_S = 0.5
 """How long after its timeout a request may take to report that."""
 PARENT_S = 1.0
@@ -146,8 +149,11 @@ class SendingRun(Run):
         """Wait until each open request of dkv's users has its answer or has timed out. Locust would kill the users."""
         awaited = {(user, call) for user, call in CALLS.open.items() if self.plan.awaits(wait_of(call).name)}
         until_s = time.monotonic() + self.plan.await_s + TIMEOUT_SLACK_S
+        sentence = f"dkv: waiting for the last answers, for {self.plan.await_s:g} s at most"
+        notice = spawn_later(NOTICE_S, logging.getLogger(__name__).info, sentence)
         while not awaited.isdisjoint(CALLS.open.items()) and time.monotonic() < until_s:
             sleep(ANSWERS_POLL_S)
+        notice.kill(block=False)
         if awaited:
             sleep(ANSWERS_POLL_S)  # The users that were answered last go back to waiting, and so send no more.
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 import sys
 import time
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -28,6 +28,7 @@ from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.replies import NO_FILES, Response, document, failure, found_nothing
 from dkv_harness.load.measurements.calls import CALLS
 from dkv_harness.load.options import flags
+from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches.http_clients import PacedEvent
 from dkv_harness.load.run import SEED, run_of
 from dkv_harness.workloads import ycsb
@@ -137,15 +138,22 @@ class KvUser(FastHttpUser):
             return time.perf_counter()
         if self._connects_ahead:
             self._connects_ahead = False
-            with pacer.handshakes() if self.run_of.access.tls else nullcontext():
-                self._connect_ahead()
+            with pacer.connecting():
+                self._connect_ahead(pacer)
         return pacer.wait_until_due(type(self).__name__)
 
-    def _connect_ahead(self) -> None:
+    def _connect_ahead(self, pacer: Pacer) -> None:
+        run = self.run_of
+        if run.python_client:
+            run.python_client.open_ahead(run.options.dkv_level)
+        elif run.access.tls:
+            with pacer.handshakes():
+                self._open_own_share()
+        else:
+            self._open_own_share()
+
+    def _open_own_share(self) -> None:
         """Open this user's share of the connections. All users may wait for the leader, but seldom for one follower."""
-        if self.run_of.python_client:
-            self.run_of.python_client.open_ahead()
-            return
         nodes = self.run_of.nodes
         pool = self._connections or self._join_pool()
         for node in nodes.known:

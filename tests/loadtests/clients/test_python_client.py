@@ -1,0 +1,41 @@
+"""How the Python client's users connect ahead, and how they name a lack of open files."""
+
+import errno
+from unittest.mock import Mock
+
+import gevent
+import pytest
+from dkv_harness.load.clients import open_files
+from dkv_harness.load.clients.python_client import PythonClient
+from dkv_harness.load.clients.replies import NO_FILES
+from dkv_harness.load.clients.targets import OPEN
+
+
+@pytest.fixture
+def client():
+    made = PythonClient(["127.0.0.1:1"], OPEN, 1, Mock(), is_async=False)
+    yield made
+    made.close()
+
+
+@pytest.mark.parametrize(
+    ("files", "is_served", "expected"), [(10_000, True, [1, 33, 65, 90]), (64, True, [1, 8]), (10_000, False, [1])]
+)
+def test_connections_open_in_steps_as_far_as_files_and_cluster_allow(client, monkeypatch, files, is_served, expected):
+    counts = set()
+
+    def get_at_once(count, level):
+        counts.add(count)
+        gevent.sleep(0)
+        return is_served
+
+    monkeypatch.setattr(client, "_get_at_once", get_at_once)
+    monkeypatch.setattr(open_files, "limit", lambda: files)
+    gevent.joinall([gevent.spawn(client.open_ahead, "weak") for _ in range(90)], raise_error=True)
+    assert sorted(counts) == expected
+
+
+@pytest.mark.slow
+def test_a_lack_of_open_files_has_its_own_code(client, monkeypatch):
+    monkeypatch.setattr("dkv.client.transport.pool_sync.dial", Mock(side_effect=OSError(errno.EMFILE, "")))
+    assert client.do({"cmd": "get", "key": "a", "level": "none"}, Mock()) == NO_FILES
