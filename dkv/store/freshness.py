@@ -5,7 +5,8 @@ have waited, on a narrow link or while the process stood still. So a follower al
 applied, the state is *confirmed* as of the time of asking. While reads keep coming, this happens in the background.
 
 Without a leader nobody can confirm, but such reads are meant to go on during an election. Then the age decides, and
-messages that came right after a silence count as sent at its beginning.
+messages that came right after a silence count as sent at its beginning. But if the leader was heard and yet did not
+confirm, its messages come late by an unknown time, and the age counts for nothing until the next confirmation.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ class FreshReads:
         self._await_index = await_index
         self._asked_at = -NEVER
         self._confirmed_at = -NEVER
+        self._are_messages_late = False
 
     def admit(self, read: Read, freshness_s: float) -> bool:
         """Return whether to answer now. Otherwise the read is completed or failed later. Raises ``Timeout``."""
@@ -57,7 +59,7 @@ class FreshReads:
         if self._replica.is_leader:
             return True
         if self._replica.leader is None:
-            if now - self._replica.backlog_since > freshness_s:
+            if self._may_have_waited(now, freshness_s):
                 raise _too_old(freshness_s)
             return True
         wait_s = min(CONFIRMATION_S, (read.deadline - now) / 2)
@@ -72,18 +74,27 @@ class FreshReads:
 
     def confirmed(self, asked_at: float, read: Read | None) -> None:
         self._confirmed_at = max(self._confirmed_at, asked_at)
+        self._are_messages_late = False
         if read is not None:
             _answer(read)
 
-    def unconfirmed(self, asked_at: float, read: Read) -> None:
+    def unconfirmed(self, asked_at: float, read: Read | None) -> None:
         """Answer if the leader has fallen silent meanwhile. If it is still heard, its messages come late."""
-        assert read.freshness_s is not None, "a read without freshness has waited for a confirmation"
         waited_s = self._clock.now() - asked_at
         is_silent = self._replica.status().leader_contact_s > max(SILENCE_S, SILENT_FRACTION * waited_s)
-        if is_silent and asked_at - self._replica.backlog_since <= read.freshness_s:
+        if not is_silent and waited_s > SILENCE_S:  # A change of the leader ends the wait sooner, and proves nothing.
+            self._are_messages_late = True
+        if read is None:
+            return
+        assert read.freshness_s is not None, "a read without freshness has waited for a confirmation"
+        if is_silent and not self._may_have_waited(asked_at, read.freshness_s):
             _answer(read)
         else:
             read.fail(_too_old(read.freshness_s))
+
+    def _may_have_waited(self, now: float, freshness_s: float) -> bool:
+        """Whether the leader's last messages may have been sent longer ago than a read allows."""
+        return self._are_messages_late or now - self._replica.backlog_since > freshness_s
 
 
 class _Confirmation:
@@ -98,8 +109,7 @@ class _Confirmation:
         self._reads.confirmed(self._asked_at, self._read)
 
     def fail(self, error: DkvError) -> None:
-        if self._read is not None:
-            self._reads.unconfirmed(self._asked_at, self._read)
+        self._reads.unconfirmed(self._asked_at, self._read)
 
 
 def _answer(read: Read) -> None:

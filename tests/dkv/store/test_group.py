@@ -363,6 +363,23 @@ async def test_unconfirmed_messages_are_as_old_as_the_silence_before_them(inside
     assert (await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=3000)).rows == [None]
 
 
+@pytest.mark.parametrize("leader", [N2, None])
+@pytest.mark.asyncio
+async def test_messages_that_came_late_do_not_become_fresh_when_they_stop(inside: Inside, leader: str | None) -> None:
+    inside.replica.follow(N2)
+    inside.replica.hold = True
+    inside.replica.leader_contact_s = 0
+    with pytest.raises(Timeout, match="older than"):
+        await read(inside, "a", level=Level.NONE, freshness_s=1000)
+    inside.replica.follow(leader)
+    inside.replica.leader_contact_s = 900
+    with pytest.raises(Timeout, match="older than"):
+        await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=1000)
+    inside.replica.follow(N2)
+    inside.replica.hold = False
+    assert (await read(inside, "a", level=Level.NONE, freshness_s=1000)).rows == [None]
+
+
 @pytest.mark.asyncio
 async def test_a_confirmation_that_is_too_late_for_a_read_serves_the_next(
     inside: Inside, monkeypatch: pytest.MonkeyPatch
