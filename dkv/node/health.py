@@ -24,9 +24,6 @@ SLOW_COMMIT_S: Final = 1.0
 for that long.
 """
 
-FUTILE_SNAPSHOTS: Final = 2
-"""``falling_behind`` is reported after so many snapshots in a row. After one, a node still applies what followed."""
-
 FILES_SHARE: Final = 0.95
 """The share of the process's file descriptor limit at which ``few_files`` is reported."""
 
@@ -113,7 +110,8 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     role: Role = Role.FOLLOWER
     has_leader: bool = True
     snapshots: Sequence[tuple[int, int]] = ()
-    futile_snapshots: int = 0
+    stragglers: Collection[str] = ()
+    """The identities of the followers that stay behind, in any group that this node leads."""
     slow_commit_s: float = 0.0
     slowness: Slowness | None = None
     overloaded_by: str | None = None
@@ -157,9 +155,10 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield from _memory_troubles(node.name, node.memory)
     if node.certificate is not None:
         yield from _certificate_troubles(node.name, node.certificate)
-    if node.has_leader and node.futile_snapshots >= FUTILE_SNAPSHOTS:
-        cause = "its link to the leader is too narrow for the rate of writes, or its disk too slow"
-        yield Trouble("falling_behind", f"{node.name} is still behind after {node.futile_snapshots} snapshots: {cause}")
+    if node.stragglers:
+        names = ", ".join(sorted(map(name_in, node.stragglers)))
+        cause = "the link is too narrow for the rate of writes, or the follower too slow"
+        yield Trouble("falling_behind", f"{node.name} has waited over a minute for {names} to catch up: {cause}")
     if node.snapshots:
         arrived_bytes, size_bytes = map(sum, zip(*node.snapshots, strict=True))
         progress = f": {format_size(arrived_bytes)} of {format_size(size_bytes)}" if size_bytes else ""

@@ -270,7 +270,7 @@ class NodeOperations:
                 role=status.role,
                 has_leader=components.directory.hint(status.leader) is not None,
                 snapshots=[each.snapshot_progress_bytes for each in replicas if each.is_receiving],
-                futile_snapshots=max(each.futile_snapshots for each in replicas),
+                stragglers={peer for each in replicas for peer in each.stragglers},
                 slow_commit_s=components.host.flush_times.outlier_s(self._clock.now()),
                 slowness=components.slow_leader.slowness,
                 overloaded_by=queue.heaviest_caller if self._clock.now() < queue.overloaded_until else None,

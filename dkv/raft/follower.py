@@ -188,7 +188,6 @@ class Follower(Generic[M]):
         self._library.install(sender, ready.header)
         self._answering = None
         self._state.install(ready)
-        self.lag.installed_snapshot(self.heard_at)
 
     def judge(self, reply: AppendReply) -> AppendReply | None:
         """Return the library's reply to the current append as corrected by the guard, or None if none is needed."""

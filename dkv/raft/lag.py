@@ -10,12 +10,6 @@ from typing import Final
 
 from dkv.runtime.clock import NEVER
 
-BEHIND_S: Final = 2.0
-"""A follower whose state is older than this has not caught up."""
-
-RECOVERED_S: Final = 60.0
-"""A snapshot has helped if the follower needs no other for this long, and has caught up by then."""
-
 SILENCE_S: Final = 0.3
 """A leader that was not heard for this long, three heartbeats, has fallen silent."""
 
@@ -30,9 +24,6 @@ class Lag:
         self._current_at = -NEVER
         self._awaited_index = self._latest_index = 0
         self._awaited_at = self._latest_at = -NEVER
-        self._snapshots = 0
-        """How many snapshots were installed since one has helped."""
-        self._installed_at = -NEVER
         self.backlog_since = NEVER
         """Since when the latest messages may have waited, or NEVER if they followed no silence."""
         self._backlog_ends = -NEVER
@@ -49,8 +40,6 @@ class Lag:
         if self._awaited_index <= applied_index:
             self._awaited_index = self._latest_index
             self._awaited_at = now
-        if self._snapshots and self._current_at > max(now - BEHIND_S, self._installed_at + RECOVERED_S):
-            self._snapshots = 0
 
     def deposed(self, commit_index: int, applied_index: int, led_until: float) -> None:
         """Note this replica's own last commit index as the leader, which has waited nowhere."""
@@ -64,11 +53,3 @@ class Lag:
         if applied_index >= self._awaited_index:
             return self._awaited_at
         return self._current_at
-
-    def installed_snapshot(self, now: float) -> None:
-        self._snapshots += 1
-        self._installed_at = now
-
-    def futile_snapshots(self, applied_index: int, now: float) -> int:
-        """How many snapshots in a row have left this follower behind."""
-        return self._snapshots if now - self.current_at(applied_index) > BEHIND_S else 0

@@ -82,7 +82,9 @@ class Options:
     """Chunks are larger on a long link, and while the log grows quickly (``catch_up``)."""
     snapshot_retry_s: float = 1.0
     snapshot_idle_s: float = 30.0
-    """The sender of a snapshot closes its file when no peer has pulled from it for this long."""
+    """The sender of a snapshot closes its file when no peer has pulled from it for this long. A receiver that has
+    caught up without the snapshot drops it after this long without a notice.
+    """
     learner_patience_s: float = 30.0
     """The leader gives up adding a learner whose log makes no progress for this long. That is longer than any snapshot
     takes to load.

@@ -34,6 +34,7 @@ from dkv.raft.snapshots import Background
 from dkv.raft.state import State
 from dkv.raft.status import ReplicaStatus, Role
 from dkv.raft.storage.recovery import recovery_point
+from dkv.raft.stragglers import Stragglers
 from dkv.runtime.clock import NEVER, Clock
 
 
@@ -203,6 +204,7 @@ class Replica(Generic[M]):
             apply_s=options.apply_s,
             send=self._send,
         )
+        self._stragglers = Stragglers()
         self._leading = Leader(
             log=self._log,
             library=self._library,
@@ -407,7 +409,9 @@ class Replica(Generic[M]):
             if (learner := self._changes.node) is not None:
                 self._changes.note_snapshot(self._state.catch_up.sent_share(learner), now)
             self._state.catch_up.observe(self._leading.progress(), self._library.commit_index, now)
-        self._state.tick(self._library.term, now)
+        if now >= self._stragglers.due:
+            self._stragglers.observe(self._leading.progress(), self._library.commit_index, now)
+        self._state.tick(self._library.term, self._library.applied_index, now)
         self._last_tick_at = now
         self._following.ticked_index = self._log.last_index
 
@@ -775,5 +779,5 @@ class Replica(Generic[M]):
             applied_count=self._state.applied_count,
             is_receiving=self._state.is_receiving,
             snapshot_progress_bytes=self._state.snapshot_progress_bytes,
-            futile_snapshots=0 if library.is_leader else self._following.lag.futile_snapshots(self.applied_index, now),
+            stragglers=self._stragglers.at(now) if library.is_leader else (),
         )

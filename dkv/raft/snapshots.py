@@ -184,6 +184,17 @@ class SnapshotReceiver(Generic[M]):
         ready, self._ready = self._ready, None
         return ready
 
+    def drop_up_to(self, index: int) -> M | None:
+        """Give up a snapshot that ends at or before ``index``. Return its machine for freeing, if that is loaded."""
+        transfer = self._transfer
+        if transfer is not None and transfer.index <= index and not transfer.verifying:
+            self.abort()
+        ready = self._ready
+        if ready is None or ready.header.last.index > index:
+            return None
+        self._ready = None
+        return ready.machine
+
     @property
     def is_busy(self) -> bool:
         """Whether a snapshot is being received or verified, or waits for the leader's next notice to be installed."""

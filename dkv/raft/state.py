@@ -428,6 +428,9 @@ class State(Generic[M]):
         self._is_tidy = self._has_just_started = True
         self._installed: int | None = None
         self._awaits_snapshot = False
+        self._needed_at = 0.0
+        """When a leader last said that this replica needs a snapshot."""
+        self._snapshot_idle_s = options.snapshot_idle_s
         self._sender = SnapshotSender(checkpoints, options)
         newest = start.applied_index if start.checkpoint is not None else 0
         self._checkpointing = Checkpointing(log, checkpoints, options, background, newest, cluster, group)
@@ -564,6 +567,7 @@ class State(Generic[M]):
     def need(self, leader: NodeId, term: int, now: float) -> None:
         """Start pulling a snapshot from ``leader``, whose log begins after the end of ours."""
         self._awaits_snapshot = True
+        self._needed_at = now
         self._checkpointing.free_memory()
         self._send_if(leader, self._receiver.needed(leader, term, now))
 
@@ -571,13 +575,21 @@ class State(Generic[M]):
         """Store a chunk of the snapshot that is being pulled, and ask for the next."""
         self._send_if(sender, self._receiver.chunk(sender, chunk, term, now))
 
-    def tick(self, term: int, now: float) -> None:
+    def tick(self, term: int, applied_index: int, now: float) -> None:
         """Repeat a pull that got no answer, and let go of the files and entries that no peer needs any more."""
+        if self._awaits_snapshot and now - self._needed_at > self._snapshot_idle_s:
+            self._drop_overtaken_snapshot(applied_index)
         pull = self._receiver.resend(term, now)
         if pull is not None:
             self._send(*pull)
         self._sender.close_idle(now)
         self._checkpointing.release_held()
+
+    def _drop_overtaken_snapshot(self, applied_index: int) -> None:
+        """Free a snapshot that appends have overtaken. While notices come, it is kept, since it answers the next."""
+        machine = self._receiver.drop_up_to(applied_index)
+        if machine is not None:
+            self._retiring.append(machine.retire())
 
     def take_ready(self) -> ReadySnapshot[M] | None:
         """Return a received snapshot that is durable, verified and loaded, if there is one."""

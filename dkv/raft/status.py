@@ -65,8 +65,8 @@ class ReplicaStatus:
     """Whether a snapshot is being received, because the leader's log begins after the end of this one."""
     snapshot_progress_bytes: tuple[int, int] = (0, 0)
     """How much of that snapshot has arrived, and its size, while that is known."""
-    futile_snapshots: int = 0
-    """How many snapshots in a row this replica has installed without catching up."""
+    stragglers: tuple[NodeId, ...] = ()
+    """At a leader, the peers that answer and have long been behind."""
 
     @property
     def caught_up(self) -> tuple[NodeId, ...]:

@@ -35,7 +35,7 @@ DAY_S = 86_400
         ({"role": Role.REMOVED}, "no_vote", "member", "n1 was removed from the cluster"),
         ({"snapshots": [(0, 0)]}, "snapshot", None, "n1 is far behind and takes in a snapshot"),
         ({"snapshots": [(1, 4), (2, 5)]}, "snapshot", None, "n1 is far behind and takes in a snapshot: 3 B of 9 B"),
-        ({"futile_snapshots": 2}, "falling_behind", None, "n1 is still behind after 2 snapshots: its link"),
+        ({"stragglers": ["n2.0000000a"]}, "falling_behind", None, "n1 has waited over a minute for n2 to catch up"),
         ({"slow_commit_s": 1.24}, "disk_slow", None, "n1's disk is slow: a commit took 1.2 s"),
         ({"overloaded_by": "10.0.0.7"}, "overloaded", None, "n1 gets large requests faster than it can serve"),
         ({"refuses_connections": True}, "connections_full", None, "n1 has all the connections"),

@@ -169,3 +169,30 @@ def test_chunks_fill_a_long_link_and_leave_room_on_a_narrow_one(trip_s, link_mb_
         catch_up.sent(C, SnapshotChunk(1, 20, offset, 10**9, bytes(size_bytes)), 0, now)
         offset, now = offset + size_bytes, now + trip_s + size_bytes / link_mb_per_s / 1e6
     assert offset / now / 1e6 > least_mb_per_s
+
+
+@pytest.mark.parametrize("is_sender_dead", [False, True])
+def test_a_snapshot_that_appends_have_overtaken_is_dropped(is_sender_dead):
+    stage = Stage(A, B, C, options=with_checkpoints(snapshot_idle_s=2))
+    stage.elect(A, B, C)
+    flood(stage, 30)
+    if is_sender_dead:
+        stage.crash(B)
+    follower = stage[C]
+    follower._state.need(B if is_sender_dead else A, follower.term, follower._clock.now())
+    stage.run(1)
+    assert follower.status().is_receiving
+    stage.run(3)
+    assert not follower.status().is_receiving
+    flood(stage, 30)
+    stage.reckon()
+
+
+def test_a_leader_names_a_follower_whose_snapshot_does_not_arrive_until_it_does():
+    stage = returning()
+    stage[A]._state._sender.answer = lambda *_: None
+    stage.run(70)
+    assert stage[A].status().stragglers == (C,)
+    del stage[A]._state._sender.answer
+    stage.run(10)
+    assert stage[A].status().stragglers == ()

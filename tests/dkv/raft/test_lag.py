@@ -1,11 +1,11 @@
-"""As of when a follower's state is current, and when its snapshots are futile."""
+"""As of when a follower's state is current."""
 
 import random
 from math import inf
 
 import pytest
 
-from dkv.raft.lag import RECOVERED_S, Lag
+from dkv.raft.lag import Lag
 
 
 @pytest.mark.parametrize(("applied_index", "current_at"), [(89, -inf), (90, 1), (99, 1), (100, 2)])
@@ -28,19 +28,6 @@ def test_a_follower_that_always_trails_is_never_taken_for_fresher_than_it_is_nor
         if now >= 6:
             assert lag.current_at(applied_index) > now - 6
             assert commits[int(lag.current_at(applied_index))] <= applied_index
-
-
-def test_snapshots_are_futile_until_the_follower_has_kept_up_for_a_while():
-    lag = Lag()
-    lag.installed_snapshot(0.0)
-    lag.heard(10, 10, 1.0)
-    assert lag.futile_snapshots(10, 1.0) == 0
-    lag.installed_snapshot(20.0)
-    assert lag.futile_snapshots(50, 20.0) == 2
-    for now in (21 + RECOVERED_S, 22 + RECOVERED_S):
-        lag.heard(90, 90, now)
-    lag.installed_snapshot(500.0)
-    assert lag.futile_snapshots(200, 500.0) == 1
 
 
 @pytest.mark.parametrize(

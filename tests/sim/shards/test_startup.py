@@ -154,18 +154,3 @@ def test_the_start_of_a_new_member_waits_for_its_vote_where_it_is_needed(replica
         assert (node in world.replicas(2)[world.leader(2).me].voters) == is_needed
 
     world.run(plot)
-
-
-def test_a_replica_that_only_snapshots_reach_counts_one_as_futile_until_it_catches_up() -> None:
-    def has_entries(group: int, body: bytes) -> bool:
-        return has_data_of_group_2(group, body) and isinstance(decode(body), AppendEntries)
-
-    async def plot(world: World, node: str) -> None:
-        process = await restarted(world, node, has_entries)
-        await world.clients.send(world.clients.request([world.clients.command(Op.SET, KEY)], has_id=True))
-        await world.until(lambda: node in world.replicas(2), 0.1)
-        await world.until(lambda: world.replicas(2)[node].status().futile_snapshots == 1, 0.1)
-        del process.receive
-        await world.until(lambda: not world.replicas(2)[node].status().futile_snapshots, 0.1)
-
-    play(plot, 50)
