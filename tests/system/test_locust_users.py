@@ -22,32 +22,28 @@ from tests.system.testbed import Testbed
 pytestmark = pytest.mark.slow
 
 UNTIL = """
-import faulthandler
-
-import gevent.util
+import os
+import gevent
 from locust import events
 
 @events.test_start.add_listener
 def begin(environment, **_):
     def wait():
         seen = lambda: {name for name, _ in environment.stats.entries}
-        while not (seen() >= set(%(names)r.split()) and environment.dkv.timeline.spans):
+        while not (seen() >= set(os.environ["AWAITED"].split()) and environment.dkv.timeline.spans):
             gevent.sleep(0.1)
         environment.runner.quit()
 
     gevent.spawn(wait)
-    gevent.spawn_later(%(patience_s)r, gevent.util.print_run_info)
-    gevent.spawn_later(%(patience_s)r, lambda: print(environment.dkv.timeline.spans, flush=True))
-    faulthandler.dump_traceback_later(%(patience_s)r + 10, exit=True)
 """
-"""A second locustfile, which ends the run when it has had these requests and a look at the cluster.
+"""A second locustfile, which ends the run when it has had the AWAITED requests and a look at the cluster.
 
-A run that hangs prints where and what it has seen of the nodes, and exits.
+The names are not in the file: Python would use the old bytecode of one that is rewritten within a second at one size.
 """
 
 
 @contextmanager
-def locust(*arguments: str, **environ: Path) -> Iterator[subprocess.Popen[str]]:
+def locust(*arguments: str, **environ: Path | str) -> Iterator[subprocess.Popen[str]]:
     command = [sys.executable, "-m", "locust", *arguments]
     env = {**os.environ, **{name: str(path) for name, path in environ.items()}}
     with subprocess.Popen(command, env=env, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as child:
@@ -59,9 +55,9 @@ def locust(*arguments: str, **environ: Path) -> Iterator[subprocess.Popen[str]]:
 
 def run_until(names: str, folder: Path, flags: str, **environ: Path) -> tuple[str, str]:
     """dkv's table and the HTML report."""
-    (folder / "until.py").write_text(UNTIL % {"names": names, "patience_s": PATIENCE_S})
+    (folder / "until.py").write_text(UNTIL)
     usual = ["-f", f"loadtests/,{folder}/until.py", "--headless", "--only-summary", "--dkv-timeout", str(PATIENCE_S)]
-    with locust(*usual, "--html", str(folder / "report.html"), *flags.split(), **environ) as run:
+    with locust(*usual, "--html", str(folder / "report.html"), *flags.split(), AWAITED=names, **environ) as run:
         out, _ = run.communicate(timeout=2 * PATIENCE_S)
     assert "Traceback" not in out, out
     assert "closed loop" in out, out
