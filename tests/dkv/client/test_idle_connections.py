@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import pytest
 from aiohttp import web
-from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 
 from dkv.client.kernel.probes import Probes
@@ -48,18 +47,21 @@ async def test_a_probe_for_the_leader_leaves_the_calls_their_connection(is_block
     async def tell_port(request):
         return web.json_response(request.transport.get_extra_info("peername")[1])
 
-    async with RawTestServer(tell_port) as server:
-        address = f"127.0.0.1:{server.port}"
+    async with AsyncExitStack() as stack:
+        runner = web.ServerRunner(web.Server(tell_port))
+        await runner.setup()
+        stack.push_async_callback(runner.cleanup)
+        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        address = f"127.0.0.1:{runner.addresses[0][1]}"
+        if is_blocking:
+            exchange = partial(asyncio.to_thread, stack.enter_context(closing(Pool())).exchange)
+        else:
+            pool = pool_aio.Pool(None, lambda found: socket.socket(*found[:3]))
+            stack.push_async_callback(pool.close)
+            exchange = pool.exchange
         probes = Probes(Mock(known=[address], cluster_header=dict))
         probes.want_leader(0.0, None, None)
         probe = replace(probes.take()[0].send, timeout_s=60)
         call = Send(address, Request("GET", "/"), 60)
-        async with AsyncExitStack() as stack:
-            if is_blocking:
-                exchange = partial(asyncio.to_thread, stack.enter_context(closing(Pool())).exchange)
-            else:
-                pool = pool_aio.Pool(None, lambda found: socket.socket(*found[:3]))
-                stack.push_async_callback(pool.close)
-                exchange = pool.exchange
-            before, probed, after = [(await exchange(send)).body for send in (call, probe, call)]
+        before, probed, after = [(await exchange(send)).body for send in (call, probe, call)]
     assert before == after != probed
