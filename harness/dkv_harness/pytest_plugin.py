@@ -41,8 +41,8 @@ class MakeCluster(Protocol):
     - ``faults``: the fault families and kinds, as for ``dkv-harness chaos``. They are injected from the start, for at
       most ``time_s`` seconds. With "none" there are only the faults that the test injects itself.
     - ``system``: a store other than dkv, given by its name or its adapter class.
-    - ``more``: groups, replicas, zones, tls, tokens, production, round_trip_s, flush_s, fuse, writeback_s, network,
-      node_command, port_offset, and force, which allows more nodes than this machine can be expected to hold.
+    - ``more``: groups, replicas, zones, tls, tokens, production, round_trip_s, flush_s, cpu, fuse, writeback_s,
+      network, node_command, port_offset, and force, which allows more nodes than this machine can be expected to hold.
     """
 
     @overload

@@ -20,6 +20,7 @@ MOVED = {
     "linux": "runtime.linux",
     "system": "interfaces",
     "terminal": "runtime.terminal",
+    "bench.control_groups": "cluster.processes.control_groups",
     "bench.load.dkv_users": "load.dkv_users",
     "bench.load.run": "load.run",
     "bench.load.verdict": "load.verdict.verdict",

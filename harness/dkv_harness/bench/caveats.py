@@ -9,10 +9,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 
 from dkv.notation import counted
-from dkv_harness.bench import control_groups, machine
+from dkv_harness.bench import machine
 from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.bench.machine import PAUSES
 from dkv_harness.bench.matrix import YCSB_RECORD_BYTES
+from dkv_harness.cluster.processes import control_groups
 from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import Cell, Loop, Sample
 from dkv_harness.measures.recording import Recording

@@ -13,8 +13,8 @@ from typing import TypeVar
 import msgspec
 
 from dkv.notation import counted
-from dkv_harness.bench import control_groups
 from dkv_harness.bench.events import tables
+from dkv_harness.cluster.processes import control_groups
 from dkv_harness.measures import statistics, wording
 from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.measures.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip

@@ -18,12 +18,12 @@ from statistics import fmean
 from dkv.client import Client
 from dkv.slots import SLOTS
 from dkv_harness.bench import fairness, routed_work
-from dkv_harness.bench.control_groups import SHARE, ControlGroups, NoControlGroups
 from dkv_harness.bench.run import BUSY_GENERATOR, Unreliable
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.sharded_nodes import RoutedBlock, ShardedNodes, moved_slots, moves, unevenness
 from dkv_harness.bench.traffic import Values
 from dkv_harness.cluster.configuration import layout
+from dkv_harness.cluster.processes.control_groups import SHARE, ControlGroups, NoControlGroups
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.routed_load import RoutedLoad, Work
 from dkv_harness.measures.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5

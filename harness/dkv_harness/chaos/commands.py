@@ -155,7 +155,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         raise UsageError("the run has not kept the secret of its command: give --node-command once more")
     chosen = recorded(former) if former else {}
     chosen |= {name: value for name, value in options.items() if value and name not in ("system", "nodes")}
-    chosen |= {name: 0.0 for name in ("round_trip_s", "flush_s") if options.get(name) == 0 and name in chosen}
+    chosen |= {name: 0.0 for name in ("round_trip_s", "flush_s", "cpu") if options.get(name) == 0 and name in chosen}
     chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse"))) or math.inf
     usual_backups = former.backups if former else backups_for(options["duration_s"] or 0) if system == "dkv" else 0
     chosen["backups"] = usual_backups if options["backups"] is None else options["backups"]

@@ -45,7 +45,7 @@ VARIED = ("duration_s", "faults", "workload", "rate")
 HEADINGS = {
     "How long": "--budget --time --seed --seeds --known",
     "Cluster": "--system --nodes --groups --replicas --setting --node-command --port-offset",
-    "Conditions": "--tls --tokens --production --round-trip --flush",
+    "Conditions": "--tls --tokens --production --round-trip --flush --cpu",
     "Load": "--workload --promise --rate --clients --backups --flood",
     "Faults": "--faults --every --lasting --network --fuse --writeback",
     "After a violation": "--keep-going --hold --replay --shrink --reruns --shrink-time",

@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import click
 
 from dkv.notation import quoted
-from dkv_harness.cluster.configuration.conditions import parse_delay
+from dkv_harness.cluster.configuration.conditions import parse_cpu, parse_delay
 from dkv_harness.cluster.configuration.ports import OFFSET_MAX
 
 Command = TypeVar("Command", bound=Callable[..., None])
@@ -30,6 +30,18 @@ class Delay(click.types.FloatParamType):
             self.fail(f"{quoted(value)}: {error}", parameter, context)
 
 
+class CpuLimit(click.types.FloatParamType):
+    """A share of one core."""
+
+    name = "share"
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
+        try:
+            return parse_cpu(str(value))
+        except ValueError as error:
+            self.fail(f"{quoted(value)}: {error}", parameter, context)
+
+
 production_option = click.option(
     "--production",
     is_flag=True,
@@ -40,6 +52,9 @@ round_trip_option = click.option(
     "--round-trip", "round_trip_s", type=Delay(), help="Added to every round trip between two nodes, such as 1ms."
 )
 flush_option = click.option("--flush", "flush_s", type=Delay(), help="Added to every flush of a disk, such as 2ms.")
+cpu_option = click.option(
+    "--cpu", type=CpuLimit(), help="Limit each node to this share of a core, such as 0.15. Needs writable cgroups."
+)
 
 _NODE_OPTIONS = (
     click.option("--tls", is_flag=True, help="Make certificates: HTTPS only, and mutual TLS between nodes."),
@@ -47,6 +62,7 @@ _NODE_OPTIONS = (
     production_option,
     round_trip_option,
     flush_option,
+    cpu_option,
 )
 """An option for each of ``cluster.configuration.spec.SWITCHES``."""
 

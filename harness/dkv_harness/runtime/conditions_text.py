@@ -15,4 +15,7 @@ def conditions_in(options: Mapping[str, Any]) -> str:
         delay_s = options.get(field)
         if delay_s and isinstance(delay_s, int | float):
             parts.append(f"{name} {delay_s * 1000:g} ms")
+    share = options.get("cpu")
+    if share and isinstance(share, int | float):
+        parts.append(f"CPU limit {share:g}")
     return ", ".join(parts)

@@ -122,15 +122,15 @@ def test_a_repeated_run_keeps_its_options_unless_they_are_typed(
     monkeypatch.setattr(commands, "obstacle", lambda: None)
     kept = {"network": "hook", "node_command": "node", "promise": "serializable", "tls": True, "tokens": True}
     kept |= {"backups": 2, "groups": 3, "replicas": 3, "fuse": True, "writeback_s": 30.0, "flood": "gets"}
-    kept |= {"production": True, "encrypted": True, "round_trip_s": 0.001, "flush_s": 0.002}
+    kept |= {"production": True, "encrypted": True, "round_trip_s": 0.001, "flush_s": 0.002, "cpu": 0.5}
     flat = {name: value for name, value in vars(MANIFEST).items() if name != "cluster"} | {"system": "dkv", **kept}
     (tmp_path / "manifest.json").write_text(json.dumps(flat))
     former = load_manifest(tmp_path)
     same = commands._setting(chaos.make_context("chaos", []).params, former, False)
     assert execution.recorded(same) == kept
     typed = chaos.make_context(
-        "chaos", ["--flood=scans", "--backups=0", "--writeback=never", "--flush=0", "--hold"]
+        "chaos", ["--flood=scans", "--backups=0", "--writeback=never", "--flush=0", "--cpu=0", "--hold"]
     ).params
     assert commands._setting(typed, former, False) == replace(
-        same, flood="scans", backups=0, cluster=replace(same.cluster, writeback_s=math.inf, flush_s=0), hold=True
+        same, flood="scans", backups=0, cluster=replace(same.cluster, writeback_s=math.inf, flush_s=0, cpu=0), hold=True
     )

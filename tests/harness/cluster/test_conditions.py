@@ -4,11 +4,14 @@ import math
 
 import pytest
 import yaml
+from dkv_harness.cluster import startup
 from dkv_harness.cluster.access import links
 from dkv_harness.cluster.configuration import conditions, roster
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.processes import control_groups
 from dkv_harness.cluster.supervision.supervisor import Home, command_line
-from dkv_harness.errors import UsageError
+from dkv_harness.errors import Refused, UsageError
 from dkv_harness.interfaces import Shape
 
 from dkv.config import STATE_SHARE
@@ -66,3 +69,27 @@ def test_a_short_delay_is_set_at_the_receiver_which_no_flush_of_the_sender_holds
     documents = links.documents(["n1", "n2"], [], shapes)
     assert documents == {"n1": {}, "n2": {"n1": {"receive": {"delay_s": 0.0005}}}}
     assert links.understood(documents).shapes == shapes
+
+
+@pytest.mark.parametrize(("text", "share"), [("0.15", 0.15), (".5", 0.5), ("150m", 0.15), ("2", 2), ("0", 0)])
+def test_cpu_limit_notation(text, share):
+    assert conditions.parse_cpu(text) == share
+
+
+@pytest.mark.parametrize("text", ["", "15", "15%", "0.001", "0.15m", "-1", "nan", "1ms"])
+def test_an_impossible_cpu_flag_is_refused(text):
+    with pytest.raises(ValueError, match="expected a share of a core"):
+        conditions.parse_cpu(text)
+
+
+@pytest.mark.parametrize("share", [-1, 15, math.nan, "0.15", True])
+def test_an_impossible_cpu_keyword_is_refused(share):
+    with pytest.raises(UsageError, match="cpu takes a share of a core"):
+        ClusterSpec(cpu=share)
+
+
+def test_a_cpu_limit_without_cgroups_is_refused_before_any_file_is_written(tmp_path, monkeypatch):
+    monkeypatch.setattr(control_groups, "MOUNTS", tmp_path / "missing")
+    with pytest.raises(Refused, match=r"Run as root .* No node was started"):
+        startup.prepare(RunDir(tmp_path), ClusterSpec(cpu=0.15, production=True))
+    assert list(tmp_path.iterdir()) == []

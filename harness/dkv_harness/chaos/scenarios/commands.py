@@ -92,7 +92,7 @@ def _rerun_command(options: dict[str, Any]) -> str:
         value = options[name]
         if value is True:
             words.append(flag)
-        elif isinstance(value, float):
+        elif isinstance(value, float) and name.endswith("_s"):
             words += [flag, f"{value * 1000:g}ms"]
         elif value:
             words += [flag, str(value)]

@@ -1,9 +1,11 @@
-"""The *conditions* of a cluster: the settings of a deployment, and the delays of its sound links and disks.
+"""The *conditions* of a cluster: the settings of a deployment, the delays of its links and disks, and a CPU limit.
 
 Unlike faults, they last as long as the cluster: every node starts with them, and ``heal`` returns to them.
 """
 
 from __future__ import annotations
+
+import re
 
 from dkv.notation import quoted, seconds_in
 from dkv.runtime import linux
@@ -18,6 +20,12 @@ DELAY_S_MAX = 0.3
 TRUE_FROM_S = 0.00025
 """A shorter delay is mostly the time that a process needs to wake up."""
 
+CPU_MIN = 0.03
+"""The smallest CPU limit, in cores. An idle node needs about 0.02."""
+CPU_MAX = 4
+"""A node can use little more than one core, so a larger number is probably meant as a percentage or as millicores."""
+_CPU_RANGE = f"a share of a core from {CPU_MIN} to {CPU_MAX}, or 0 for no limit"
+
 
 def parse_delay(text: str) -> float:
     """Parse a round trip or a flush. Raises ValueError, also for a bare 0.2, which may as well mean milliseconds."""
@@ -31,6 +39,27 @@ def check_delay(name: str, delay_s: object) -> None:
     """Raise UsageError unless ``delay_s`` is None, or a possible round trip or flush."""
     if delay_s is not None and not (isinstance(delay_s, int | float) and 0 <= delay_s <= DELAY_S_MAX):
         raise UsageError(f"{name} takes a number of seconds from 0 to {DELAY_S_MAX}, not {quoted(delay_s)}")
+
+
+def parse_cpu(text: str) -> float:
+    """Parse a CPU limit as Kubernetes writes it, ``0.15`` or ``150m``, into cores. Raises ValueError."""
+    if re.fullmatch(r"[0-9]*\.?[0-9]+m?", text):
+        share = float(text[:-1]) / 1000 if text.endswith("m") else float(text)
+        if _is_cpu_limit(share):
+            return share
+    raise ValueError(f"expected {_CPU_RANGE}, as in 0.15 or 150m")
+
+
+def check_cpu(share: object) -> None:
+    """Raise UsageError unless ``share`` is None, or a possible CPU limit."""
+    if share is not None and not _is_cpu_limit(share):
+        raise UsageError(f"cpu takes {_CPU_RANGE}, not {quoted(share)}")
+
+
+def _is_cpu_limit(share: object) -> bool:
+    if isinstance(share, bool) or not isinstance(share, int | float):
+        return False
+    return share == 0 or CPU_MIN <= share <= CPU_MAX
 
 
 def inexact(*, link_s: float | None = None, flush_s: float | None = None) -> list[str]:

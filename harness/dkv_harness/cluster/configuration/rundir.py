@@ -127,10 +127,13 @@ class RunDir:
         """The node's standard output, which has its events such as ``ready``."""
         return self.path / "nodes" / name / "stdout.log"
 
-    def was_ready(self, name: str) -> bool:
-        """Whether the node has ever reported that it is ready, which it does once it has joined the cluster."""
+    def was_ready(self, name: str, start: int = 0) -> bool:
+        """Whether the node has reported that it is ready, which it does once it has joined the cluster.
+
+        Only its standard output from the byte ``start`` on counts.
+        """
         try:
-            return any(READY.search(line) for line in self.out(name).read_text(errors="replace").splitlines())
+            return bool(READY.search(self.out(name).read_bytes()[start:].decode(errors="replace")))
         except FileNotFoundError:
             return False
 

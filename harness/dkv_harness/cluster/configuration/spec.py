@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any
 
-from dkv_harness.cluster.configuration.conditions import check_delay
+from dkv_harness.cluster.configuration.conditions import check_cpu, check_delay
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, UNSAID, Layout
 from dkv_harness.errors import UsageError
 from dkv_harness.runtime.conditions_text import conditions_in
@@ -35,11 +35,14 @@ class NodeOptions:
     round_trip_s: float | None = None
     flush_s: float | None = None
     """What is added to a round trip between two nodes, and to a flush. With None, a stopped cluster keeps its own."""
+    cpu: float | None = None
+    """The share of a core to which each node is limited once it is ready. 0 means no limit, and None is as above."""
     layout: Layout = UNSAID
 
     def __post_init__(self) -> None:
         check_delay("round_trip_s", self.round_trip_s)
         check_delay("flush_s", self.flush_s)
+        check_cpu(self.cpu)
         if self.production:
             for included in ("encrypted", "tls", "tokens"):
                 object.__setattr__(self, included, True)

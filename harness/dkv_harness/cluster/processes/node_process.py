@@ -93,6 +93,8 @@ class Child:
         self.exit_code: int | None = None
         self.log_start = self.log_end = 0
         """The byte offsets in the log between which the latest process wrote. ``log_end`` is set when it ends."""
+        self.out_start = 0
+        """The byte offset in the standard output from which the latest process wrote."""
         self.cpu_share = 1.0
         """The share of the time for which ``throttle`` lets the process run."""
         self._throttling: asyncio.TimerHandle | None = None
@@ -131,8 +133,9 @@ class Child:
     def _begin(self, command: Sequence[str], out: Path, on_end: Callable[[Child], None]) -> subprocess.Popen[bytes]:
         assert not self.running, f"{self.name} is running already: two processes on one data directory"
         self._log.parent.mkdir(parents=True, exist_ok=True)
-        with self._log.open("ab") as log:
+        with self._log.open("ab") as log, out.open("ab") as output:
             self.log_start = log.tell()
+            self.out_start = output.tell()
         self._process = self._spawn(command, out)
         self.exit_code = None
         self.asked = "start"

@@ -26,6 +26,7 @@ from dkv_harness.cluster.configuration.roster import Node, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.cluster.processes.node_process import Child
 from dkv_harness.cluster.supervision.control import LINE_BYTES_MAX
+from dkv_harness.cluster.supervision.cpu_limits import CpuLimits
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
 from dkv_harness.runtime import linux
 
@@ -134,6 +135,7 @@ class Supervisor:
         self._children = {name: self._child(name) for name in cluster.names}
         self._held: dict[str, ports.Held] = {}
         """The port reservations of added nodes. Those of the initial nodes are inherited descriptors, and stay open."""
+        self._cpu_limits = CpuLimits(run_dir, cluster.cpu) if cluster.cpu else None
         self._done = asyncio.Event()
         self._is_going_down = False
         self._verbs: dict[str, Verb] = {
@@ -166,6 +168,8 @@ class Supervisor:
         finally:
             await self._down({"grace_s": GRACE_S})
             polling.cancel()
+            if self._cpu_limits:
+                self._cpu_limits.close()
             if self._run_dir.has_lock(self._lock):  # Otherwise the path may belong to a new cluster by now.
                 self._run_dir.control.unlink(missing_ok=True)
             server.close()
@@ -316,6 +320,8 @@ class Supervisor:
 
     async def _down(self, request: Request) -> Request:
         self._is_going_down = True
+        if self._cpu_limits:
+            self._cpu_limits.lift()
         return await self._stop({"names": list(self._children), "grace_s": request["grace_s"]})
 
     def _known(self, name: str) -> Child:
@@ -347,6 +353,8 @@ class Supervisor:
             child.start_together([[*node.entry, *command] for command in node.commands], _log_ended)
         else:
             child.start(command_line(self._roster, name, home), _log_ended)
+        if self._cpu_limits:
+            self._cpu_limits.apply_when_ready(child)
         _log("started", node=child.name, pid=child.pid)
 
     def _save(self, changed: Roster) -> None:
