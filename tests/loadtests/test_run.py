@@ -183,7 +183,6 @@ def test_a_pause_is_noted_while_a_look_still_waits_for_the_node(make: Make) -> N
     run.environment.runner, run.environment.web_ui = SimpleNamespace(user_count=0), object()
     run.cluster.poll = lambda: gevent.sleep(3_600)
     run.cluster.harmed = lambda: [Condition("n1 paused")]
-    run.cluster.usage = dict
     run.cluster.follow_health = lambda: None
     run.begin()
     with gevent.Timeout(60):

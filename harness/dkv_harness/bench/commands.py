@@ -28,7 +28,19 @@ import uvloop
 import dkv
 from dkv.errors import BenchExit
 from dkv.notation import counted
-from dkv_harness.bench import clients, costs, failovers, machine, matrix, overview, run, scaling, sharding, watches
+from dkv_harness.bench import (
+    clients,
+    comparison,
+    costs,
+    failovers,
+    machine,
+    matrix,
+    overview,
+    run,
+    scaling,
+    sharding,
+    watches,
+)
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.events import rounds as event_rounds
 from dkv_harness.bench.hosts import RELAY_COST, hosts_with
@@ -378,10 +390,12 @@ def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, An
 
 def compare(before: Path, after: Path, *, as_json: bool) -> int:
     """Print how run ``after`` differs from run ``before``, and return the exit code. Raises HarnessError."""
-    from dkv_harness.bench import comparison
-
     runs = recording.read(before), recording.read(after)
-    found = comparison.compare(*runs, random.Random(runs[0].seed))
+    return show_comparison(comparison.compare(*runs, random.Random(runs[0].seed)), as_json=as_json)
+
+
+def show_comparison(found: comparison.Comparison, *, as_json: bool) -> int:
+    """Print a comparison, and return its exit code."""
     if as_json:
         print(
             msgspec.json.encode({"rows": found.rows, "warnings": found.warnings, "undecided": found.undecided}).decode()

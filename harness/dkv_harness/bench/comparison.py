@@ -7,13 +7,14 @@ the machine, and never count as a regression.
 Runs whose rounds were taken in turn need no peer. They are judged by their ratio within each round.
 
 Closed loops are judged by their rate, open loops by their p99, and figures (single measurements) by their values.
-Failures and Locust load tests are judged over all their requests together; see ``whole_runs``.
+Failures and Locust load tests are judged over their whole time; see ``whole_runs``. Each request name of a load test
+is judged too, by a stricter rule, since ten names are ten more chances of a false alarm.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 from itertools import product
 from random import Random
@@ -26,9 +27,19 @@ from dkv.notation import counted
 from dkv_harness.bench import machine, whole_runs
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
-from dkv_harness.bench.whole_runs import Failures
-from dkv_harness.measures import statistics, wording
-from dkv_harness.measures.measurements import DEFINITIONS, HIGHEST_RATE, LIMIT_GAP, Cell, Figure, Loop, Sample
+from dkv_harness.bench.whole_runs import Failures, Measure, Side
+from dkv_harness.measures import record, statistics, wording
+from dkv_harness.measures.measurements import (
+    DEFINITIONS,
+    HIGHEST_RATE,
+    LIMIT_GAP,
+    LIMITED_BY,
+    Cell,
+    Figure,
+    Loop,
+    Sample,
+)
+from dkv_harness.measures.record import Affects
 from dkv_harness.measures.recording import Recording
 from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
 from dkv_harness.measures.wording import OURS
@@ -70,6 +81,7 @@ class Change(StrEnum):
     NOISY = "too noisy to tell"
     MAYBE_WORSE = "too noisy, but may be worse"
     FEW = "too few rounds"
+    RARE = "too few requests"
     REDEFINED = "not judged"
 
 
@@ -98,6 +110,10 @@ class ComparedRow:
     verdict: Change
     paired: float | None = None
     """The median of the rounds' own ratios, if they were taken in turn. ``ratio`` is then its interval."""
+    name: str = ""
+    """The name of the requests, if the row is not about all."""
+    warned: tuple[str, ...] = ()
+    """The runs, A or B, that have a warning which affects this value."""
 
     @property
     def is_regression(self) -> bool:
@@ -125,14 +141,38 @@ class Comparison:
 
 def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
     """Compare all cells, figures and events that both runs have."""
-    if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
-        advice = f"repeat one of them; {MEASURE}"
-        return Comparison(a, b, (), (), f"the runs define their load differently ({differ}): {advice}")
-    if differ := _other_settings(a, b):
-        return Comparison(a, b, (), (), f"the runs have different settings ({differ}); {MEASURE}")
-    rows = [*_cells(a, b, rng), *_figures(a, b, rng), *_limits(a, b), *_events(a, b)]
+    mismatch = _mismatch(a, b)
+    events = [_with_warnings(row, Affects.EVENTS, a, b) for row in _events(a, b)]
+    rows = [*_cells(a, b, rng, pairs_unlike=bool(mismatch)), *_figures(a, b, rng), *_limits(a, b), *events]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: dkv first, in its cells' order, then the peers
-    return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), _undecided(a, b, rows))
+    found = _concluded(a, b, rows, mismatch)
+    return replace(found, warnings=(*found.warnings, *_unmatched(a, b))) if not mismatch else found
+
+
+def of_limits(a: Recording, b: Recording) -> Comparison:
+    """Compare only the limits that two searches have found, and not their steps."""
+    return _concluded(a, b, [*_limits(a, b)], _mismatch(a, b))
+
+
+def _concluded(a: Recording, b: Recording, rows: Sequence[ComparedRow], mismatch: str) -> Comparison:
+    if mismatch:
+        rows = [replace(row, verdict=Change.REDEFINED) for row in rows]
+    undecided = mismatch or _undecided(a, b, [row for row in rows if not row.name])
+    return Comparison(a, b, tuple(rows), tuple(_warnings(a, b, rows)), undecided)
+
+
+def _mismatch(a: Recording, b: Recording) -> str:
+    """Return why the runs can be shown side by side but not judged, or ""."""
+    if differ := _differences(*(run.manifest.get("definition", {}) for run in (a, b))):
+        return f"the runs define their load differently ({differ}): repeat one of them; {MEASURE}"
+    if differ := _other_settings(a, b):
+        return f"the runs have different settings ({differ}); {MEASURE}"
+    return ""
+
+
+def _with_warnings(row: ComparedRow, kind: Affects, a: Recording, b: Recording) -> ComparedRow:
+    warned = [name for name, run in (("A", a), ("B", b)) if record.is_affected(kind, run.results)]
+    return replace(row, warned=tuple(warned))
 
 
 def _other_settings(a: Recording, b: Recording) -> str:
@@ -199,57 +239,113 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
         return f"measured too seldom in one of the runs, or under other conditions: {'; '.join(unjudged)}"
     if doubtful := [f"{row.what} ({row.unit})" for row in rows if row.verdict is Change.MAYBE_WORSE]:
         return f"worse by a fifth or more, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
+    if _have_alike_limits(a, b) is False:
+        return "the searches for the limit differ, or one did not end"
     if redefined := {row.unit if row.what in events else row.what for row in rows if row.verdict is Change.REDEFINED}:
         return (
             f"the runs' versions of dkv define these differently: {', '.join(sorted(redefined))}. Repeat the older run"
         )
-    return "" if _have_alike_limits(a, b) is not False else "the searches for the limit differ, or one did not end"
+    return ""
 
 
-def _cells(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+def _cells(a: Recording, b: Recording, rng: Random, *, pairs_unlike: bool) -> Iterator[ComparedRow]:
+    """Yield the rows of the common cells. With ``pairs_unlike``, runs that have none are paired cell by cell."""
     cells_a = statistics.by_cell(a.samples)
     cells_b = statistics.by_cell(b.samples)
     are_paired = _ran_in_turn(a, b)
-    for cell in [cell for cell in cells_a if cell in cells_b]:
-        common = sorted(cells_a[cell].keys() & cells_b[cell].keys(), key=wording.order)
+    pairs = [(cell, cell) for cell in cells_a if cell in cells_b]
+    if pairs_unlike and not pairs:
+        pairs = list(zip(cells_a, cells_b, strict=False))
+    for cell, other in pairs:
+        common = sorted(cells_a[cell].keys() & cells_b[other].keys(), key=wording.order)
         peer = next((system for system in common if system != OURS), "") if OURS in common else ""
+        what = _place(cell, other)
         for system in common:
             before = cells_a[cell][system]
-            after = cells_b[cell][system]
+            after = cells_b[other][system]
             if all(sample.generator == "locust" for sample in (*before, *after)):
-                yield from _load_test(wording.place(cell), system, before, after, rng)
-            elif are_paired and (row := _paired_cell(cell, system, before, after, rng)):
-                yield row
-            else:
-                yield _cell(cell, system, peer if system == OURS else "", cells_a[cell], cells_b[cell], rng)
-            if any(sample.failed for sample in (*before, *after)):
-                failures = whole_runs.failures_of(before), whole_runs.failures_of(after)
-                are_few = min(len(before), len(after)) < ROUNDS_MIN
-                yield _failures(wording.place(cell), system, *failures, Change.FEW if are_few else Change.SAME)
+                yield from _load_test(what, system, replace(a, samples=before), replace(b, samples=after), rng)
+                continue
+            row = _paired_cell(cell, system, before, after, rng) if are_paired else None
+            row = row or _cell(cell, system, peer if system == OURS else "", cells_a[cell], cells_b[other], rng)
+            yield replace(row, what=what)
+            are_few = min(len(before), len(after)) < ROUNDS_MIN
+            yield from _failures(what, system, whole_runs.failures_of(before), whole_runs.failures_of(after), are_few)
 
 
-def _load_test(what: str, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> Iterator[ComparedRow]:
-    before = [*map(whole_runs.Stretch, a)]
-    after = [*map(whole_runs.Stretch, b)]
-    for measure in whole_runs.measures(a, b, 1 + MATTERS):
-        interval = statistics.of_ratio_of_wholes(after, before, measure.of, rng)
-        values = measure.of(before), measure.of(after)
-        if min(len(a), len(b)) < ROUNDS_MIN:
-            verdict = Change.FEW
-        elif measure.margin_ms and not whole_runs.differ(*values, measure.margin_ms):
-            verdict = Change.SAME
-        elif measure.is_beyond(after, before):
-            verdict = Change.SLOWER
-        elif measure.is_beyond(before, after):
-            verdict = Change.FASTER
-        else:
-            verdict = _verdict(statistics.ratio(values[1], values[0]), interval, measure.more_is_better)
-        yield ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
+def _place(a: Cell, b: Cell) -> str:
+    """Describe A's cell, and what is different in B's."""
+    place = wording.place(a)
+    others = [part for part in wording.place(b).split(", ") if part not in place.split(", ")]
+    return f"{place} (B: {', '.join(others)})" if others else place
 
 
-def _failures(what: str, system: str, a: Failures, b: Failures, otherwise: Change = Change.SAME) -> ComparedRow:
-    verdict = Change.SLOWER if b.exceed(a) else Change.FASTER if a.exceed(b) else otherwise
-    return ComparedRow(what, system, "% failed", 100 * a.share, 100 * b.share, NO_INTERVAL, "", None, None, verdict)
+def _load_test(what: str, system: str, a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+    """Yield the rows of all requests, and of each name. ``a`` and ``b`` have only the samples of one cell."""
+    have_records = bool(a.results and b.results)
+    before, after = (whole_runs.of_all(run.samples, run.results if have_records else ()) for run in (a, b))
+    are_few = min(len(a.samples), len(b.samples)) < ROUNDS_MIN
+    for measure in (Measure(1 + MATTERS), *whole_runs.latency_measures(before, after)):
+        interval = statistics.of_ratio_of_wholes(after.stretches, before.stretches, measure.of, rng)
+        verdict = Change.FEW if are_few else _verdict_on_all(measure, before, after, interval)
+        values = measure.value(before), measure.value(after)
+        row = ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
+        yield _with_warnings(row, measure.kind, a, b)
+    yield from _failures(what, system, before.failures, after.failures, are_few)
+    if len(_names(a) | _names(b)) > 1:
+        for name in sorted(_names(a) & _names(b)):
+            yield from (replace(row, name=name) for row in _of_name(name, system, a, b, rng))
+
+
+def _verdict_on_all(measure: Measure, a: Side, b: Side, interval: Interval) -> Change:
+    before = measure.value(a)
+    after = measure.value(b)
+    if measure.is_within_margin(before, after):
+        return Change.SAME
+    if measure.is_beyond(b, a):
+        return Change.SLOWER
+    if measure.is_beyond(a, b):
+        return Change.FASTER
+    return _verdict(statistics.ratio(after, before), interval, measure.kind is Affects.THROUGHPUT)
+
+
+def _names(run: Recording) -> set[str]:
+    """Return the request names that can be compared. Two searches end at different rates, so they have none."""
+    return {name for result in run.results if not result.limit for name in result.names}
+
+
+def _of_name(name: str, system: str, a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+    what = f"request {name}"
+    before = whole_runs.of_name(name, a.results)
+    after = whole_runs.of_name(name, b.results)
+    for measure in [*whole_runs.latency_measures(before, after)] or [Measure(whole_runs.TAIL_FACTOR, 50)]:
+        interval, verdict = _verdict_on_name(measure, before, after, rng)
+        values = measure.value(before), measure.value(after)
+        row = ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
+        yield _with_warnings(row, measure.kind, a, b)
+    yield from _failures(what, system, before.failures, after.failures)
+
+
+def _verdict_on_name(measure: Measure, a: Side, b: Side, rng: Random) -> tuple[Interval, Change]:
+    """A name has changed only if its whole interval lies beyond the factor by which equal tests can differ."""
+    if any(side.failures.ended < whole_runs.NAME_REQUESTS_MIN or len(side.stretches) < ROUNDS_MIN for side in (a, b)):
+        return NO_INTERVAL, Change.RARE
+    if measure.is_within_margin(measure.value(a), measure.value(b)):
+        return NO_INTERVAL, Change.SAME  # Intervals for a hundred names would take half a minute.
+    interval = statistics.of_ratio_of_wholes(b.stretches, a.stretches, measure.of, rng)
+    if interval.low > whole_runs.LATENCY_FACTOR:
+        return interval, Change.SLOWER
+    if interval.high < 1 / whole_runs.LATENCY_FACTOR:
+        return interval, Change.FASTER
+    return interval, Change.NOISY
+
+
+def _failures(what: str, system: str, a: Failures, b: Failures, are_few: bool = False) -> Iterator[ComparedRow]:
+    """Yield the row of the failures, if there were any."""
+    if a.failed or b.failed:
+        otherwise = Change.FEW if are_few else Change.SAME
+        verdict = Change.SLOWER if b.exceed(a) else Change.FASTER if a.exceed(b) else otherwise
+        yield ComparedRow(what, system, "% failed", 100 * a.share, 100 * b.share, NO_INTERVAL, "", None, None, verdict)
 
 
 def _limit(run: Recording) -> Figure | None:
@@ -275,13 +371,14 @@ def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
 
 def _limits(a: Recording, b: Recording) -> Iterator[ComparedRow]:
     """Yield the row that compares two searches' highest rates. Each rate is exact only to a factor of LIMIT_GAP."""
-    if (before := _limit(a)) and (after := _limit(b)) and _have_alike_limits(a, b):
+    if (before := _limit(a)) and (after := _limit(b)) and before.system == after.system:
         ratio = statistics.ratio(after.value, before.value)
         verdict = Change.FASTER if ratio > LIMIT_GAP else Change.SLOWER if ratio < 1 / LIMIT_GAP else Change.SAME
-        if _is_redefined(HIGHEST_RATE, [a.manifest, b.manifest]):
+        if _is_redefined(HIGHEST_RATE, [a.manifest, b.manifest]) or not _have_alike_limits(a, b):
             verdict = Change.REDEFINED
         what = figure_label(FigureKey(before.name, before.nodes, before.keys, before.unit))
-        yield ComparedRow(what, before.system, "/s", before.value, after.value, NO_INTERVAL, "", None, None, verdict)
+        row = ComparedRow(what, before.system, "/s", before.value, after.value, NO_INTERVAL, "", None, None, verdict)
+        yield _with_warnings(row, Affects.LIMIT, a, b)
 
 
 def _is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
@@ -382,8 +479,7 @@ def _event(system: str, a: Place, b: Place, are_alike: bool) -> Iterator[Compare
         if before or after:
             yield ComparedRow(what, system, unit, before, after, NO_INTERVAL, "", None, None, verdict)
     in_a, in_b = (table.failures(number, system) for table, number in (a, b))
-    if in_a.failed or in_b.failed:
-        yield _failures(what, system, in_a, in_b)
+    yield from _failures(what, system, in_a, in_b)
 
 
 def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
@@ -458,12 +554,10 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
             yield f"Different {what}: {differ}."
     if "locust" in (a.manifest.get("kind"), b.manifest.get("kind")):
         yield "The rounds of a load test are stretches of one test, so they are more alike than two tests would be."
-    for name, run in (("A", a), ("B", b)):
-        if run.manifest.get("held") is False:
-            yield f"{name} FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}"
-        if failed := sum(sample.failed for sample in run.samples):
-            share = failed / (failed + sum(sample.completed for sample in run.samples))
-            yield f"In {name} {counted(failed, 'request')} failed ({share:.2%})."
+        if not (a.results and b.results):
+            yield "A run from before 0.13 has no result record: only whole seconds are compared, and no request names."
+    yield from _of_run("A", a)
+    yield from _of_run("B", b)
     speeds = machine.bare_rate(a), machine.bare_rate(b)
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
@@ -471,7 +565,26 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     peers = [row for row in rows if row.system not in OUR_SYSTEMS and row.verdict in (Change.FASTER, Change.SLOWER)]
     if peers:
         yield f"Peers changed too, in {counted(len(peers), 'row')}: the machine was another one, or they are."
+
+
+def _of_run(name: str, run: Recording) -> Iterator[str]:
+    if run.manifest.get("held") is False:
+        yield f"{name} FAILED: {clean('; '.join(run.manifest.get('missed', ['its report tells why'])))}"
+    for warning in run.manifest.get("warnings", ()):
+        yield f"WARNING in {name}: {clean(warning)}"
+    if limited_by := run.manifest.get(LIMITED_BY):
+        yield f"{name} was limited by {clean(limited_by)}."
+    failures = whole_runs.failures_of(run.samples)
+    if run.results and not _limit(run):
+        failures = whole_runs.recorded_failures([result.all for result in run.results])
+    if failures.failed:
+        yield f"In {name} {counted(failures.failed, 'request')} failed ({failures.share:.2%})."
+
+
+def _unmatched(a: Recording, b: Recording) -> Iterator[str]:
     for name, one, other in (("A", a, b), ("B", b, a)):
+        if _names(other) and (alone := _names(one) - _names(other)):
+            yield f"Only {name} has the requests: {clean(', '.join(sorted(alone)))}."
         lost = statistics.by_cell(one.samples).keys() - statistics.by_cell(other.samples).keys()
         if lost:
             yield f"Only {name} has: {'; '.join(sorted(map(wording.place, lost)))}."
@@ -497,8 +610,8 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
     return (
         row.what,
         wording.style(row.system).label,
-        f"{wording.number(row.a)} {row.unit}".strip(),
-        f"{wording.number(row.b)} {row.unit}".strip(),
+        f"{wording.number(row.a)} {row.unit}".strip() + (record.MARK if "A" in row.warned else ""),
+        f"{wording.number(row.b)} {row.unit}".strip() + (record.MARK if "B" in row.warned else ""),
         wording.ratio(statistics.ratio(row.b, row.a) if row.paired is None else row.paired, row.ratio),
         beside,
         _verdict_text(row),
@@ -519,6 +632,8 @@ def text(comparison: Comparison) -> str:
     answer = f"{OURS}: slower in {len(slower)}, faster in {len(faster)} of {ours} that both runs have"
     if noisy := sum(row.system in OUR_SYSTEMS and row.verdict in TOO_NOISY for row in comparison.rows):
         answer += f"; too noisy to tell in {noisy}"
+    if all(row.verdict is Change.REDEFINED for row in comparison.rows):
+        answer = f"{OURS}: {counted(ours, 'result')} shown, and none judged"
     lines = [
         f"A: {comparison.a.name}",
         f"B: {comparison.b.name}",
@@ -527,4 +642,6 @@ def text(comparison: Comparison) -> str:
     ]
     lines += [f"undecided: {comparison.undecided}"] if comparison.undecided else []
     lines += [f"note: {warning}" for warning in comparison.warnings]
+    if any(row.warned for row in comparison.rows):
+        lines.append(f"note: {record.MARK_LEGEND}")
     return "\n".join([*lines, "", *table([HEAD, *map(texts, comparison.rows)])]) + "\n"

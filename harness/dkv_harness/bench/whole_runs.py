@@ -2,6 +2,9 @@
 
 They are the share of failures, and a Locust load test's rate and percentiles. The samples of a load test are
 consecutive stretches of that one test, so their median would hide an outage that covers fewer than half of them.
+
+The values come from the tests' result records, and the stretches only tell the noise. Runs from before 0.13 have no
+record, so their stretches give the values too.
 """
 
 from __future__ import annotations
@@ -9,14 +12,15 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import partial
 from itertools import accumulate
+from statistics import median
 from typing import NamedTuple
 
 from dkv_harness.measures import percentiles, statistics
 from dkv_harness.measures.measurements import Sample
+from dkv_harness.measures.record import Affects, Requests, Result
 
 PERCENTILES = {50: 1.0, 99: 10.0, 99.9: 100.0}
 """Maps each compared percentile to its margin in ms. One hiccup of the machine can move it by that much."""
@@ -28,6 +32,8 @@ TAIL_FACTOR = 2.0
 """A test's percentile is worse if it exceeds TAIL_FACTOR times that of the other test's worst stretch. This catches a
 single stall, which a bootstrap misses because a third of its resamples omit it. Equal tests differ by less.
 """
+NAME_REQUESTS_MIN = 50
+"""The fewest requests with which a name is judged: five in each stretch."""
 FAILURES_FACTOR = 2.0
 FAILURES_POINTS = 0.05
 FAILURES_SIGMAS = 3.0
@@ -65,13 +71,14 @@ def _ended(samples: Sequence[Sample]) -> int:
 
 
 class Stretch:
-    """A sample whose histogram is decoded, so that a percentile of several can be found quickly."""
+    """A part of a test, prepared so that a percentile of several can be found fast. ``counts`` has its successes."""
 
-    def __init__(self, sample: Sample) -> None:
-        self.sample = sample
-        counts = statistics.counts_of(sample.histogram) if sample.completed else Counter[int]()
+    def __init__(self, counts: Mapping[int, int], failed: int = 0, duration_s: float = 1) -> None:
         self.micros = sorted(counts)
         self._below = [0, *accumulate(counts[micros] for micros in self.micros)]
+        self.succeeded = self._below[-1]
+        self.failed = failed
+        self.duration_s = duration_s
 
     def within(self, micros: int) -> int:
         """Return how many requests succeeded with a latency of at most ``micros``."""
@@ -80,33 +87,82 @@ class Stretch:
 
 def rate(stretches: Sequence[Stretch]) -> float:
     """Return the successful requests per second over all stretches."""
-    return sum(each.sample.completed for each in stretches) / sum(each.sample.duration_s for each in stretches)
+    return sum(each.succeeded for each in stretches) / sum(each.duration_s for each in stretches)
 
 
 def percentile_ms(per_cent: float, stretches: Sequence[Stretch]) -> float:
     """Return a latency percentile of all stretches together. Failures rank slowest, so the result may be infinite."""
-    rank = percentiles.rank(_ended([each.sample for each in stretches]), per_cent)
+    rank = percentiles.rank(sum(each.succeeded + each.failed for each in stretches), per_cent)
     times = range(max((each.micros[-1] + 1 for each in stretches if each.micros), default=0))
     micros = bisect_left(times, rank, key=lambda micros: sum(each.within(micros) for each in stretches))
     return micros / statistics.US_PER_MS if micros in times else math.inf
 
 
 @dataclass(frozen=True, slots=True)
+class Side:
+    """Some requests of one of the two runs: their stretches, and their part of each record that the run has."""
+
+    stretches: Sequence[Stretch]
+    failures: Failures
+    recorded: Sequence[Requests] = ()
+
+
+def of_all(samples: Sequence[Sample], results: Sequence[Result]) -> Side:
+    """Return all requests of one cell. A record knows how long failures waited; without one they rank slowest."""
+    recorded = [result.at_rate(samples[0].cell.offered_per_s) for result in results]
+    stretches = []
+    for sample in samples:
+        counts = statistics.counts_of(sample.histogram) if sample.completed else Counter[int]()
+        stretches.append(Stretch(counts, 0 if recorded else sample.failed, sample.duration_s))
+    return Side(stretches, recorded_failures(recorded) if recorded else failures_of(samples), recorded)
+
+
+def of_name(name: str, results: Sequence[Result]) -> Side:
+    recorded = [result.names[name] for result in results if name in result.names]
+    stretches = [Stretch(counts) for result in results for counts in result.stretches_us.get(name, ()) if counts]
+    return Side(stretches, recorded_failures(recorded), recorded)
+
+
+def recorded_failures(recorded: Sequence[Requests]) -> Failures:
+    failed = sum(requests.failed for requests in recorded)
+    return Failures(failed, failed + sum(requests.succeeded for requests in recorded))
+
+
+@dataclass(frozen=True, slots=True)
 class Measure:
-    """One quantity of a whole test, which ``of`` computes. ``factor`` is the threshold of ``is_beyond``."""
+    """The throughput of a whole test, or a percentile of its latency. ``factor`` is the threshold of ``is_beyond``."""
 
-    unit: str
-    of: Callable[[Sequence[Stretch]], float]
-    more_is_better: bool
     factor: float
-    margin_ms: float | None = None
-    """For a latency, the least difference that counts."""
+    per_cent: float | None = None
 
-    def is_beyond(self, one: Sequence[Stretch], other: Sequence[Stretch]) -> bool:
-        """Whether ``one`` as a whole is worse by ``factor`` than even the worst stretch of ``other``."""
-        whole = self.of(one)
-        stretches = [self.of([each]) for each in other]
-        return whole * self.factor < min(stretches) if self.more_is_better else whole > self.factor * max(stretches)
+    @property
+    def unit(self) -> str:
+        return f"ms p{self.per_cent:g}" if self.per_cent else "/s"
+
+    @property
+    def kind(self) -> Affects:
+        return Affects.LATENCY if self.per_cent else Affects.THROUGHPUT
+
+    def of(self, stretches: Sequence[Stretch]) -> float:
+        return percentile_ms(self.per_cent, stretches) if self.per_cent else rate(stretches)
+
+    def value(self, side: Side) -> float:
+        """Return what the run's own report shows. For the rounds of a curve, that is their median."""
+        if not side.recorded:
+            return self.of(side.stretches)
+        if not self.per_cent:
+            return median(requests.rate_per_s for requests in side.recorded)
+        times_ms = [requests.percentile_ms(self.per_cent) for requests in side.recorded]
+        return median([ms for ms in times_ms if ms is not None] or [math.inf])
+
+    def is_within_margin(self, a: float, b: float) -> bool:
+        return self.per_cent is not None and not differ(a, b, PERCENTILES[self.per_cent])
+
+    def is_beyond(self, one: Side, other: Side) -> bool:
+        """Whether ``one`` as a whole is worse by ``factor`` than ``other``, and even than its worst stretch."""
+        whole = self.value(one)
+        others = [self.value(other), *(self.of([each]) for each in other.stretches)]
+        return whole > self.factor * max(others) if self.per_cent else whole * self.factor < min(others)
 
 
 def differ(a_ms: float, b_ms: float, margin_ms: float = PERCENTILES[50]) -> bool:
@@ -115,9 +171,8 @@ def differ(a_ms: float, b_ms: float, margin_ms: float = PERCENTILES[50]) -> bool
     return more > max(LATENCY_FACTOR * less, less + margin_ms)
 
 
-def measures(a: Sequence[Sample], b: Sequence[Sample], rate_factor: float) -> Iterator[Measure]:
-    """Yield the rate, and each percentile that has TAIL_COUNT_MIN requests above it in both tests."""
-    yield Measure("/s", rate, True, rate_factor)
-    for per_cent, margin_ms in PERCENTILES.items():
-        if round(min(_ended(a), _ended(b)) * (100 - per_cent) / 100) >= statistics.TAIL_COUNT_MIN:
-            yield Measure(f"ms p{per_cent:g}", partial(percentile_ms, per_cent), False, TAIL_FACTOR, margin_ms)
+def latency_measures(a: Side, b: Side) -> Iterator[Measure]:
+    """Yield each percentile that has TAIL_COUNT_MIN requests above it in both tests."""
+    for per_cent in PERCENTILES:
+        if round(min(a.failures.ended, b.failures.ended) * (100 - per_cent) / 100) >= statistics.TAIL_COUNT_MIN:
+            yield Measure(TAIL_FACTOR, per_cent)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from importlib.util import find_spec
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import click
@@ -137,20 +138,28 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 @output_option
 @click.pass_context
 def compare(context: click.Context, /, before: Path, after: Path, output: str | None) -> None:
-    """Compare two runs of `bench` or Locust. Tell what became faster or slower from A to B, and how sure that is.
+    """Compare two runs of `bench`, Locust or `measure`. Tell what became faster or slower from A to B.
 
     Intervals are bootstrapped from the rounds. Runs of different hours differ by themselves: where both have a peer,
-    the ratios to it are compared. A load test is judged as a whole: its rate, its failures, the percentiles of all its
-    requests, the limit that it found. The exit code is 2 if nothing could be judged, or an event or a limit that both
-    runs have could not be. It is also 2 if a figure is worse by a fifth, but too noisy to be sure.
+    the ratios to it are compared. A load test is judged by its throughput, failures, latency and limit, and also by
+    each request name. Two curves are compared value by value.
+
+    The exit code is 2 if the settings differ, if nothing could be judged, or if an event or a limit that both runs
+    have could not be. It is also 2 if a result of all requests is worse by a fifth, but too noisy to be sure.
 
     \b
     Example:
       dkv-harness compare results/before results/after
     """
     from dkv_harness.bench import commands
+    from dkv_harness.curve import comparing
 
-    ended(lambda as_json: commands.compare(before, after, as_json=as_json), wants_json(context, output))
+    def work(as_json: bool) -> int:
+        if comparing.is_curve(before) or comparing.is_curve(after):
+            return commands.show_comparison(comparing.compare(before, after, Random(0)), as_json=as_json)
+        return commands.compare(before, after, as_json=as_json)
+
+    ended(work, wants_json(context, output))
 
 
 @click.command("loadtests", epilog=exit_codes("dkv-harness loadtests"))

@@ -1,4 +1,4 @@
-"""The subcommand ``measure``, which draws rate and latency over one factor, such as the number of nodes."""
+"""The subcommand ``measure``, which plots throughput and latency over a factor, such as the number of nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ from dkv_harness.exits import ended, wants_json
     "--vary",
     multiple=True,
     metavar="NAME=VALUE,...",
-    help="What changes along the curve: the name of one of the next nine options, and its values.",
+    help="What changes along the curve: the name of an option from --nodes to --node-command, and its values. "
+    "A second --vary draws a line for each of its values.",
 )
 @click.option("--nodes", metavar="N", help="The size of the cluster. [default: 3]")
 @click.option("--groups", metavar="N|per-node|auto", help="The Raft groups that share the keys. [default: 1]")
@@ -28,8 +29,12 @@ from dkv_harness.exits import ended, wants_json
 @click.option("--level", metavar="LEVEL", help="Of reads: linearizable, weak, none or strong. [default: linearizable]")
 @click.option("--round-trip", metavar="TIME", help="Added to every round trip between two nodes, such as 1ms.")
 @click.option("--flush", metavar="TIME", help="Added to every flush of a disk, such as 2ms.")
+@click.option("--cpu", metavar="SHARE", help="Limits each node to this share of a core, such as 0.15. Needs cgroups.")
+@click.option("--rate", metavar="N", help="An open loop with so many requests per second. No limit is searched for.")
+@click.option("--users", metavar="N", help="A closed loop with so many users. No limit is searched for.")
 @production_option
 @click.option("--node-command", metavar="COMMAND", help="The command that starts a node, such as another build's.")
+@click.option("--no-limit", is_flag=True, help="Skip the searches, and measure at --dkv-rate or 500 per second.")
 @click.option("--rounds", type=click.IntRange(1, 99), default=3, show_default=True, help="Runs at the common rate.")
 @click.option(
     "--out", type=click.Path(file_okay=False, path_type=Path), help="The curve's directory. [default: runs/TIME-NAME]"
@@ -43,6 +48,7 @@ def measure(
     /,
     vary: tuple[str, ...],
     production: bool,
+    no_limit: bool,
     rounds: int,
     out: Path | None,
     port_offset: int,
@@ -50,23 +56,26 @@ def measure(
     words: tuple[str, ...],
     **factors: str | None,
 ) -> None:
-    """Show how rate and latency change with one choice, such as the number of nodes.
+    """Show how throughput and latency change with a choice, such as the number of nodes.
 
-    For each value, Locust first finds the highest rate that a new cluster holds. Then it measures the latency of all
-    values at half of the lowest limit, in rounds that go in turn. You get a table, a page with plots and a CSV file.
+    For each value, Locust first finds the highest throughput of a new cluster. Then it measures the latency of all
+    values at half of the lowest limit, in alternating rounds. You get tables that name the cause of each result, a
+    page with plots, and a CSV file.
 
     Words after -- go to Locust: -t is the length of a round (10s), --dkv-rate its rate, --dkv-require says what a rate
     must meet to hold, --dkv-events adds the stall, and -f names your own users.
 
     \b
     Examples:
-      dkv-harness measure --vary nodes=3,5,7,9
+      dkv-harness measure --vary nodes=3,5,7 --cpu 0.15 -- --dkv-require 'p99<250ms'
+      dkv-harness measure --vary rate=500,1000,2000 --vary flush=0,5ms
+      dkv-harness measure --vary users=1,8,64
       dkv-harness measure --vary production=no,yes --round-trip 1ms --flush 2ms
       dkv-harness measure --vary round-trip=0,1ms,10ms -- --dkv-events 'kill leader'
       dkv-harness measure --vary 'node-command=old/bin/dkv serve,dkv serve'
     """
-    if len(vary) != 1:
-        raise click.UsageError("A curve needs exactly one --vary, such as --vary nodes=3,5,7.")
+    if len(vary) not in (1, 2):
+        raise click.UsageError("A curve needs one or two --vary, such as --vary nodes=3,5,7.")
     fixed = {name.replace("_", "-"): text for name, text in factors.items() if text is not None}
     if production:
         fixed["production"] = "yes"
@@ -77,7 +86,14 @@ def measure(
         from dkv_harness.curve import commands  # Imported late, so that the other subcommands start quickly.
 
         return commands.measure(
-            vary=vary[0], fixed=fixed, words=words, rounds=rounds, out=out, port_offset=port_offset, as_json=as_json
+            vary=vary,
+            fixed=fixed,
+            words=words,
+            rounds=rounds,
+            out=out,
+            port_offset=port_offset,
+            as_json=as_json,
+            finds_limits=not no_limit,
         )
 
     ended(work, wants_json(context, output))

@@ -1,4 +1,4 @@
-"""``dkv-harness measure``: how rate and latency change with one *factor*, such as the number of nodes.
+"""``dkv-harness measure``: how throughput and latency change with one or two *factors*, such as the number of nodes.
 
-It only starts clusters and load tests in turn, and collects the figures of the runs that Locust keeps.
+It only starts clusters and load tests in turn, and collects their result records into a *curve*.
 """

@@ -1,73 +1,137 @@
-"""The figures of a curve, as they are taken from the runs that Locust has kept. Pure."""
+"""A curve: the result records of its runs, and the quantities that it takes from them. Pure."""
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from dkv_harness.curve.factors import Variant
-from dkv_harness.measures import percentiles, statistics
-from dkv_harness.measures.measurements import HIGHEST_RATE, LIMITED_BY
-from dkv_harness.measures.recording import Recording
+from dkv_harness.curve.files import SEARCH
+from dkv_harness.measures import record, statistics
+from dkv_harness.measures.causes import Diagnosis
+from dkv_harness.measures.record import Affects, Limit, Result
 from dkv_harness.measures.statistics import Spread
 
 COMMON_SHARE = 0.5
 """The common rate is this share of the lowest limit. Nearer to a limit, latency is mostly the length of a queue."""
+CLUSTER = "the cluster"
 
-TITLES = {"rate_per_s": "per s", "p50_ms": "p50 ms", "p99_ms": "p99 ms", "stall_ms": "stall ms", "failed": "failed"}
-"""The figures of a round, with their headings."""
+
+class Column(NamedTuple):
+    """A quantity of a round: its heading, the warnings that affect it, and how a record gives it."""
+
+    heading: str
+    kind: Affects | None
+    of: Callable[[Result], float | None]
+
+
+OVERALL = {
+    "rate_per_s": Column("per s", Affects.THROUGHPUT, lambda run: run.all.rate_per_s),
+    "p50_ms": Column("p50 ms", Affects.LATENCY, lambda run: run.all.percentile_ms(50)),
+    "p99_ms": Column("p99 ms", Affects.LATENCY, lambda run: run.all.percentile_ms(99)),
+    "stall_ms": Column("stall ms", Affects.EVENTS, lambda run: math.inf if run.is_stall_endless else run.stall_ms),
+    "failed": Column("failed", None, lambda run: run.all.failed),
+}
+LATENCY_BY_KIND = {
+    "read_p50_ms": Column("read p50 ms", Affects.LATENCY, lambda run: run.reads.percentile_ms(50)),
+    "read_p99_ms": Column("read p99 ms", Affects.LATENCY, lambda run: run.reads.percentile_ms(99)),
+    "write_p50_ms": Column("write p50 ms", Affects.LATENCY, lambda run: run.writes.percentile_ms(50)),
+    "write_p99_ms": Column("write p99 ms", Affects.LATENCY, lambda run: run.writes.percentile_ms(99)),
+}
+COUNTS_BY_KIND = {
+    "read_rate_per_s": Column("reads per s", Affects.THROUGHPUT, lambda run: run.reads.rate_per_s),
+    "write_rate_per_s": Column("writes per s", Affects.THROUGHPUT, lambda run: run.writes.rate_per_s),
+    "read_failed": Column("failed reads", None, lambda run: run.reads.failed),
+    "write_failed": Column("failed writes", None, lambda run: run.writes.failed),
+}
+COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND
+"""The quantities by their names in the CSV file."""
 
 
 @dataclass
 class Row:
-    """What has been measured of one variant."""
+    """What has been measured of one variant. ``runs`` has each record by its run's name, such as "round 2"."""
 
     variant: Variant
-    limit_per_s: float | None = None
-    limited_by: str = ""
-    """What the search says, as in "the machine, whose cores were 96% busy: …"."""
-    rounds: list[dict[str, float]] = field(default_factory=list)
+    runs: dict[str, Result] = field(default_factory=dict)
     failures: list[str] = field(default_factory=list)
-    warnings: list[str] = field(default_factory=list)
-    runs: dict[str, str] = field(default_factory=dict)
-    """The folder of each kept run, by the run's name."""
 
-    def add(self, name: str, folder: str, run: Recording) -> None:
-        """Take the figures and the verdict of a search or a round."""
-        self.runs[name] = folder
-        limits = [figure.value for figure in run.figures if figure.name == HIGHEST_RATE]
-        if limits:
-            self.limit_per_s = limits[0]
-            self.limited_by = run.manifest[LIMITED_BY]
-        elif run.samples:
-            self.rounds.append(_of_round(run))
-        if not run.manifest["held"]:
-            self.failures.append(f"{name}: {'; '.join(run.manifest['missed'])}")
-        elif not (limits or run.samples):
+    def add(self, name: str, result: Result) -> None:
+        self.runs[name] = result
+        if not result.held:
+            self.failures.append(f"{name}: {'; '.join(result.missed)}")
+        elif not result.limit and result.duration_s < 1:
             self.failures.append(f"{name}: the test ended before it had measured a whole second")
-        self.warnings += [f"{name}: {warning}" for warning in run.manifest["warnings"]]
 
-    def spread(self, figure: str) -> Spread | None:
-        """Return a figure of TITLES over the rounds, or None if no round has it."""
-        values = [each[figure] for each in self.rounds if figure in each]
-        return statistics.spread(values) if values else None
+    @property
+    def rounds(self) -> list[Result]:
+        return [result for name, result in self.runs.items() if name != SEARCH]
+
+    @property
+    def limit(self) -> Limit | None:
+        return self.runs[SEARCH].limit if SEARCH in self.runs else None
+
+    @property
+    def limit_per_s(self) -> float | None:
+        return self.limit.rate_per_s if self.limit else None
 
     @property
     def bottleneck(self) -> str:
-        """The subject of ``limited_by``, such as "the machine"."""
-        return self.limited_by.partition(":")[0].partition(",")[0]
+        """The subject of the limit's ``limited_by``, such as "the machine"."""
+        return self.limit.limited_by.partition(":")[0].partition(",")[0] if self.limit else ""
+
+    @property
+    def is_limit_affected(self) -> bool:
+        return self.limit is not None and record.is_affected(Affects.LIMIT, [self.runs[SEARCH]])
+
+    def spread(self, column: str) -> Spread | None:
+        """Return a quantity of COLUMNS over the rounds, or None if no round has it."""
+        values = [value for value in map(COLUMNS[column].of, self.rounds) if value is not None]
+        return statistics.spread(values) if values else None
+
+    def is_affected(self, column: str) -> bool:
+        kind = COLUMNS[column].kind
+        return kind is not None and self.spread(column) is not None and record.is_affected(kind, self.rounds)
+
+    @property
+    def diagnosis(self) -> Diagnosis | None:
+        """The cause that most rounds name, with the first such round's sentence; None without rounds."""
+        found = [result.diagnosis for result in self.rounds]
+        if not found:
+            return None
+        counts = Counter(diagnosis.cause for diagnosis in found)
+        disagreement = Diagnosis(sentence=f"the rounds name {' and '.join(counts)}")
+        return next((each for each in found if counts[each.cause] > len(found) / 2), disagreement)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Each warning once, after the names of the runs that gave it."""
+        names: dict[str, list[str]] = {}
+        for name, result in self.runs.items():
+            for warning in result.warnings:
+                names.setdefault(warning.text, []).append(name)
+        return [f"{', '.join(those)}: {text}" for text, those in names.items()]
 
 
 @dataclass
 class Curve:
-    """A row for each value of ``factor``. ``rate_per_s`` is the rounds' rate, or None if the users keep their own."""
+    """A row for each variant. ``rate_per_s`` is the rate that ``measure`` gives to all rounds, if it gives one."""
 
-    factor: str
     rows: list[Row]
-    keys: int
     rate_per_s: float | None = None
+    warnings: list[str] = field(default_factory=list)
+    """Those that belong to no single run."""
+    cpu_to_try: float | None = None
+    """A ``--cpu`` that would leave enough of this machine to Locust."""
     is_complete: bool = False
+
+    @property
+    def factors(self) -> list[str]:
+        """The factor on the x axis, and the one that has a line for each value, if there is one."""
+        return [value.factor for value in self.rows[0].variant.values]
 
 
 def common_rate(rows: Iterable[Row]) -> float | None:
@@ -76,20 +140,3 @@ def common_rate(rows: Iterable[Row]) -> float | None:
     if not limits:
         return None
     return float(f"{COMMON_SHARE * min(limits):.2g}")
-
-
-def _of_round(run: Recording) -> dict[str, float]:
-    micros: Counter[int] = Counter()
-    for sample in run.samples:
-        micros += statistics.counts_of(sample.histogram)
-    completed = sum(sample.completed for sample in run.samples)
-    duration_s = sum(sample.duration_s for sample in run.samples)
-    figures = {"rate_per_s": completed / duration_s, "failed": sum(sample.failed for sample in run.samples)}
-    for per_cent in (50, 99):
-        if (latency_us := percentiles.percentile(per_cent, micros)) is not None:
-            figures[f"p{per_cent}_ms"] = latency_us / 1000
-    for event in run.events[1:]:  # The first row is the quiet window.
-        if (stall_ms := event.cost["stall_ms"]) is not None:
-            stall_ms = float("inf") if stall_ms == "never" else stall_ms
-            figures["stall_ms"] = max(stall_ms, figures.get("stall_ms", 0))
-    return figures

@@ -95,6 +95,8 @@ def _init(environment: Any, **_: Any) -> None:
         if isinstance(runner, MasterRunner):
             sleep(CONNECT_S)
             runner.quit()
+        if isinstance(error, flags.NeedsKvUser) and hasattr(options, "dkv_unset"):  # ``measure`` can do without.
+            sys.exit(flags.NeedsKvUser.EXIT_CODE)
         sys.exit(masked(f"dkv: {error}"))
     if hasattr(options, "locustfile"):
         Exits(environment, environment.dkv.breaking_off).install()
@@ -115,10 +117,12 @@ def _init_worker(environment: Any, options: Any) -> None:
 def _init_leading(environment: Any, options: Any) -> None:
     if getattr(options, "processes", None):
         end_forked_workers_at_exit(environment.stop_timeout or 0)
+    skipped: list[str] = []
     for file in filter(None, (*DEFAULT_CONFIG_FILES, getattr(options, "config", None))):
         if (path := Path(file).expanduser()).suffix != ".toml" and path.is_file():
-            for sentence in unused.in_configuration(file, path.read_text(errors="replace"), options):
-                logging.getLogger(__name__).warning("dkv: %s", sentence)
+            skipped += map(masked, unused.in_configuration(file, path.read_text(errors="replace"), options))
+    for sentence in skipped:
+        logging.getLogger(__name__).warning("dkv: %s", sentence)
     choices.follow_ramp(environment, options)
     if isinstance(environment.runner, LocalRunner):
         runners.hold_shape_at_start(environment.runner)
@@ -133,7 +137,9 @@ def _init_leading(environment: Any, options: Any) -> None:
         logging.getLogger(__name__).warning("dkv: %s", warning)
     waits = environment.web_ui is not None and not getattr(options, "autostart", False)
     may_get_host = listeners.has_others(environment.events.init, environment.events.test_start)
-    attach(environment, waits=waits, may_get_host=may_get_host).cluster.show_default()
+    run = attach(environment, waits=waits, may_get_host=may_get_host)
+    run.skipped_settings = skipped
+    run.cluster.show_default()
 
 
 def _after_init(environment: Any, **_: Any) -> None:

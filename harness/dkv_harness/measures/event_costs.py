@@ -353,6 +353,7 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
     """Yield the sentences below the table."""
     yield from event_remarks(rows)
     yield from generator_remarks(rows)
+    yield from (f"WARNING: {warning}" for warning in generator_warnings(rows))
 
 
 def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
@@ -367,7 +368,24 @@ def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence on the load generator's delays, if it had any."""
+    """Yield a sentence on the load generator's delays, if it had any and the table leaves them all out."""
+    excused, overloaded = _generator_delays(rows)
+    if excused and not overloaded:
+        requests = counted(excused, "request")
+        yield f"the load generator itself delayed {requests}; only the table of events omits that delay"
+
+
+def generator_warnings(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence if some rows contain the load generator's delays."""
+    excused, overloaded = _generator_delays(rows)
+    if overloaded:
+        others = "; the other rows do not" if excused else ""
+        where = ", ".join(overloaded)
+        yield f"the load generator delayed most requests in {where}, whose figures include that delay{others}"
+
+
+def _generator_delays(rows: Sequence[Cost]) -> tuple[int, list[str]]:
+    """Return the number of requests whose delay is left out, and the rows that have too many for that."""
     excused = 0
     overloaded = []
     for number, row in numbered(rows):
@@ -375,13 +393,7 @@ def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
             overloaded.append(_called(number, row))
         else:
             excused += row.held
-    if overloaded:
-        others = "; the other rows do not" if excused else ""
-        where = ", ".join(overloaded)
-        yield f"WARNING: the load generator delayed most requests in {where}, whose figures include that delay{others}"
-    elif excused:
-        requests = counted(excused, "request")
-        yield f"the load generator itself delayed {requests}; only the table of events omits that delay"
+    return excused, overloaded
 
 
 def _called(number: int, row: Cost) -> str:

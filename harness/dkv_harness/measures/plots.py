@@ -34,6 +34,8 @@ class Point:
 
     x: float
     y: Spread
+    is_doubtful: bool = False
+    """Whether a warning affects it. Its marker is then hollow."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,8 @@ class Line:
     system: str
     points: tuple[Point, ...]
     curve: tuple[tuple[float, float], ...] = ()
+    style: wording.Style | None = None
+    """Replaces the system's own style."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +66,7 @@ class Curves:
 
 @dataclass(frozen=True, slots=True)
 class Panels:
-    """Line charts of one system, side by side. Each is headed by its ``y_label``."""
+    """Line charts side by side. Each is headed by its ``y_label``, and the last one gives the legend."""
 
     stem: str
     title: str
@@ -214,7 +218,7 @@ def _curves(chart: Curves) -> Figure:
 
 
 def _panels(chart: Panels) -> Figure:
-    figure, whole = _page(chart, 1.9, 0.6, HEAD_IN + 0.1)
+    figure, whole = _page(chart, 1.9, 0.6, HEAD_IN + 0.3)
     whole.set_axis_off()
     step = (1 + PANEL_GAP) / len(chart.panels)
     for place, panel in enumerate(chart.panels):
@@ -223,6 +227,7 @@ def _panels(chart: Panels) -> Figure:
         axes.set_title(panel.y_label, loc="left", fontsize=10.5)
         axes.set_xlabel(chart.x_label)
         axes.tick_params(length=0)
+    _legend(figure, axes)
     return figure
 
 
@@ -243,7 +248,7 @@ def _lines(axes: Axes, chart: Curves) -> None:
 
 def _line(axes: Axes, line: Line) -> None:
     """Draw medians, with whiskers over their range. dkv's line is the thickest, and lies above the others."""
-    style = wording.style(line.system)
+    style = line.style or wording.style(line.system)
     ours = line.system in (wording.OURS, wording.PER_NODE)
     finite = [point for point in line.points if math.isfinite(point.y.high)]
     xs = [point.x for point in finite]
@@ -259,6 +264,9 @@ def _line(axes: Axes, line: Line) -> None:
         xs, ys, yerr=whiskers, fmt=style.marker, markersize=8 if ours else 7.5, markeredgecolor=PAPER,
         markeredgewidth=0.7, elinewidth=1.2, capsize=2.5, label=style.label, **common,
     )  # fmt: skip
+    for point in finite:
+        if point.is_doubtful:
+            axes.plot(point.x, point.y.median, style.marker, color=PAPER, markersize=3.5, zorder=5)
 
 
 def _legend(figure: Figure, axes: Axes) -> None:

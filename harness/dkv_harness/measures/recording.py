@@ -1,4 +1,4 @@
-"""The files of a benchmark run: a manifest, samples, figures and event rows.
+"""The files of a benchmark run: a manifest, samples, figures, event rows, and a load test's result record.
 
 ``RunFiles`` writes them, and ``read`` loads them, even if the run was interrupted. A run has one or more parts: each
 ``bench --into`` adds a part to an existing run.
@@ -18,6 +18,7 @@ import msgspec
 
 from dkv_harness.errors import Refused
 from dkv_harness.measures.measurements import EventRow, Figure, Sample
+from dkv_harness.measures.record import Result, SearchStep
 
 CONTINUED = "continued"
 """The key in a manifest that lists the manifests of all parts after the first."""
@@ -45,6 +46,9 @@ MANIFEST = "manifest.json"
 SAMPLES = "samples.jsonl"
 FIGURES = "figures.jsonl"
 EVENT_ROWS = "event-rows.jsonl"
+RESULT = "result.json"
+STEPS = "steps.jsonl"
+"""The steps of a search, each written when it ends."""
 
 Line = TypeVar("Line")
 
@@ -58,6 +62,8 @@ class Recording:
     samples: tuple[Sample, ...]
     figures: tuple[Figure, ...]
     events: tuple[EventRow, ...] = ()
+    results: tuple[Result, ...] = ()
+    """A load test's record, or one for each round of a curve. ``bench`` and versions before 0.13 keep none."""
 
     @property
     def parts(self) -> Sequence[Mapping[str, Any]]:
@@ -80,7 +86,7 @@ class Recording:
 
 def read(run_directory: Path) -> Recording:
     """Read a benchmark's directory. Raises Refused for any other directory, and for duplicate or invalid lines."""
-    names = (SAMPLES, FIGURES, EVENT_ROWS)
+    names = (SAMPLES, FIGURES, EVENT_ROWS, RESULT)
     files = {name: path.read_bytes() for name in names if (path := run_directory / name).is_file()}
     if not files:
         raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
@@ -92,10 +98,36 @@ def read(run_directory: Path) -> Recording:
         samples = lines(files.get(SAMPLES, b""), Sample)
         figures = lines(files.get(FIGURES, b""), Figure)
         events = lines(files.get(EVENT_ROWS, b""), EventRow)
+        results = (msgspec.json.decode(files[RESULT], type=Result),) if RESULT in files else ()
     except (msgspec.MsgspecError, ValueError) as error:
         raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
     _refuse_twice(samples)
-    return Recording(run_directory.resolve().name, manifest, samples, figures, events)
+    return Recording(run_directory.resolve().name, manifest, samples, figures, events, results)
+
+
+def add_step(run_directory: Path, step: SearchStep) -> None:
+    """Append a step of a running search. Raises Refused."""
+    with _writing(run_directory):
+        run_directory.mkdir(exist_ok=True)
+        with (run_directory / STEPS).open("ab") as file:
+            file.write(msgspec.json.encode(step) + b"\n")
+
+
+class NewSteps:
+    """Reads the steps of a running search, each once."""
+
+    def __init__(self, run_directory: Path) -> None:
+        self._path = run_directory / STEPS
+        self._read_bytes = 0
+
+    def take(self) -> tuple[SearchStep, ...]:
+        if not self._path.exists():
+            return ()
+        with self._path.open("rb") as file:
+            file.seek(self._read_bytes)
+            data = file.read()
+        self._read_bytes += data.rfind(b"\n") + 1
+        return lines(data, SearchStep)
 
 
 def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:

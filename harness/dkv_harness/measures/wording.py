@@ -68,6 +68,7 @@ def ratio(value: float, interval: Interval) -> str:
 
 
 WHERE = {"leader": "at the leader", "follower": "at a follower", "spread": "over all nodes"}
+BY_LOCUST = "by Locust"
 LEVELS = {"none": "stale "}
 
 
@@ -106,6 +107,8 @@ def unusual(cell: Cell) -> list[str]:
 
 def place(cell: Cell) -> str:
     """Describe a cell in one line: ``set at the leader, 64 in flight, 64 KiB``."""
+    if cell.target == BY_LOCUST and cell.loop is Loop.OPEN:  # Locust adds as many users as the rate needs.
+        return ", ".join([work(cell), *unusual(cell)])
     return ", ".join([work(cell), pressure(cell), *unusual(cell)])
 
 
@@ -167,6 +170,14 @@ SHARDING_STYLES: dict[str, Style] = {
     BEFORE: Style("1 group of the other build", "#4d4d4d", "#c9c9c9", "X"),
 }
 """The styles of ``--matrix shards``. They share no plot with SYSTEMS, so they reuse those colours."""
+ALL, READS, WRITES = "all requests", "reads", "writes"
+KIND_STYLES: dict[str, Style] = {
+    ALL: Style(ALL, "#4d4d4d", "#c9c9c9", "D"),
+    READS: Style(READS, "#0072b2", "#58b0ea", "s"),
+    WRITES: Style(WRITES, "#c2410c", "#ff8a5c", "o"),
+}
+SERIES_STYLES = tuple(SYSTEMS[name] for name in (ETCD_GRPC, OURS, "zookeeper", CLIENT, ASYNC_CLIENT, "pysyncobj"))
+"""The styles of a curve's lines, one for each value of its second factor."""
 OTHER_STYLES: tuple[Style, ...] = (
     Style("", "#6b4fbb", "#b39df5", "h"),
     Style("", "#946200", "#f0b44d", "<"),
@@ -178,7 +189,7 @@ OTHER_STYLES: tuple[Style, ...] = (
 
 def style(system: str) -> Style:
     """Return a system's style. That of an unknown system depends only on its name, so it is the same in every plot."""
-    known = SYSTEMS.get(system) or SHARDING_STYLES.get(system)
+    known = SYSTEMS.get(system) or SHARDING_STYLES.get(system) or KIND_STYLES.get(system)
     if known:
         return known
     other = OTHER_STYLES[sum(system.encode()) % len(OTHER_STYLES)]

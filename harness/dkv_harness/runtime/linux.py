@@ -133,12 +133,17 @@ def process_began() -> float:
 
 def processors() -> int:
     """Return how many processors this process may use or, if that is unknown, how many the machine has."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return len(allowed_processors(0))
 
 
-def processor_wait_s() -> float:
-    """Return how long this process's main thread has been ready to run without a processor; 0 if that is unknown."""
-    fields = read_text(Path("/proc/self/schedstat")).split()
+def allowed_processors(pid: int) -> set[int]:
+    """Return the numbers of the processors that a process may use. Raises OSError if it has ended."""
+    return os.sched_getaffinity(pid) if hasattr(os, "sched_getaffinity") else set(range(os.cpu_count() or 1))
+
+
+def processor_wait_s(pid: int | str = "self") -> float:
+    """Return how long a process's main thread has been ready to run without a processor; 0 if that is unknown."""
+    fields = read_text(Path(f"/proc/{pid}/schedstat")).split()
     return int(fields[1]) / 1e9 if fields else 0.0
 
 
@@ -147,7 +152,7 @@ def processors_idle_s() -> float:
     import psutil
 
     idle_s = [each.idle + getattr(each, "iowait", 0) for each in psutil.cpu_times(percpu=True)]
-    allowed = os.sched_getaffinity(0) if hasattr(os, "sched_getaffinity") else ()
+    allowed = allowed_processors(0)
     own_s = [seconds for number, seconds in enumerate(idle_s) if number in allowed] or idle_s
     return float(sum(own_s) / len(own_s))
 

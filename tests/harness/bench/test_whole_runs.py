@@ -70,7 +70,7 @@ def test_a_load_test_is_judged_as_a_whole(after: list[Stretch], worse: list[str]
 
 @pytest.mark.parametrize(("per_cent", "ms"), [(47.5, 1), (47.6, 2), (50, 2), (50.1, math.inf)])
 def test_a_failure_is_slower_than_any_success(per_cent: float, ms: float) -> None:
-    assert whole_runs.percentile_ms(per_cent, [*map(whole_runs.Stretch, samples(QUIET, DEAD))]) == ms
+    assert whole_runs.percentile_ms(per_cent, whole_runs.of_all(samples(QUIET, DEAD), ()).stretches) == ms
 
 
 def limit(value: float, note: str = "") -> tuple[Figure, ...]:
@@ -103,7 +103,7 @@ def test_an_event_that_both_runs_have_must_be_judged(kills: int, code: int) -> N
 
 def test_two_definitions_are_not_judged() -> None:
     found = compare(run(*[QUIET] * 3), run(*[DEAD] * 3, definition={"workload": "other"}), Random(1))
-    assert (found.rows, found.exit_code) == ((), 2)
+    assert ({row.verdict for row in found.rows}, found.exit_code) == ({"not judged"}, 2)
     assert "undecided: the runs define their load differently (workload none → other)" in text(found)
 
 

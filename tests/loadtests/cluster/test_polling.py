@@ -24,7 +24,7 @@ def test_a_poll_is_not_killed_with_its_test_and_records_nothing_afterwards(polli
         killed.wait()
         ended.set()
 
-    poller = gevent.spawn(polling.usage, Mock(usage=usage), timeline)
+    poller = gevent.spawn(polling.usage, Mock(read=usage), timeline)
     assert begun.wait(10)
     poller.kill()
     killed.set()
@@ -34,4 +34,4 @@ def test_a_poll_is_not_killed_with_its_test_and_records_nothing_afterwards(polli
 
 def test_the_error_of_a_poll_reaches_its_caller(polling):
     with pytest.raises(KeyError):
-        polling.usage(Mock(usage=Mock(side_effect=KeyError)), Mock())
+        polling.usage(Mock(read=Mock(side_effect=KeyError)), Mock())

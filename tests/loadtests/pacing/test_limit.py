@@ -10,6 +10,7 @@ from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
 from dkv_harness.load.verdict import screen
+from dkv_harness.measures.causes import Diagnosis, Limiter
 
 from tests.loadtests.ledgers import verdict_of
 
@@ -40,8 +41,10 @@ def test_the_limit_is_found_from_below_within_the_gap(capacity: int) -> None:
 def test_it_doubles_and_then_halves_the_gap() -> None:
     steps = searched(2_600)
     assert [step.rate_per_s for step in steps] == [500, 1_000, 2_000, 4_000, 3_000, 2_500, 2_750]
-    assert next(limit.conclusion(steps)) == "limit: 2,500 requests a second held, 2,750 did not"
-    assert "ended before the search did" in list(limit.conclusion(steps[:3]))[1]
+    assert limit.conclusion(steps) == "limit: 2,500 requests a second held, 2,750 did not"
+    assert (
+        "ended before the search did" in verdict_of(Plan(500, finds_limit=True), Window(0), steps=steps[:3]).warnings[0]
+    )
 
 
 def test_it_ends_at_the_highest_rate_that_can_be_asked_for() -> None:
@@ -96,7 +99,7 @@ def test_it_names_what_limited_it(running: float, waiting: float, machine: float
     worker.sent(late_s)
     steps = searched(2_600)
     steps[-1].window.add(worker.encode())
-    assert [*limit.conclusion(steps)][1].startswith(f"limited by {cause}")
+    assert limit.limited_by(steps).startswith(cause)
 
 
 @pytest.mark.parametrize(
@@ -119,7 +122,7 @@ def test_requests_that_wait_for_a_user(usual_ms: int, in_flight: int, can_add: b
         window.counts["queued"] = 1_000
     terms = parse_requirement("p99<1s")
     steps = [limit.judged(1_000, second(1_000, usual_ms * 1_000), terms), limit.judged(1_125, window, terms)]
-    assert [*limit.conclusion(steps)][1].startswith(f"limited by {cause}")
+    assert limit.limited_by(steps).startswith(cause)
 
 
 @pytest.mark.parametrize(("running", "cause"), [(0.13, "the users' number"), (0.7, "the machine")])
@@ -130,7 +133,7 @@ def test_a_full_machine_does_not_hide_a_lack_of_users(running: float, cause: str
     window.cpu_s[""] = running
     window.core_wait_s[""] = 0.24
     window.machine_busy_s[""] = 0.96
-    assert [*limit.conclusion(steps)][1].startswith(f"limited by {cause}")
+    assert limit.limited_by(steps).startswith(cause)
 
 
 @pytest.mark.parametrize(
@@ -140,7 +143,7 @@ def test_a_full_machine_does_not_hide_a_lack_of_users(running: float, cause: str
         ("scan.p99<20ms", 1, "the cluster: too many requests failed"),
         ("scan.p99<20ms", 0, "the requirement: scan.p99<20ms (nothing to measure)"),
         ("scan.failures<1%", 0, "the requirement"),
-        ("/failures.p50<1ms", 0, "the cluster: Locust was idle"),
+        ("/failures.p50<1ms", 0, "the requirement: no rate can meet it"),
     ],
 )
 def test_failures_are_named_only_if_requests_failed(required: str, failed: int, cause: str) -> None:
@@ -149,7 +152,7 @@ def test_failures_are_named_only_if_requests_failed(required: str, failed: int, 
     for _ in range(failed):
         window.latencies.failed("kv:scan", "FORBIDDEN")
     step = limit.judged(1, window, parse_requirement(required))
-    assert [*limit.conclusion([step])][1].startswith(f"limited by {cause}")
+    assert limit.limited_by([step]).startswith(cause)
 
 
 @pytest.mark.parametrize(
@@ -173,3 +176,27 @@ def test_the_steps_are_kept_but_not_printed_again() -> None:
     verdict = verdict_of(Plan(500, TERMS, finds_limit=True), Window(0), steps=searched(2_600))
     assert limit.HEAD in verdict.figures("", ())
     assert limit.HEAD not in screen.fitted(verdict.ranked_figures("", ()), 99, is_kept=True)
+
+
+@pytest.mark.parametrize(
+    ("fastest_ms", "answered", "cause", "limited_by"),
+    [
+        pytest.param(151, 1, Limiter.OTHER_PROGRAMS, "the requirement", id="distant nodes"),
+        pytest.param(80, 1, Limiter.DISK, "the requirement", id="most writes wait for two flushes"),
+        pytest.param(2, 1, Limiter.OTHER_PROGRAMS, "the machine", id="only a busy machine"),
+        pytest.param(151, 0.4, Limiter.UNCLEAR, "the machine", id="overloaded at every rate"),
+    ],
+)
+def test_impossible_latency_is_not_blamed_on_a_busy_machine(fastest_ms, answered, cause, limited_by):
+    terms = parse_requirement("p99<100ms,failures=0")
+    steps = []
+    for rate_per_s in (400, 200, 100, 50, 25):
+        window = second(int(answered * rate_per_s), 190_000)
+        window.latencies.succeeded("kv:get", fastest_ms / 1e3)
+        window.cpu_s[""] = 0.1
+        window.core_wait_s[""] = 0.5
+        window.machine_busy_s[""] = 1
+        steps.append(limit.judged(rate_per_s, window, terms))
+    sentence = limit.limited_by(steps, terms, Diagnosis(cause))
+    assert sentence.startswith(limited_by)
+    assert sentence.endswith("--dkv-require 'p99<400ms,failures=0'" if limited_by == "the requirement" else "--cpu")

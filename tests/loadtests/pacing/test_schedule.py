@@ -36,7 +36,7 @@ def test_the_master_warns_of_any_worker(cpu_s: float, late_s: float, counts: dic
     worker.sent(late_s)
     worker.counts.update(counts)
     master.add(json.loads(json.dumps(worker.encode())))
-    warnings = [line for line in master.generator_lines() if line.startswith("WARNING")]
+    warnings = [caveat.text for caveat in master.generator_warnings()]
     assert [warning in line for line in warnings] == ([True] if warning else [])
 
 
@@ -58,7 +58,7 @@ def test_a_late_generator_is_told_if_it_decides_a_figure(late_ms: tuple, took_ms
     for is_tail in [False] * 90 + [True] * 10:
         window.sent(late_ms[is_tail] / 1e3)
         window.latencies.succeeded("kv:get", took_ms[is_tail] / 1e3)
-    assert any("was late" in line for line in window.generator_lines()) is warns
+    assert any("was late" in caveat.text for caveat in window.generator_warnings()) is warns
 
 
 @pytest.mark.parametrize(

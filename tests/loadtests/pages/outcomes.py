@@ -23,6 +23,7 @@ def outcome(took_ms: float, *troubles: Reason, **options: object) -> results.Out
             timeline.request(at_s, took_ms, failed=False)
             window.latencies.succeeded("<script>", took_ms / 1e3)
     timeline.request(105, 0, failed=True)
+    window.latencies.failed("<script>", "TIMEOUT")
     manifest = {"kind": "locust", "command": "<script>", "host": HOST, "versions": {}, "began": "today"}
     cell = results.cell_of(given, flags.plan_of(given), ["MixedUser"], 5, 1)
     manifest["load"] = results.load_of(given, flags.Plan())

@@ -54,10 +54,10 @@ def test_compare_reads_two_tests_and_the_page_keeps_names_as_text(tmp_path: Path
 
     page = (tmp_path / "a" / results.PAGE).read_text()
     assert "<script>" not in page
-    assert all(words in page for words in ("&lt;script&gt; killed", "Processor time", "Memory", "percentiles"))
+    assert all(words in page for words in ("&lt;script&gt; killed", "CPU, % of a core", "Memory", "percentiles"))
     seconds = [json.loads(line) for line in (tmp_path / "a" / results.SECONDS).read_text().splitlines()]
     assert [(row["at_s"], row["conditions"]) for row in seconds if row["failed"]] == [(5, ["<script> killed"])]
-    assert "20 requests a second offered" in results_index.index(tmp_path)
+    assert "20 requests per second offered" in results_index.index(tmp_path)
 
     assert page.index("FAILED") < page.index("&lt;script&gt; MISSED") < page.index("<svg")
     assert "(a/summary.md) | FAILED." in results_index.index(tmp_path)

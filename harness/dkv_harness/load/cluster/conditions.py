@@ -1,4 +1,4 @@
-"""Polls the cluster under load for its leader, voters and faults, and for its nodes' CPU and memory use.
+"""Polls the cluster under load for its leader, voters and faults.
 
 The results are drawn in the test's chart. "The testbed" is ``dkv-harness``, if that is what runs the nodes.
 """
@@ -6,14 +6,10 @@ The results are drawn in the test's chart. "The testbed" is ``dkv-harness``, if 
 from __future__ import annotations
 
 import math
-import re
 import time
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
-
-import psutil
 
 from dkv_harness.cluster.access import observe, security
 from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exchange
@@ -23,7 +19,7 @@ from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
-from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll, Usage
+from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll
 from dkv_harness.survey.status import NO_LEADER, NodeStatus
 from dkv_harness.survey.survey import Member, State, Survey
 
@@ -39,7 +35,6 @@ LEADER_S = 0.2
 CONTACT_S = 0.6
 """A follower that has not replied to its leader for this long may be silent. An idle one replies within 0.45 s."""
 _NORMAL_STATES = (State.RUNNING, State.STOPPED)
-_USED = re.compile(rb"^process_(cpu_seconds_total|resident_memory_bytes) ([\d.]+(?:e[+-]\d+)?)$", re.MULTILINE)
 
 
 def of_processes(run_dir: RunDir) -> list[Condition]:
@@ -164,31 +159,3 @@ def of_nodes(addresses: Sequence[str], access: Access, kept: KeptConnections | N
 
 def _leading(name: str | None) -> Condition:
     return Condition(LEADERLESS) if name is None else Condition.of(name, LEADS)
-
-
-def used_by_processes(run_dir: RunDir) -> dict[str, Usage]:
-    """Return each node's resource use from the OS's counters, which cost the node nothing and work if it is paused."""
-    used = {}
-    with suppress(HarnessError):
-        for node in ask(run_dir, "state")["nodes"]:
-            if node["running"]:
-                with suppress(psutil.Error):
-                    process = psutil.Process(node["pid"])
-                    times = process.cpu_times()
-                    if resident_bytes := process.memory_info().rss:  # 0 for a process that is exiting
-                        used[node["name"]] = Usage(times.user + times.system, resident_bytes)
-    return used
-
-
-def used_by_metrics(addresses: Sequence[str], access: Access, kept: KeptConnections | None = None) -> dict[str, Usage]:
-    """Return each node's resource use from its ``/metrics``, omitting nodes whose metrics cannot be read."""
-
-    def usage(address: str) -> Usage | None:
-        try:
-            found = dict(_USED.findall(access.read(address, "/metrics", STATUS_S, kept)))
-            return Usage(float(found[b"cpu_seconds_total"]), int(float(found[b"resident_memory_bytes"])))
-        except (Unanswered, KeyError, ValueError):
-            return None
-
-    with ThreadPoolExecutor(len(addresses)) as pool:
-        return {address: used for address, used in zip(addresses, pool.map(usage, addresses), strict=True) if used}

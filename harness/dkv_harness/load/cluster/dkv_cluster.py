@@ -25,11 +25,11 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
 from dkv_harness.load.clients.health import Health
 from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
-from dkv_harness.load.cluster import conditions, traffic
+from dkv_harness.load.cluster import conditions, traffic, usage
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
-from dkv_harness.load.measurements.timeline import Poll, Usage
+from dkv_harness.load.measurements.timeline import Poll
 from dkv_harness.load.options import flags
 
 FOLLOW_S = 1.0
@@ -65,7 +65,7 @@ class DkvCluster(UnderLoad):
         return self.addresses[0] if self._target.behind else ""
 
     @property
-    def _polled(self) -> tuple[str, ...]:
+    def polled(self) -> tuple[str, ...]:
         """The addresses that each stand for one node. A balancer's answers would come from another node each time."""
         if len(self._target.behind) <= 1:
             return self.addresses
@@ -198,7 +198,7 @@ class DkvCluster(UnderLoad):
                 self._poller = conditions.ClusterPoller(own)
             return self._poller.poll()
         self._close_poller()
-        return conditions.of_nodes(self._polled, self.access, self._kept) if self._polled else Poll(())
+        return conditions.of_nodes(self.polled, self.access, self._kept) if self.polled else Poll(())
 
     def is_calm(self) -> bool:
         return self._poller is not None and self._poller.is_calm()
@@ -208,14 +208,19 @@ class DkvCluster(UnderLoad):
             self._poller.close()
         self._poller = None
 
-    def usage(self) -> dict[str, Usage]:
-        if self.run_dir or not self._polled:
-            return super().usage()
-        return conditions.used_by_metrics(self._polled, self.access, self._kept)
+    def scrape(self, address: str) -> usage.Used:
+        try:
+            body = self.access.read(address, "/metrics", conditions.STATUS_S, self._kept)
+        except Unanswered:
+            return usage.Used()
+        if self.run_dir is None:
+            return usage.in_metrics(address, body)
+        name = self._names.get(address) or self.names().get(address, address)
+        return usage.Used(readings=usage.in_metrics(name, body).readings)  # The operating system tells the rest.
 
     def served(self) -> dict[str, int]:
         counts = {}
-        for address in self._polled:
+        for address in self.polled:
             with suppress(Unanswered):
                 counts[address] = traffic.served_in(self.access.read(address, "/metrics", conditions.STATUS_S))
         return {address: count for address, count in counts.items() if count is not None}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 
 from gevent import sleep, spawn
@@ -11,6 +12,9 @@ from gevent.pool import Group
 from gevent.util import wrap_errors
 
 from dkv_harness.load.cluster.under_load import UnderLoad
+from dkv_harness.load.cluster.usage import Machine
+from dkv_harness.load.measurements import profiling
+from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.load.measurements.timeline import Poll, Timeline
 
 T = TypeVar("T")
@@ -19,6 +23,11 @@ POLL_S = 0.25
 """How often the cluster is polled for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
 """How often the state of the nodes' processes is polled, unless the cluster is calm. A poll costs a millisecond."""
+SCRAPE_PERIOD_S = 2.0
+SCRAPE_GAP_S = 0.6
+"""The least time between two scrapes of one node, and between any two. A scrape blocks its node for about 5 ms. So it
+delays too few requests to move the p99, and scraping takes about 1 % of a core however many nodes there are.
+"""
 
 
 def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int], tasks: Group) -> None:
@@ -51,10 +60,23 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
             note()
 
 
-def usage(cluster: UnderLoad, timeline: Timeline) -> None:
+def usage(machine: Machine, ledger: Ledger) -> None:
+    """Read the operating system's counters and Locust's own at each whole second."""
     while True:
-        timeline.used(time.time(), _shielded(cluster.usage))
+        used = _shielded(machine.read)
+        ledger.used(time.time(), used.nodes, [*used.readings, *profiling.of_locust(ledger.window)])
         sleep(1.001 - time.time() % 1)
+
+
+def metrics(cluster: UnderLoad, ledger: Ledger) -> None:
+    """Scrape all nodes at the start, and from then on one at a time."""
+    gap_s = 0.0
+    while addresses := cluster.polled:
+        for address in addresses:
+            sleep(gap_s)
+            used = _shielded(partial(cluster.scrape, address))
+            ledger.used(time.time(), used.nodes, used.readings)
+        gap_s = max(SCRAPE_GAP_S, SCRAPE_PERIOD_S / len(addresses))
 
 
 def _shielded(poll: Callable[[], T]) -> T:

@@ -18,8 +18,9 @@ from dkv_harness.load.clients import records
 from dkv_harness.load.clients.targets import OPEN, NoCluster
 from dkv_harness.load.cluster import conditions
 from dkv_harness.load.cluster.event_process import EventProcess
+from dkv_harness.load.cluster.usage import Used
 from dkv_harness.load.measurements.calls import speaks_http
-from dkv_harness.load.measurements.timeline import Condition, Poll, Usage
+from dkv_harness.load.measurements.timeline import Condition, Poll
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches.raised import package_of
 from dkv_harness.systems.adapter import Node
@@ -280,9 +281,14 @@ class UnderLoad(ABC):
         """Return the paused, stopping or dead processes of a testbed cluster. Unlike ``poll``, it waits for no node."""
         return conditions.of_processes(own) if (own := self.run_dir) else []
 
-    def usage(self) -> dict[str, Usage]:
-        """Return the CPU time and memory of each node for which they can be read."""
-        return conditions.used_by_processes(own) if (own := self.run_dir) else {}
+    @property
+    def polled(self) -> tuple[str, ...]:
+        """The addresses that each stand for one node with dkv's ``/status`` and ``/metrics``."""
+        return ()
+
+    def scrape(self, address: str) -> Used:
+        """Return what the metrics of a node in ``polled`` tell."""
+        return Used()
 
     def served(self) -> dict[str, int]:
         """Return how many requests for data each node has answered, if the nodes tell that."""

@@ -48,6 +48,8 @@ class Steered(Paced, Protocol):
 
     def say(self, *lines: str, end: str = "\n") -> None: ...
 
+    def keep_step(self, step: Step) -> None: ...
+
 
 class Course:
     """The course of one test. ``trouble`` says why it could not be followed to its end."""
@@ -82,6 +84,7 @@ class Course:
             run.say(limit.HEAD)
             for step in Search(run, self._rates, plan.terms, self._cut).steps(int(plan.rate_per_s)):
                 self.steps.append(step)
+                run.keep_step(step)
                 run.say(limit.row(step) + ("; trying again" if limit.is_repeated(self.steps) else ""))
         elif plan.events:
             self._prepare_users(plan.rate_per_s)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dkv_harness.experiment.event_driver import LEAD_S
-from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX
 from dkv_harness.measures import recovery
+from dkv_harness.measures.causes import GENERATOR_SHARE_MAX
 from dkv_harness.measures.event_costs import SLOW_S
 from dkv_harness.measures.request_log import Request
 

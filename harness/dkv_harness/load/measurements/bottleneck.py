@@ -9,23 +9,20 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from dkv.notation import counted
-from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX, Window
+from dkv_harness.load.measurements.window import Window
+from dkv_harness.measures.causes import CORE_WAIT_SHARE_MIN, GENERATOR_SHARE_MAX, MACHINE_SHARE_MAX
 
 WAITING_SHARE_MIN = 0.5
 IN_FLIGHT_MIN = 8
 """The system under test is the limit if the users wait for it for this share of their time, and with at least this many
 requests in flight. Fewer requests do not keep a cluster busy, however long each takes.
 """
-MACHINE_SHARE_MAX = 0.85
-CORE_WAIT_SHARE_MIN = 0.1
-"""A machine is full if its cores are busier than MACHINE_SHARE_MAX, and the generator feels it by waiting for one. The
-share stays below 1 even then, since processes that wait for each other leave gaps.
-"""
 BACKLOG_S_MIN = 0.05
 SLOWDOWN_MIN = 2
 """A cluster has a backlog if it needs this long for the requests in flight, and so many times its usual latency. A step
 begins with users for that time, so a late generator's burst is no larger.
 """
+LIMIT_CPU = "give the nodes less CPU with the testbed's --cpu"
 
 
 class Cores(NamedTuple):
@@ -64,7 +61,7 @@ class Cores(NamedTuple):
 
 
 def of_step(window: Window, usual_s: float) -> str:
-    """Return the line for the step of a search that was too slow. ``usual_s`` is the latency at a low rate, or 0.
+    """Return what limited the step of a search that was too slow. ``usual_s`` is the latency at a low rate, or 0.
 
     A cluster with a backlog holds all users. Requests are then late or queued through no fault of the generator.
     """
@@ -72,15 +69,15 @@ def of_step(window: Window, usual_s: float) -> str:
     p99_ms = window.latencies.percentile_ms(99) or 0
     has_backlog = _has_backlog(window, usual_s)
     if window.counts["queued"] > window.late_micros.total() and not (has_backlog or cores.is_generator_busy):
-        return "limited by the users' number: most requests waited for a user; raise fixed_count or use --processes"
+        return "the users' number: most requests waited for a user; raise fixed_count or use --processes"
     if cores.is_machine_full:
-        return f"limited by {cores.cause()}"
-    advice = "use --processes, on cores that the nodes do not need"
+        return f"{cores.cause()}; free some cores, or {LIMIT_CPU}"
+    advice = f"use --processes, on cores that the nodes do not need, or {LIMIT_CPU}"
     if cores.is_generator_busy:
-        return f"limited by {cores.cause()}; {advice}"
+        return f"{cores.cause()}; {advice}"
     if window.late_p99_ms > p99_ms / 2 > 0 and not has_backlog:
-        return f"limited by the load generator, whose lateness was over half of the p99; {advice}"
-    return f"limited by the cluster: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
+        return f"the load generator, whose lateness was over half of the p99; {advice}"
+    return f"the cluster: Locust was idle {1 - cores.running - cores.waiting:.0%} of the time"
 
 
 def backlog_s(usual_s: float) -> float:

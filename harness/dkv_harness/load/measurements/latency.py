@@ -12,7 +12,9 @@ from enum import StrEnum
 from typing import Any
 
 from dkv.notation import counted
+from dkv_harness.load.clients.replies import is_write
 from dkv_harness.measures import percentiles, statistics, wording
+from dkv_harness.measures.record import Requests, Result, latency_table
 from dkv_harness.measures.request_log import Route, title_of
 from dkv_harness.runtime.terminal import table
 
@@ -22,7 +24,6 @@ values in a dict takes a tenth of the time of recording them in the histogram.
 """
 UNTIMED = -1
 """Stands for the latency of a success that was reported without one. It counts in rates and shares."""
-PERCENTILES = (50, 90, 99, 99.9)
 
 
 def rounded(micros: int, bits: int = BITS) -> int:
@@ -108,6 +109,14 @@ class Latencies:
             return {*name}
         return {route for rows in self._parts.values() for route in rows if name in (None, *spellings(*route))}
 
+    @property
+    def writes(self) -> set[Route]:
+        return {(name, method) for name, method in self.routes() if is_write(method, name)}
+
+    @property
+    def reads(self) -> set[Route]:
+        return self.routes() - self.writes
+
     def _sum(self, name: Which, *parts: Part) -> Counter[Any]:
         together = Counter[Any]()
         for route in self.routes(name):
@@ -177,22 +186,31 @@ class Latencies:
         """Return the longest latency of a success; 0 if there was none."""
         return float(max(self._timed(name, *SUCCESSES), default=0)) / 1e6
 
+    def requests(self, seconds: float, name: Which = None) -> Requests:
+        """Return the chosen requests as the result record has them. ``seconds`` is the length of the interval."""
+        answers, waits = self._times(name)
+        return Requests(
+            succeeded=self.successes(name),
+            failed=self.failure_count(name),
+            rate_per_s=self.rate_per_s(seconds, name),
+            answers_us=dict(sorted(answers.items())),
+            waits_us=dict(sorted(waits.items())),
+        )
+
+    def result(self, seconds: float) -> Result:
+        """Return a result record that has only the requests."""
+        routes = sorted(self.routes())
+        return Result(
+            duration_s=seconds,
+            all=self.requests(seconds),
+            reads=self.requests(seconds, self.reads),
+            writes=self.requests(seconds, self.writes),
+            names={title_of(route, routes): self.requests(seconds, [route]) for route in routes},
+        )
+
     def lines(self, seconds: float) -> list[str]:
         """Format the whole table. ``seconds`` is the length of the interval."""
-        return [*self.success_lines(seconds), *self.remarks(), *self.failure_lines()]
-
-    def success_lines(self, seconds: float) -> list[str]:
-        """Format a heading, a row for each route, and a row for all if there are several."""
-        routes = sorted(self.routes())
-        chosen = [(title_of(route, routes), [route]) for route in routes if self.successes([route])]
-        if len(chosen) > 1:
-            chosen.append(("all", routes))
-        rows = [["succeeded", "requests", "per s", *(f"p{percentile:g}" for percentile in PERCENTILES), "max"]]
-        for title, those in chosen:
-            times_ms = (self.percentile_ms(per_cent, those) for per_cent in (*PERCENTILES, 100))
-            times = (wording.NOTHING if ms is None else wording.duration(ms) for ms in times_ms)
-            rows.append([title, str(self.successes(those)), f"{self.rate_per_s(seconds, those):.1f}", *times])
-        return table(rows, 1)
+        return [*success_lines(self.result(seconds)), *self.remarks(), *self.failure_lines()]
 
     def remarks(self) -> list[str]:
         """Return a line on the requests outside the interval, and one on the open ones, if there are any."""
@@ -215,3 +233,11 @@ class Latencies:
             for code, count in sorted(self._sum([route], *FAILURES).items())
         ]
         return table([("failed", "requests", "code"), *failed]) if failed else ["no failures"]
+
+
+def success_lines(result: Result) -> list[str]:
+    """Format a heading, a row for each name, and a row for all if there are several."""
+    titled = [(title, requests) for title, requests in result.names.items() if requests.succeeded]
+    if len(titled) > 1:
+        titled.append(("all", result.all))
+    return table(latency_table(titled, {}), 1)

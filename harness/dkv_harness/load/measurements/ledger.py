@@ -6,14 +6,15 @@ A worker's ledger holds only what it has not yet reported. Times are wall-clock 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
 from dkv_harness.load.clients.replies import NO_FILES, is_write
 from dkv_harness.load.measurements.latency import Part, spellings
 from dkv_harness.load.measurements.requirement import Term, counts_failures
-from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.measurements.resources import Quantity, Reading
+from dkv_harness.load.measurements.timeline import Timeline, Usage
 from dkv_harness.load.measurements.window import PAUSE_S_MIN, Window
 from dkv_harness.measures.request_log import RequestLog
 from dkv_harness.runtime.masking import masked
@@ -130,6 +131,13 @@ class Ledger:
         if len(self._codes) < NAMES_MAX:
             self._codes.add(code)
         return code if code in self._codes else OTHER_CODES
+
+    def used(self, now_s: float, nodes: Mapping[str, Usage], readings: Iterable[Reading]) -> None:
+        """Record the use of resources."""
+        cpu = [Reading(Quantity.CPU, usage.cpu_s, now_s, node) for node, usage in nodes.items()]
+        self.timeline.resources.note(now_s, [*cpu, *readings])
+        if self.keeps_seconds:
+            self.timeline.used(now_s, nodes)
 
     def begin(self, now_s: float) -> None:
         """Begin the measured interval, or begin it anew. What has ended so far lies outside of it."""

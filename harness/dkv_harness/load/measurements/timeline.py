@@ -13,6 +13,7 @@ from itertools import chain
 from typing import Any, NamedTuple
 
 from dkv_harness.load.measurements.latency import rounded
+from dkv_harness.load.measurements.resources import Resources
 from dkv_harness.load.measurements.shares import Shares
 from dkv_harness.measures.percentiles import percentile
 
@@ -93,6 +94,7 @@ class Timeline:
 
     def __init__(self) -> None:
         self.shares = Shares()
+        self.resources = Resources()
         self.users: dict[int, int] = {}
         self.spans: list[Span] = []
         self.cores: defaultdict[str, dict[int, float]] = defaultdict(dict)
@@ -105,7 +107,7 @@ class Timeline:
         self._micros: defaultdict[int, int] = defaultdict(int)
         self._open: dict[Condition, Span] = {}
         self._voters: Collection[str] | None = None
-        self._used: tuple[float, Mapping[str, Usage]] = (0.0, {})
+        self._used: dict[str, tuple[float, Usage]] = {}
 
     @property
     def zero_s(self) -> int:
@@ -195,10 +197,11 @@ class Timeline:
             self._voters = voters
 
     def used(self, now_s: float, usage: Mapping[str, Usage]) -> None:
-        """Record the nodes' usage counters. The CPU time since the last call is spread over the seconds in between."""
-        (before_s, before), self._used = self._used, (now_s, usage)
+        """Record some nodes' usage. A node's CPU time since its last record is spread over the seconds in between."""
         for node, now in usage.items():
-            if node in before and now.cpu_s >= before[node].cpu_s:  # Otherwise the node has restarted.
+            before_s, before = self._used.get(node, (now_s, now))
+            self._used[node] = now_s, now
+            if now.cpu_s >= before.cpu_s:  # Otherwise the node has restarted.
                 for at_s in range(int(before_s), int(now_s)):
-                    self.cores[node][at_s] = (now.cpu_s - before[node].cpu_s) / (now_s - before_s)
+                    self.cores[node][at_s] = (now.cpu_s - before.cpu_s) / (now_s - before_s)
                     self.memory_bytes[node][at_s] = now.memory_bytes

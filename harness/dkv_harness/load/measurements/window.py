@@ -13,7 +13,9 @@ from typing import Any
 from dkv.notation import counted
 from dkv_harness.load.measurements.latency import Latencies, rounded
 from dkv_harness.measures import wording
+from dkv_harness.measures.causes import GENERATOR_SHARE_MAX
 from dkv_harness.measures.percentiles import percentile
+from dkv_harness.measures.record import Affects, Caveat
 
 BY_LOCUST = "failures by Locust"
 """The counter of the failures that Locust's own statistics were given."""
@@ -21,15 +23,13 @@ STREAMS = "streams"
 """The counter of the reads of streamed answers. Locust never hears of a stream that lasts for the whole test."""
 PAUSE_S_MIN = 1.0
 """A stream's shorter pause is kept only for a table of events, since any stream may be silent for twice as long."""
-GENERATOR_SHARE_MAX = 0.8
-"""The share of a core that a generator may use. Above it, requests wait in the generator and distort the figures."""
 LATE_MS_MAX = 1.0
 """A request that is sent within this time of its scheduled time is punctual, as in ``bench``."""
 LATE_SHARE_MAX = 0.5
 """How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
 about the generator than about the cluster.
 """
-BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s")
+BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s", "observed_s", "blocked_s")
 """The fields of ``Window`` that have a time for each process."""
 
 
@@ -56,6 +56,10 @@ class Window:
         """How long each of those processes was ready to run, and had no core."""
         self.machine_busy_s: defaultdict[str, float] = defaultdict(float)
         """For each of those processes: the mean time for which the cores that it may use were not idle."""
+        self.observed_s: defaultdict[str, float] = defaultdict(float)
+        """For each of those processes: the elapsed time that the three counters above cover."""
+        self.blocked_s: defaultdict[str, float] = defaultdict(float)
+        """For each of those processes: the time by which a repeating timer was late in all."""
         self.late_micros: Counter[int] = Counter()
         """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
         self.counts: Counter[str] = Counter()
@@ -79,6 +83,11 @@ class Window:
     def generator_share(self) -> float:
         """The share of a core that the busiest process used."""
         return max(self.cpu_s.values(), default=0) / self.seconds
+
+    @property
+    def late_s(self) -> float:
+        """The sum of all requests' lateness."""
+        return sum(micros * count for micros, count in self.late_micros.items()) / 1e6
 
     @property
     def late_p99_ms(self) -> float:
@@ -138,24 +147,29 @@ class Window:
             reads = max(count, self.latencies.successes(f"kv:{kind}") + self.latencies.successes("kv:rmw"))
             yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
 
-    def generator_lines(self) -> Iterator[str]:
-        """Yield a line on the generator's CPU use and punctuality, and warnings if it distorted the results."""
+    def generator_line(self) -> str:
+        """Return a line on the generator's CPU use and punctuality."""
         parts = [f"{self.generator_share:.0%} of a core"]
         if self.late_micros:
             parts.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
         if added := self.counts["added"]:
             parts.append(f"{counted(added, 'user')} added to keep the rate")
-        yield f"load generator: {'; '.join(parts)}"
+        return f"load generator: {'; '.join(parts)}"
+
+    def generator_warnings(self) -> Iterator[Caveat]:
+        """Yield how the generator has distorted the results."""
+        latency = (Affects.LATENCY,)
+        both = (Affects.LATENCY, Affects.THROUGHPUT)
         if self.generator_share > GENERATOR_SHARE_MAX:
             less = "a lower --dkv-rate" if self.late_micros else "fewer users"
-            yield f"WARNING: the load generator was too busy: latencies contain its queue. Use {less} or --processes."
+            text = f"the load generator was too busy: latencies contain its queue. Use {less} or --processes."
+            yield Caveat(text, latency if self.late_micros else both)
         elif self.was_late:
-            yield "WARNING: the load generator was late, which the whole test's latencies contain. Give it a core."
+            text = "the load generator was late, which the whole test's latencies contain. Give it a core."
+            yield Caveat(text, latency)
         unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:
-            yield (
-                f"WARNING: no more users could be added: {queued:,} requests waited for one, which their latencies "
-                "contain." + (f" {unsent:,} were never sent." if unsent else "")
-            )
+            text = f"no more users could be added: {queued:,} requests waited for one, which their latencies contain."
+            yield Caveat(f"{text} {unsent:,} were never sent.", both) if unsent else Caveat(text, latency)
         elif unsent > self.latencies.successes() / 100:
-            yield f"WARNING: the load generator was behind: {unsent:,} requests were never sent."
+            yield Caveat(f"the load generator was behind: {unsent:,} requests were never sent.", both)

@@ -51,6 +51,12 @@ LIMITS: dict[str, tuple[float, float]] = {
 """Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
 
 
+class NeedsKvUser(ValueError):
+    """A rate was asked of users that keep their own pace. A Locust that ``measure`` started exits with EXIT_CODE."""
+
+    EXIT_CODE = 78
+
+
 class _Joined(argparse.Action):
     """Joins the values of a flag that is given several times by ``const``, so that none is lost."""
 
@@ -179,7 +185,9 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     terms = parse_requirement(required) if required else ()
     events = _events(options.dkv_events if listed is None else listed, options, rate_per_s or EVENTS_RATE_PER_S, terms)
     if not can_pace and (rate_per_s or options.dkv_find_limit):
-        raise ValueError(f"{NEEDS_KV_USER}, since other users keep their own waits: set their load by -u and wait_time")
+        raise NeedsKvUser(
+            f"{NEEDS_KV_USER}, since other users keep their own waits: set their load by -u and wait_time"
+        )
     if events and can_pace:
         rate_per_s = rate_per_s or EVENTS_RATE_PER_S
     if options.dkv_find_limit:

@@ -7,12 +7,15 @@ briefly is repeated once, because a false miss would keep the whole search below
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import math
+import shlex
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES, UNANSWERED
 from dkv_harness.load.measurements import bottleneck
+from dkv_harness.load.measurements.latency import Latencies
 from dkv_harness.load.measurements.requirement import (
     FAILURES,
     RATE,
@@ -25,7 +28,9 @@ from dkv_harness.load.measurements.requirement import (
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
 from dkv_harness.measures import wording
+from dkv_harness.measures.causes import Diagnosis, Limiter
 from dkv_harness.measures.measurements import LIMIT_GAP
+from dkv_harness.measures.record import Limit, SearchStep
 
 FIRST_PER_S = 500
 USUAL_FAILURES = "failures<0.1%"
@@ -43,6 +48,9 @@ PEAK_SHARE_MIN = 0.9
 """A miss is beyond doubt if the successes stayed below this share of the rate in each of a step's PARTS. Latency cannot
 tell that, since near the limit the backlog of a short pause lasts for seconds.
 """
+KEPT_UP_SHARE_MIN = 0.7
+"""A cluster that answers less than this share of the lowest rate is overloaded, whatever latency is required."""
+UNCLEAR = Diagnosis()
 
 
 class Step(NamedTuple):
@@ -55,6 +63,10 @@ class Step(NamedTuple):
     """Whether it missed narrowly or briefly, as by a hiccup. Then only a second miss at this rate counts."""
     unmet: tuple[Finding, ...] = ()
     """The findings among ``missed``."""
+
+    @property
+    def record(self) -> SearchStep:
+        return SearchStep(self.rate_per_s, self.window.latencies.requests(self.window.seconds), self.missed)
 
 
 def judged(rate_per_s: int, window: Window, terms: Sequence[Term], peak_per_s: float = 0.0) -> Step:
@@ -101,6 +113,11 @@ def best(steps: Sequence[Step]) -> Step | None:
     return max((step for step in steps if not step.missed), key=lambda step: step.rate_per_s, default=None)
 
 
+def lowest_missed(steps: Sequence[Step]) -> Step | None:
+    """Return the step with the lowest rate that missed, which shows what sets the limit."""
+    return min((step for step in counted_steps(steps) if step.missed), key=lambda step: step.rate_per_s, default=None)
+
+
 def usual_latency_s(steps: Sequence[Step]) -> float:
     """Return the mean latency of the quickest step that held, or 0."""
     return min((step.window.latencies.mean_ms() or 0 for step in steps if not step.missed), default=0) / 1e3
@@ -141,37 +158,78 @@ def row(step: Step) -> str:
     )
 
 
-def limited_by(steps: Sequence[Step]) -> str:
-    """Return what the conclusion names as the limit, as in "the cluster: …", or "" if it names nothing."""
-    *_, last = conclusion(steps)
-    return last.partition("limited by ")[2]
-
-
-def conclusion(steps: Sequence[Step]) -> Iterator[str]:
-    """Yield a line with the limit that was found, and one on what limited it."""
-    if not steps:
-        yield "limit: the test ended before the first step did"
-        return
+def record(steps: Sequence[Step], terms: Sequence[Term], diagnosis: Diagnosis) -> Limit:
+    """Return the search as the result record has it. ``diagnosis`` is that of ``lowest_missed``."""
     held = best(steps)
-    failed = min((step for step in counted_steps(steps) if step.missed), key=lambda step: step.rate_per_s, default=None)
-    parts = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
-    parts += (
-        [f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second"] if failed else []
+    return Limit(
+        rate_per_s=held.rate_per_s if held else 0,
+        requirement=",".join(term.text for term in terms),
+        limited_by=limited_by(steps, terms, diagnosis),
+        steps=tuple(step.record for step in steps),
     )
-    yield f"limit: {', '.join(parts)}"
-    if next_rate(steps) is not None:
-        yield "WARNING: the test ended before the search did, so the limit may be higher."
-    elif failed:
-        yield _cause(failed, steps)
 
 
-def _cause(failed: Step, steps: Sequence[Step]) -> str:
-    """Return the line on what made one of the steps miss."""
+def conclusion(steps: Sequence[Step]) -> str:
+    """Return the line with the limit that was found."""
+    if not steps:
+        return "limit: the test ended before the first step did"
+    held = best(steps)
+    parts = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
+    if failed := lowest_missed(steps):
+        parts.append(f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second")
+    return f"limit: {', '.join(parts)}"
+
+
+def limited_by(steps: Sequence[Step], terms: Sequence[Term] = (), diagnosis: Diagnosis = UNCLEAR) -> str:
+    """Return what set the limit, as in "the cluster: …", or "" if the search has not found one."""
+    failed = lowest_missed(steps)
+    if failed is None or next_rate(steps) is not None:
+        return ""
     if failed.window.latencies.failed_with(NO_FILES):
-        return f"limited by Locust's open files: {open_files.REMEDY}"
+        return f"Locust's open files: {open_files.REMEDY}"
+    if reason := _why_impossible(failed, steps, diagnosis):
+        return f"the requirement: no rate can meet it, since {reason}; try --dkv-require {_fitting(terms, failed)}"
     measures = {finding.term.measure for finding in failed.unmet if finding.value is not None}
     if measures - {FAILURES} or _is_behind(failed.rate_per_s, failed.window):
         return bottleneck.of_step(failed.window, usual_latency_s(steps))
     if measures:
-        return "limited by the cluster: too many requests failed"
-    return f"limited by the requirement: {', '.join(failed.missed)}"
+        return "the cluster: too many requests failed"
+    return f"the requirement: {', '.join(failed.missed)}"
+
+
+def _slow_findings(step: Step) -> list[Finding]:
+    return [finding for finding in step.unmet if finding.term.limit_ms and finding.value is not None]
+
+
+def _why_impossible(lowest: Step, steps: Sequence[Step], diagnosis: Diagnosis) -> str:
+    """Return why a required latency is out of reach at any rate, or "" if a lower rate or more CPU may meet it."""
+    terms = [finding.term for finding in _slow_findings(lowest)]
+    has_backlog = lowest.window.rate_per_s < KEPT_UP_SHARE_MIN * lowest.rate_per_s
+    if best(steps) or not terms or has_backlog:
+        return ""
+    for finding in judge(terms, _at_their_fastest(lowest, steps), lowest.window.seconds):
+        if finding.value is not None and not finding.held:
+            return f"even the fastest answers miss {finding}"
+    return diagnosis.sentence if diagnosis.cause in (Limiter.DISK, Limiter.NETWORK) else ""
+
+
+def _at_their_fastest(lowest: Step, steps: Sequence[Step]) -> Latencies:
+    """Return a step's requests as if each were as fast as the fastest of its name. A busy machine hardly moves that."""
+    ideal = Latencies()
+    for route in lowest.window.latencies.routes():
+        least_ms = [step.window.latencies.percentile_ms(0, [route]) for step in steps]
+        fastest_ms = min((ms for ms in least_ms if ms is not None), default=0)
+        name, method = route
+        for _ in range(lowest.window.latencies.successes([route])):
+            ideal.succeeded(name, fastest_ms / 1e3, method)
+    return ideal
+
+
+def _fitting(terms: Sequence[Term], lowest: Step) -> str:
+    """Return the requirement, quoted for a shell, with each missed latency raised to about twice what was measured."""
+    texts = {term: term.text for term in terms}
+    for term, value, _ in _slow_findings(lowest):
+        measured_ms = (value or 0) * (term.limit_ms or 0) / term.limit
+        allowed_ms = math.ceil(float(f"{2 * measured_ms:.1g}"))
+        texts[term] = f"{term.text.rpartition('<')[0]}<{allowed_ms}ms"
+    return shlex.quote(",".join(texts.values()))

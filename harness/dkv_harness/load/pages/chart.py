@@ -1,4 +1,4 @@
-"""Draws a test's ``Timeline`` as one SVG, with load, resource use and faults on a shared time axis. Pure."""
+"""Draws a test's ``Timeline`` as SVG, with load, resource use and faults on a shared time axis. Pure."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from html import escape
 
 from dkv.notation import counted
+from dkv_harness.load.measurements.resources import Quantity
 from dkv_harness.load.measurements.timeline import Condition, Span, Timeline
 from dkv_harness.measures import wording
 from dkv_harness.measures.event_costs import Cost
@@ -47,6 +48,15 @@ NODE_COLOURS = (BLUE, BROWN, GREEN, "var(--fault)", "var(--ink)", "#cc79a7")
 """The colours of the nodes that use most. The others are FAINT, and only their tooltips name them."""
 LATENCY = "Latency of successes, ms"
 """The title of the only plot with a logarithmic axis: an election takes a thousand times as long as a read."""
+NODE_PANELS = {
+    "Waiting for a core, % of the time": (Quantity.CORE_WAIT, 100),
+    "Throttled, % of the time, summed over cores": (Quantity.THROTTLED, 100),
+    "fsync, ms": (Quantity.FSYNC, 1e3),
+    "Commit, ms": (Quantity.COMMIT, 1e3),
+    "Peer round trip, ms": (Quantity.ROUND_TRIP, 1e3),
+    "Event-loop lag, ms": (Quantity.LOOP_LAG, 1e3),
+}
+"""The title of each plot with a line for each node, its quantity, and the factor to its unit."""
 
 Line = tuple[str, str, Mapping[int, float | None]]
 """A name, a colour and a value for each second. None leaves a gap."""
@@ -102,10 +112,44 @@ def svg(timeline: Timeline, rows: Sequence[Cost] = ()) -> str:
     parts += _ticks(axis, bars_bottom + BAR)  # the bottom axis is a screen away from the events
     for number, (title, lines) in enumerate(panels.items()):
         parts += _panel(axis, GAP + number * (PANEL + GAP) + (number >= UPPER_PANELS) * bars_height, title, lines)
+    return _image("Load and faults over time", [*parts, bars], bottom)
+
+
+def resources_svg(timeline: Timeline) -> str:
+    """Draw what the nodes, Locust and other programs used and waited for. What was never seen has no plot."""
+    axis = Axis(range(min(timeline.users), max(timeline.users) + 1))
+    resources = timeline.resources
+    steps = axis.steps
+
+    def values(quantity: Quantity, factor: float, node: str = "") -> dict[int, float | None]:
+        means = {step.start: resources.mean(quantity, step.start, step.stop, node) for step in steps}
+        return {at_s: mean and factor * mean for at_s, mean in means.items()}
+
+    panels: dict[str, list[Line]] = {
+        "CPU, %": [
+            ("a Locust process, of one core", BLUE, values(Quantity.LOCUST_CPU, 100)),
+            ("other programs, of all cores", RED, values(Quantity.OTHER_PROGRAMS, 100)),
+            ("stolen by the hypervisor", GREY, values(Quantity.STOLEN, 100)),
+        ],
+        "Locust's lateness, ms": [("mean", BLUE, values(Quantity.LOCUST_LATE, 1e3))],
+    }
+    colours = _colours(timeline.cores)
+    for title, (quantity, factor) in NODE_PANELS.items():
+        panels[title] = [(node, colour, values(quantity, factor, node)) for node, colour in colours.items()]
+    parts: list[str] = []
+    bottom = 0
+    for title, lines in panels.items():
+        if seen := [line for line in lines if any(value is not None for value in line[2].values())]:
+            parts += _panel(axis, bottom + GAP, title, seen)
+            bottom += GAP + PANEL
+    return _image("Resources over time", [*parts, *_ticks(axis, bottom)], bottom)
+
+
+def _image(label: str, parts: Sequence[str], bottom: int) -> str:
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {bottom + 28}" font-size="13" role="img" '
         'fill="var(--ink)" style="background:var(--panel);font-family:var(--sans)" '
-        f'aria-label="Load and faults over time">{"".join(parts)}{bars}</svg>'
+        f'aria-label="{label}">{"".join(parts)}</svg>'
     )
 
 
@@ -161,7 +205,7 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
         "Users": [("running", BLUE, _means(axis, timeline.users))],
     }
     if timeline.cores:
-        panels["Processor time, % of a core"] = _by_node(axis, timeline.cores, 100)
+        panels["CPU, % of a core"] = _by_node(axis, timeline.cores, 100)
         panels["Memory, MiB"] = _by_node(axis, timeline.memory_bytes, 2**-20)
     if timeline.shares.seconds:
         busiest = {at: 100 * max(each.values()) / each.total() for at, each in timeline.shares.seconds.items()}
@@ -170,10 +214,13 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
 
 
 def _by_node(axis: Axis, nodes: Mapping[str, Mapping[int, float]], factor: float) -> list[Line]:
+    return [(node, colour, _means(axis, nodes[node], factor)) for node, colour in _colours(nodes).items()]
+
+
+def _colours(nodes: Mapping[str, Mapping[int, float]]) -> dict[str, str]:
     busiest = sorted(nodes, key=lambda node: -sum(nodes[node].values()))[: len(NODE_COLOURS)]
     colours = dict(zip(sorted(busiest, key=by_number), NODE_COLOURS, strict=False))
-    colours |= {node: FAINT for node in nodes if node not in colours}
-    return [(node, colour, _means(axis, nodes[node], factor)) for node, colour in colours.items()]
+    return colours | {node: FAINT for node in nodes if node not in colours}
 
 
 def _means(axis: Axis, values: Mapping[int, float], factor: float = 1) -> dict[int, float | None]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import os
 from base64 import b64encode
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from html import escape
 from pathlib import Path
 from typing import Any
@@ -15,9 +15,11 @@ import gevent
 from dkv.protocol.addresses import is_loopback
 from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.pages import chart
+from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
-from dkv_harness.measures import event_costs
+from dkv_harness.measures import event_costs, record, wording
 from dkv_harness.measures.event_costs import Cost
+from dkv_harness.measures.record import Affects, Result
 from dkv_harness.report import theme
 from dkv_harness.runtime.masking import masked
 
@@ -75,26 +77,76 @@ def verdict_banner(verdict: Verdict) -> str:
     return judged + banner("Warning", verdict.warnings, AMBER)
 
 
-def section(timeline: Timeline, rows: Sequence[Cost], *, is_closed_loop: bool = False, conditions: str = "") -> str:
-    """Render the table of events and the chart as HTML, or "" if nothing was recorded."""
+def grid(rows: Sequence[Sequence[str]]) -> str:
+    """Render a table of texts, whose first row has the headings."""
+    markup = ""
+    for number, row in enumerate(rows):
+        tag = "td" if number else "th"
+        markup += "<tr>" + "".join(f"<{tag}>{escape(cell)}</{tag}>" for cell in row) + "</tr>"
+    return f'<div class="scroll"><table class="numbers">{markup}</table></div>'
+
+
+def paragraphs(texts: Iterable[str]) -> str:
+    return "".join(f"<p>{escape(text)}</p>" for text in texts)
+
+
+def requests_section(result: Result) -> str:
+    """Render the latency of each name, of reads and of writes, and the test's cause."""
+    marks = {kind: record.mark(kind, [result]) for kind in Affects}
+    totals = {wording.READS: result.reads, wording.WRITES: result.writes, "all": result.all}
+    table = grid(record.latency_table([*result.names.items(), *totals.items()], marks))
+    remarks = [profile_text.cause(result)]
+    if any(marks.values()):
+        remarks.append(record.MARK_LEGEND)
+    return f'<div class="dkv"><h2>Requests</h2>{table}{paragraphs(remarks)}</div>'
+
+
+def _profile_section(timeline: Timeline, result: Result) -> str:
+    profile = result.profile
+    period = "the lowest step that missed" if result.limit else "the measured time"
+    legend = f"Means over {period}. CPU is a share of one core; core wait and throttled are shares of the time."
+    remarks = [legend, *profile_text.machine_lines(profile)]
+    if profile.unseen:
+        remarks.append(profile_text.unseen(profile))
+    table = grid(profile_text.node_table(profile)) if profile.nodes else ""
+    return (
+        f'<section class="dkv"><h2>Where the time went</h2>{paragraphs([profile_text.cause(result)])}{table}'
+        f'{paragraphs(remarks)}<div class="scroll">{chart.resources_svg(timeline)}</div></section>'
+    )
+
+
+def section(
+    timeline: Timeline,
+    rows: Sequence[Cost],
+    result: Result | None = None,
+    *,
+    is_closed_loop: bool = False,
+    conditions: str = "",
+) -> str:
+    """Render the table of events and the charts, or "" if nothing was recorded. A running test has no ``result``."""
     if not timeline.users:
         return ""
     legend = f"{event_costs.LEGEND}. The events' longest stall is marked"
     lines = [legend, *event_costs.remarks(rows), *([CLOSED_LOOP] if is_closed_loop else [])]
     remarks = " ".join(f"{escape(line[0].upper() + line[1:])}." for line in lines)
-    events = f'<div class="dkv">{_table(rows, timeline.zero_s)}<p>{remarks}</p></div>' if rows else ""
+    mark = record.mark(Affects.EVENTS, [result] if result else [])
+    if mark:
+        remarks += f" {record.MARK_LEGEND}"
+    profile = _profile_section(timeline, result) if result else ""
+    events = f'<div class="dkv">{_table(rows, timeline.zero_s, mark)}<p>{remarks}</p></div>' if rows else ""
     caption = chart.caption(timeline)
     if conditions:
         caption += f" Conditions: {escape(conditions)}."
     return (
         f'{events}<section class="dkv" {MARK}><h2>Load and faults</h2><p>{caption}</p>'
-        f'<div class="scroll">{chart.svg(timeline, rows)}</div></section>'
+        f'<div class="scroll">{chart.svg(timeline, rows)}</div></section>{profile}'
     )
 
 
-def _table(rows: Sequence[Cost], zero_s: float) -> str:
+def _table(rows: Sequence[Cost], zero_s: float, mark: str) -> str:
     worst_ms = max((row.stall_ms or 0 for row in rows[1:]), default=0)
-    markup = "<tr>" + "".join(f"<th>{title}</th>" for title in event_costs.TITLES)
+    marks = dict.fromkeys(("write stall", "read stall", "p99", "recovery"), mark)
+    markup = "<tr>" + "".join(f"<th>{title}{marks.get(title, '')}</th>" for title in event_costs.TITLES)
     for number, row in event_costs.numbered(rows):
         stalls_ms = {"write stall": row.write_stall_ms, "read stall": row.read_stall_ms} if number else {}
         markup += "</tr><tr>"

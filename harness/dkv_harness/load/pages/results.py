@@ -1,7 +1,7 @@
-"""Saves a load test to a directory: a report with plots, and the files of a ``bench`` run, for ``compare``.
+"""Saves a load test to a directory: its result record, a report with plots, and the files of a ``bench`` run.
 
-``compare`` needs several samples, which ``bench`` gets from repeated rounds. A load test has no rounds, so its whole
-seconds are divided into stretches of equal length, and each stretch is saved as one round's sample.
+``compare`` finds the noise in several samples, which ``bench`` gets from rounds. A load test has no rounds, so its
+whole seconds are divided into stretches of equal length, and each stretch is saved as one round's sample.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import math
 import os
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from html import escape
 from itertools import count
 from pathlib import Path
@@ -22,14 +22,15 @@ import msgspec
 from dkv.notation import counted
 from dkv_harness.errors import how_to_install
 from dkv_harness.history.records import Validity
-from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.measurements.latency import rounded
+from dkv_harness.load.measurements.timeline import BITS, Timeline
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import RAW, Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pages import chart
-from dkv_harness.load.pages.page import document, picture, section, verdict_banner
+from dkv_harness.load.pages.page import document, picture, requests_section, section, verdict_banner
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
-from dkv_harness.measures import plots, statistics, wording
+from dkv_harness.measures import plots, record, statistics, wording
 from dkv_harness.measures.event_costs import kept_rows
 from dkv_harness.measures.measurements import (
     DEFINITIONS,
@@ -42,7 +43,9 @@ from dkv_harness.measures.measurements import (
     Sample,
 )
 from dkv_harness.measures.plots import Curves, Line, Point
-from dkv_harness.measures.recording import FIGURES, MANIFEST, SAMPLES, RunFiles, write_atomically
+from dkv_harness.measures.record import Affects, Requests
+from dkv_harness.measures.recording import FIGURES, MANIFEST, RESULT, SAMPLES, RunFiles, write_atomically
+from dkv_harness.measures.request_log import RequestLog, title_of
 from dkv_harness.report import fields, theme
 from dkv_harness.runtime.masking import masked
 from dkv_harness.workloads import ycsb
@@ -71,6 +74,7 @@ class Outcome:
     figures: Sequence[str]
     listed: EventList | None = None
     """The events of the verdict's table and their conditions; None if there were none."""
+    log: RequestLog = field(default_factory=RequestLog)
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
@@ -81,7 +85,7 @@ def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nod
     elif plan.read_share is not None:
         operation = f"{100 * plan.read_share:g}% gets+{100 - 100 * plan.read_share:g}% sets"
     return Cell(
-        operation=operation, target="by Locust",
+        operation=operation, target=wording.BY_LOCUST,
         level=options.dkv_level, connections=users, value_bytes=plan.value_bytes, nodes=nodes,
         keys=options.dkv_keys, loop=Loop.OPEN if plan.rate_per_s else Loop.CLOSED,
         offered_per_s=math.ceil(plan.rate_per_s or 0),
@@ -135,16 +139,18 @@ def free_place(path: Path) -> Path:
 
 def write(path: Path, outcome: Outcome) -> None:
     """Write all files of the run. Raises Refused and OSError."""
+    result = msgspec.structs.replace(outcome.verdict.result, stretches_us=_stretches_by_name(outcome))
     judged = {
-        LIMITED_BY: limit.limited_by(outcome.verdict.steps),
-        "held": outcome.verdict.held,
-        "missed": outcome.verdict.missed,
-        "warnings": outcome.verdict.warnings,
+        LIMITED_BY: result.limit.limited_by if result.limit else "",
+        "cause": result.diagnosis.cause,
+        "held": result.held,
+        "missed": result.missed,
+        "warnings": [warning.text for warning in result.warnings],
         DEFINITIONS: {HIGHEST_RATE: 2},
     }
     files = RunFiles(path, outcome.manifest | judged)
-    kept = list(samples(outcome))
-    for sample in kept:
+    write_atomically(path / RESULT, msgspec.json.encode(result) + b"\n")
+    for sample in samples(outcome):
         files.sample(sample)
     if outcome.verdict.steps:
         files.figure(_highest_rate(outcome))
@@ -155,7 +161,7 @@ def write(path: Path, outcome: Outcome) -> None:
     lacking = ""
     try:
         images = {each.stem: plots.svg(each) for each in _over_rate(outcome)} | images
-        images |= {each.stem: plots.svg(each) for each in _percentiles(outcome, kept)}
+        images |= {each.stem: plots.svg(each) for each in _percentiles(result)}
     except ImportError:
         lacking = f"Some plots need matplotlib: {how_to_install('load')}."
     (path / PLOTS).mkdir(exist_ok=True)
@@ -197,6 +203,25 @@ def stretches(began_s: float, ended_s: float) -> list[range]:
     whole = range(math.ceil(began_s), math.floor(ended_s))
     rounds = min(ROUNDS_MAX, len(whole))
     return [whole[len(whole) * number // rounds : len(whole) * (number + 1) // rounds] for number in range(rounds)]
+
+
+def _stretches_by_name(outcome: Outcome) -> dict[str, list[dict[int, int]]]:
+    """Return each name's successes in each stretch of the time that the log covers, which a long test can outlast."""
+    log = outcome.log
+    if not log:
+        return {}
+    window = outcome.verdict.window
+    (last,) = log.requests(len(log) - 1)
+    routes = window.latencies.routes()
+    found: dict[str, list[dict[int, int]]] = {}
+    for seconds in stretches(window.began_s, min(window.ended_s, last.ended_s)):
+        histograms = {route: Counter[int]() for route in routes}
+        for request in log.ended_between(seconds.start, seconds.stop):
+            if request.has_succeeded and request.route in routes:
+                histograms[request.route][rounded(round(request.took_s * 1e6), BITS)] += 1
+        for route, histogram in histograms.items():
+            found.setdefault(title_of(route, routes), []).append(histogram)
+    return found
 
 
 def _sample(outcome: Outcome, cell: Cell, window: Window, number: int, seconds: range) -> Sample:
@@ -262,7 +287,7 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
     yield Curves(
         "latency-over-rate",
         "Latency by the rate that is offered",
-        next(limit.conclusion(outcome.verdict.steps)).removeprefix("limit: ").capitalize(),
+        limit.conclusion(outcome.verdict.steps).removeprefix("limit: ").capitalize(),
         "requests a second   (open loop; latency from the intended start)",
         "ms",
         tuple((rate, f"{rate:,}") for rate in ticks),
@@ -271,25 +296,23 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
     )
 
 
-def _percentiles(outcome: Outcome, kept: Sequence[Sample]) -> Iterator[Curves]:
-    """Yield the plot of latency by percentile, as ``bench`` draws it. A search has none."""
-    answered = [sample for sample in kept if sample.completed]
-    if outcome.verdict.steps or not answered:
-        return
-    window = outcome.verdict.window
-    whole = _sample(outcome, outcome.cell, window, 1, range(math.ceil(window.began_s), math.floor(window.ended_s)))
-    points = tuple(Point(place, statistics.spread([ms])) for place, ms in statistics.percentile_curve(whole))
-    yield Curves(
-        "percentiles",
-        "How long a request takes",
-        "All requests of the test that succeeded",
-        "percentile",
-        "ms",
-        tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD),
-        (Line(outcome.system, points, statistics.curve(answered)),),
-        log_x=False,
-        log_y=True,
-    )
+def _percentiles(result: record.Result) -> Iterator[Curves]:
+    """Yield the plot of latency by percentile. A search has none."""
+    kinds = {wording.READS: result.reads, wording.WRITES: result.writes}
+    lines = tuple(_percentile_line(kind, requests) for kind, requests in kinds.items() if requests.answers_us)
+    if lines and not result.limit:
+        ticks = tuple((statistics.nines(per_cent), name) for per_cent, name in statistics.TOLD)
+        finding = "Over the whole measured time"
+        yield Curves(
+            "percentiles", "Latency by percentile", finding, "percentile", "ms", ticks, lines, log_x=False, log_y=True
+        )
+
+
+def _percentile_line(kind: str, requests: Requests) -> Line:
+    points = []
+    for per_cent, _ in statistics.TOLD:
+        points.append(Point(statistics.nines(per_cent), statistics.spread([requests.percentile_ms(per_cent) or 0])))
+    return Line(kind, tuple(points))
 
 
 def _title(outcome: Outcome) -> str:
@@ -300,29 +323,27 @@ def _title(outcome: Outcome) -> str:
 
 def abstract(outcome: Outcome) -> str:
     """Summarise the test in a sentence, for the report and for the index of all results."""
-    if outcome.verdict.steps:
-        return f"Search for the {next(limit.conclusion(outcome.verdict.steps))}."
-    window = outcome.verdict.window
+    result = outcome.verdict.result
+    if result.limit:
+        found = limit.conclusion(outcome.verdict.steps) + record.mark(Affects.LIMIT, [result])
+        return f"Search for the {found}. The requirement was {result.limit.requirement}."
     cell = outcome.cell
-    latencies = window.latencies
-    load = (
-        f"{cell.offered_per_s:,} requests a second offered" if cell.offered_per_s else counted(cell.connections, "user")
-    )
-    p50, p99 = (wording.NOTHING if ms is None else wording.number(ms) for ms in map(latencies.percentile_ms, (50, 99)))
+    requests = result.all
+    load = f"{cell.offered_per_s:,} requests per second offered"
+    if not cell.offered_per_s:
+        load = counted(cell.connections, "user")
+    p50, p99 = (wording.NOTHING if ms is None else wording.number(ms) for ms in map(requests.percentile_ms, (50, 99)))
     return (
-        f"Locust on {counted(cell.nodes, 'node')} for {window.seconds:.0f} s, {load}: "
-        f"{wording.number(window.rate_per_s)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
-        f"{latencies.failure_count():,} of {latencies.successes() + latencies.failure_count():,} failed."
+        f"Locust on {counted(cell.nodes, 'node')} for {result.duration_s:.0f} s, {load}: "
+        f"{wording.number(requests.rate_per_s)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
+        f"{requests.failed:,} of {requests.succeeded + requests.failed:,} failed."
     )
 
 
 def _workload(outcome: Outcome) -> dict[str, str]:
     """Describe the requests that were made. Only dkv's users have the values and keys of the flags."""
     verdict = outcome.verdict
-    latencies = (verdict.steps[-1].window if verdict.steps else verdict.window).latencies
-    counts = Counter[str]()
-    for name, method in latencies.routes():
-        counts[name] += latencies.successes([(name, method)]) + latencies.failure_count([(name, method)])
+    counts = Counter({name: requests.succeeded + requests.failed for name, requests in verdict.result.names.items()})
     shares = [f"{count / counts.total():.0%} {name}" for name, count in counts.most_common(MIX_NAMES_MAX) if count]
     facts = {"mix": ", ".join(shares)}
     if verdict.plan.has_our_users:
@@ -362,14 +383,15 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
     head = f"<h1>{title}</h1><p>{escape(abstract(outcome))} {escape(lacking)}</p>"
     if verdict.history and verdict.history.validity is Validity.INVALID:
         head += f'<p><a href="{HISTORY}/{PAGE}">The recorded clients&#39; history, and its violation</a></p>'
-    parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict)]
+    parts = [f'<header class="dkv">{head}</header>', verdict_banner(verdict), requests_section(verdict.result)]
     for stem, image in images.items():
         if stem == "timeline":
-            parts.append(section(outcome.timeline, verdict.costs, is_closed_loop=not verdict.plan.rate_per_s))
+            is_closed_loop = not verdict.plan.rate_per_s
+            parts.append(section(outcome.timeline, verdict.costs, verdict.result, is_closed_loop=is_closed_loop))
         else:
             parts.append(picture(stem, image))
     table = escape("\n".join(outcome.figures))
-    parts.append(f'<div class="dkv"><h2>Figures</h2><pre class="scroll">{table}</pre></div>')
+    parts.append(f'<div class="dkv"><h2>Terminal summary</h2><pre class="scroll">{table}</pre></div>')
     facts = {name: value for name, value in _facts(outcome) if name != "events"}
     return document(_title(outcome), parts, facts)
 
@@ -377,7 +399,10 @@ def page(outcome: Outcome, images: dict[str, str], lacking: str = "") -> str:
 def _summary(outcome: Outcome, stems: Sequence[str]) -> str:
     """Render ``summary.md``, the report as Markdown. Text that comes from users or nodes is put in code blocks."""
     verdict = outcome.verdict
-    blocks = [f"# {escape(_title(outcome))}", f"> {PASSED if verdict.held else FAILED}. {abstract(outcome)}"]
+    blocks = [
+        f"# {escape(_title(outcome))}",
+        f"> {PASSED if verdict.held else FAILED}. {escape(abstract(outcome), quote=False)}",
+    ]
     blocks.append(_code([*verdict.conclusion(), *verdict.table(outcome.timeline.zero_s)]))
     blocks += [f"![{stem.replace('-', ' ')}]({PLOTS}/{stem}.svg)" for stem in stems]
     blocks += [_code(outcome.figures), "## Set-up", _code([f"{name}: {value}" for name, value in _facts(outcome)])]

@@ -7,6 +7,7 @@ import math
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
@@ -22,7 +23,7 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES
-from dkv_harness.load.cluster import polling
+from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
 from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.course import Course
@@ -33,6 +34,7 @@ from dkv_harness.load.measurements.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
+from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rise import HOLD_S, Rise
 from dkv_harness.load.pages import page, results
 from dkv_harness.load.patches import listeners, parts, runners
@@ -45,6 +47,7 @@ from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
+from dkv_harness.measures import recording
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
@@ -227,11 +230,22 @@ class CoordinatingRun(Run):
         self.tasks.spawn(self._supervise)
         if self.ledger.keeps_seconds:
             self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
-            self.tasks.spawn(polling.usage, self.cluster, self.timeline)
+        machine = usage.Machine(self.cluster.run_dir, knows_all=self._knows_local_processes())
+        self.tasks.spawn(polling.usage, machine, self.ledger)
+        self.tasks.spawn(polling.metrics, self.cluster, self.ledger)
         if plan.rate_per_s or plan.events:
             self.tasks.spawn(self._course.follow).link(lambda _: self._end_test())
 
+    def _knows_local_processes(self) -> bool:
+        """Whether all of the test's processes on this machine descend from Locust or from the testbed."""
+        return bool(self.cluster.run_dir) or not any(map(usage.is_on_this_machine, self.cluster.addresses))
+
     # While a test runs.
+
+    def keep_step(self, step: Step) -> None:
+        if self._out:
+            with suppress(HarnessError):  # Saving the whole run reports a full disk.
+                recording.add_step(results.free_place(self._out), step.record)
 
     def _warn(self, sentences: Iterable[str]) -> None:
         for sentence in map(masked, sentences):
@@ -435,6 +449,8 @@ class CoordinatingRun(Run):
             unfilled=self._preload.why_not,
             given_up=self._course.trouble,
             proxy=self.cluster.proxy,
+            unapplied=[*self.skipped_settings, *self._warnings],
+            has_cluster=bool(self._nodes_at_start),
         )
 
     def _judge(self) -> None:
@@ -502,7 +518,8 @@ class CoordinatingRun(Run):
             history = recorded_clients.keep(path / results.HISTORY, judged, system, self._events.seen().acts)
             self._unprinted += screen.lines(Rank.ALWAYS, f"history: {history}")
         listed = self._events.listed(self.plan.listed, verdict.costs)
-        results.write(path, results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed))
+        log = self.ledger.measured.log
+        results.write(path, results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed, log))
         self._unprinted += screen.lines(Rank.ALWAYS, f"plots: {path / results.PAGE}")
         self._is_kept = True
 
@@ -538,9 +555,10 @@ class CoordinatingRun(Run):
             rows = self._events.rows_so_far()
             missed = verdict_lines(missed_so_far(self.plan.terms, rows))
             top = page.banner("Failing", [*map(str, self._crashes()), *missed])
-        top += page.banner("Not applied", self._warnings, page.AMBER)
+            top += page.banner("Not applied", self._warnings, page.AMBER)
+        result = self.verdict.result if self.verdict else None
         return top + page.section(
-            self.timeline, rows, is_closed_loop=not self.plan.rate_per_s, conditions=self.cluster.conditions
+            self.timeline, rows, result, is_closed_loop=not self.plan.rate_per_s, conditions=self.cluster.conditions
         )
 
 
@@ -562,6 +580,9 @@ class MasterRun(CoordinatingRun):
         listeners.add(hooks.worker_report, self.receive)
         listeners.add(hooks.worker_connect, self._brief)
         runners.around_quit(self.environment.runner, self._quit)
+
+    def _knows_local_processes(self) -> bool:
+        return bool(getattr(self.options, "processes", None)) and super()._knows_local_processes()
 
     def _quit(self, quit_runner: Callable[[], None]) -> None:
         self._workers.quit(quit_runner, self.plan.await_s)

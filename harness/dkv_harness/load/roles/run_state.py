@@ -51,6 +51,8 @@ class Run(ABC):
         """The greenlets that end with the test."""
         self.ledger = Ledger(time.time())
         self.is_running = False
+        self.skipped_settings: list[str] = []
+        """The warnings on Locust's configuration files, which hold for every test."""
         # Take over --reset-stats (see ``Rise``). The process that leads the test decides for all.
         self._leaves_out_rise = getattr(environment, "reset_stats", False)
         environment.reset_stats = False

@@ -39,6 +39,9 @@ NOTICE_S = 1.0
 """A longer wait for the last answers is announced, since it would look like a hang."""
 TIMEOUT_SLACK_S = 0.5
 """How long after its timeout a request may take to report that."""
+TIMER_S = 0.1
+TIMERS_PER_READING = 7
+"""The CPU counters are read more often than the chart asks for them, which is once per second."""
 PARENT_S = 1.0
 """How often a worker of ``--processes`` checks that its master lives. Locust by itself takes a minute to notice."""
 DISMISSAL_S = 3.0
@@ -82,6 +85,7 @@ class SendingRun(Run):
                 is_async=plan.client == flags.ASYNC,
                 spreads_reads=options.dkv_reads == flags.SPREAD,
             )
+        self.tasks.spawn(self._watch_loop)
         # Another kind of user may block the process while it waits, and a stall would then pass for a hiccup.
         if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
             self.tasks.spawn(self._beat)
@@ -112,12 +116,24 @@ class SendingRun(Run):
 
     def collect(self) -> None:
         super().collect()
+        self._count_cpu()
+        self._note_users()
+
+    def _watch_loop(self) -> None:
+        """Count how late this process's timers are. A task that blocks delays all users, and may use no CPU."""
+        while True:
+            for _ in range(TIMERS_PER_READING):
+                due_s = time.monotonic() + TIMER_S
+                sleep(TIMER_S)
+                self.window.blocked_s[self._process] += max(0, time.monotonic() - due_s)
+            self._count_cpu()
+
+    def _count_cpu(self) -> None:
         before = self._processors
         with suppress(OSError):  # A locustfile's users may have taken the last open file.
             self._processors = Processors()
         if self.ledger.closed_s == math.inf:
             self._processors.count_since(before, self.window, self._process)
-        self._note_users()
 
     @property
     def _process(self) -> str:

@@ -6,13 +6,13 @@ A test is green only if load was made, everything that went wrong is accounted f
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES
-from dkv_harness.load.measurements import requirement, shortfall
+from dkv_harness.load.measurements import profiling, requirement, shortfall
 from dkv_harness.load.measurements.bottleneck import Cores
 from dkv_harness.load.measurements.ledger import Ledger
 from dkv_harness.load.measurements.requirement import FAILURES, Finding, Term
@@ -23,8 +23,9 @@ from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import doubts, failures, table
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.verdict import LOST_USERS, Cause, Reason, Verdict
-from dkv_harness.measures import event_costs
+from dkv_harness.measures import causes, event_costs
 from dkv_harness.measures.event_costs import REST, Cost, EventWindow
+from dkv_harness.measures.record import Affects, Caveat
 
 LOST_USERS_S_MAX = 1.5
 """The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.
@@ -62,6 +63,9 @@ class Happened:
     """Why the load could not be made, if the test was given up for that before its events."""
     proxy: str = ""
     """The address of the balancer that was named, if any."""
+    unapplied: Sequence[str] = ()
+    """What the user has asked for, and the test has not done."""
+    has_cluster: bool = False
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
@@ -85,23 +89,50 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     if code_on_error and not plan.finds_limit:
         reasons += _of_failures(ledger, costs, happened, plan)
     reasons += _of_load(ledger, happened, plan)
-    warnings = [*doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster)]
-    warnings += doubts.of_machine(findings, Cores.of(window))
-    warnings += _of_values(window, happened, plan)
-    warnings += _of_proxy(ledger, happened.proxy)
+    caveats = [*map(Caveat, happened.unapplied)]
+    caveats += _about(doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
+    caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
+    caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT)
+    caveats += _about(_of_proxy(ledger, happened.proxy), Affects.LATENCY, Affects.LIMIT)
     if early := _stopped_early(measured, happened, plan):
         if plan.terms:
             reasons.append(Reason(Cause.USERS_STOPPED, early))
         else:
-            warnings.append(early)
+            caveats += _about([early], Affects.THROUGHPUT)
     if not reasons and not _has_requests(measured, costs, happened, plan):
         reasons.append(Reason(Cause.NO_LOAD, "no request ended while the test measured, so it shows nothing"))
     if happened.own_exit_code:
         reasons.append(Reason(Cause.OWN_EXIT_CODE, f"it has set the exit code {happened.own_exit_code}"))
     verdict = Verdict(plan, window, reasons, findings, costs, happened.steps, happened.history, happened.lost_users_s)
-    return replace(
-        verdict, warnings=warnings, code_on_error=code_on_error, overtime_s=ledger.window.ended_s - window.ended_s
-    )
+    profile = profiling.profile_of(verdict.explained, ledger.timeline.resources, has_cluster=happened.has_cluster)
+    caveats += _of_other_programs(profile, plan)
+    if Cause.NO_LOAD not in verdict.causes:  # That reason says it all.
+        caveats += _of_generator(verdict)
+    if happened.steps and limit.next_rate(happened.steps) is not None:
+        caveats += _about(["the test ended before the search did, so the limit may be higher."], Affects.LIMIT)
+    overtime_s = ledger.window.ended_s - window.ended_s
+    return replace(verdict, caveats=caveats, profile=profile, code_on_error=code_on_error, overtime_s=overtime_s)
+
+
+def _about(texts: Iterable[str], *affects: Affects) -> list[Caveat]:
+    return [Caveat(text, affects) for text in texts]
+
+
+def _of_other_programs(profile: causes.Profile, plan: Plan) -> Iterator[Caveat]:
+    if not (sentence := causes.distortion(profile)):
+        return
+    affects = [Affects.LATENCY, Affects.LIMIT, Affects.EVENTS]
+    if not plan.rate_per_s:
+        affects.append(Affects.THROUGHPUT)
+    advice = "measure on an idle machine" if plan.has_our_users else "your application is one of them if it runs here"
+    yield Caveat(f"{sentence}; {advice}", tuple(affects))
+
+
+def _of_generator(verdict: Verdict) -> Iterator[Caveat]:
+    yield from verdict.shown.generator_warnings()
+    yield from _about(event_costs.generator_warnings(verdict.costs), Affects.EVENTS)
+    if verdict.lost_users_s and not verdict.plan.rate_per_s:
+        yield Caveat(LOST_USERS.format(verdict.lost_users_s), (Affects.THROUGHPUT,))
 
 
 def _of_values(window: Window, happened: Happened, plan: Plan) -> Iterator[str]:

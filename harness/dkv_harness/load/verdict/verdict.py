@@ -1,23 +1,32 @@
-"""The ``Verdict`` on a load test, with its printed tables and its exit code. Pure.
+"""The ``Verdict`` on a load test, with its result record, its printed tables and its exit code. Pure.
 
 Its ``reasons`` alone decide. The terminal, the exit code, the pages and the kept files all show them.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from enum import Enum, auto
+from functools import cached_property
 from typing import NamedTuple
 
+import msgspec
+
 from dkv_harness.history.records import Check, Validity
+from dkv_harness.load.measurements import profiling
+from dkv_harness.load.measurements.latency import success_lines
 from dkv_harness.load.measurements.requirement import Finding, verdict_lines
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
+from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.screen import Line, Rank, lines
 from dkv_harness.measures import event_costs
+from dkv_harness.measures.causes import Profile
+from dkv_harness.measures.record import Caveat, Result
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
 OVERTIME = "failures lasted beyond the list, so the load went on for {:.1f} s; only Locust's own tables have that time"
@@ -61,7 +70,7 @@ class Reason(NamedTuple):
         return f"{self.heading or f'{self.cause.value[0]} MISSED'}: {self.detail}"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class Verdict:
     """The result of a test, based on its last measurement window, or on its ``steps`` with ``--dkv-find-limit``."""
 
@@ -77,8 +86,44 @@ class Verdict:
     code_on_error: int = 1
     overtime_s: float = 0
     """How long the load went on after its list, for failures to end."""
-    warnings: Sequence[str] = ()
-    """Why the test shows less than it seems to. They do not fail it."""
+    caveats: Sequence[Caveat] = ()
+    profile: Profile = field(default_factory=Profile)
+    """That of ``explained``."""
+
+    @property
+    def warnings(self) -> list[str]:
+        return [caveat.text for caveat in self.caveats]
+
+    @property
+    def _shown_step(self) -> Step:
+        return limit.best(self.steps) or self.steps[-1]
+
+    @property
+    def shown(self) -> Window:
+        """The window whose requests are reported. After a search, it is the highest step that held."""
+        return self._shown_step.window if self.steps else self.window
+
+    @property
+    def explained(self) -> Window:
+        """The window whose cause is named. After a search, it is the lowest step that missed."""
+        missed = limit.lowest_missed(self.steps)
+        return missed.window if missed else self.shown
+
+    @cached_property
+    def result(self) -> Result:
+        diagnosis = profiling.diagnosis_of(self.explained, self.profile)
+        stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
+        return msgspec.structs.replace(
+            self.shown.latencies.result(self.shown.seconds),
+            stall_ms=stall_ms,
+            is_stall_endless=stall_ms == math.inf,
+            limit=limit.record(self.steps, self.plan.terms, diagnosis) if self.steps else None,
+            profile=self.profile,
+            diagnosis=diagnosis,
+            warnings=tuple(self.caveats),
+            held=self.held,
+            missed=tuple(self.missed),
+        )
 
     @property
     def causes(self) -> set[Cause]:
@@ -103,25 +148,18 @@ class Verdict:
         return [line.text for line in self.ranked_figures(cluster, shares, rate_varies=rate_varies)]
 
     def ranked_figures(self, cluster: str, shares: Sequence[str], *, rate_varies: bool = False) -> list[Line]:
-        """Return the lines about the test as a whole. ``shares`` is the table of requests by node.
-
-        After a search, the first table shows the highest step that held.
-        """
-        window = self.window
+        """Return the lines about the test as a whole. ``shares`` is the table of requests by node."""
+        result = self.result
+        window = self.shown
         rate_per_s = self.plan.rate_per_s
         if self.steps:
-            shown = limit.best(self.steps) or self.steps[-1]
-            window = shown.window
-            rate_per_s = shown.rate_per_s
+            rate_per_s = self._shown_step.rate_per_s
             shares = ()
         loop = f"open loop, {rate_per_s:,.10g} a second offered" if rate_per_s else "closed loop"
         if rate_varies:
             loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
         latencies = window.latencies
-        head, *rows = latencies.success_lines(window.seconds)
-        generator, *warnings = window.generator_lines()
-        if Cause.NO_LOAD in self.causes:  # That reason says it all.
-            warnings = []
+        head, *rows = success_lines(result)
         found = [
             *lines(Rank.FIGURES, f"{cluster}, {window.seconds:.1f} s, {loop}", head),
             *lines(Rank.NAMES, *rows[:-1]),
@@ -130,16 +168,15 @@ class Verdict:
             *lines(Rank.CODES if latencies.failure_count() else Rank.FIGURES, *latencies.failure_lines()),
             *lines(Rank.REMARKS, *window.empty_lines()),
             *lines(Rank.NODES, *shares),
-            *lines(Rank.REMARKS, generator),
-            *lines(Rank.ALWAYS, *warnings),
+            *lines(Rank.REMARKS, window.generator_line()),
         ]
-        if self.lost_users_s and not rate_per_s and Cause.NO_LOAD not in self.causes:
-            found += lines(Rank.ALWAYS, f"WARNING: {LOST_USERS.format(self.lost_users_s)}")
         if self.plan.finds_limit:
             by_rate = sorted(self.steps, key=lambda step: step.rate_per_s)
             found += lines(Rank.PRINTED, "", limit.HEAD, *map(limit.row, by_rate))
-            found += lines(Rank.ALWAYS, *limit.conclusion(self.steps))
-        return found
+            found += lines(Rank.ALWAYS, limit.conclusion(self.steps))
+        if result.limit and result.limit.limited_by:
+            found += lines(Rank.ALWAYS, f"limited by {result.limit.limited_by}")
+        return found + profile_text.terminal_lines(result)
 
     def table(self, zero_s: float) -> list[str]:
         """Return the texts of ``ranked_table``."""

@@ -1,0 +1,146 @@
+"""Reads what the nodes and other programs use: from the operating system, and from the nodes' ``/metrics``."""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+import psutil
+
+from dkv.protocol.addresses import host_in, is_loopback
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.processes import control_groups
+from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.errors import HarnessError
+from dkv_harness.load.measurements.resources import Quantity, Reading
+from dkv_harness.load.measurements.timeline import Usage
+from dkv_harness.runtime import linux
+
+HISTOGRAMS = {
+    "dkv_disk_fsync_duration_seconds": Quantity.FSYNC,
+    "dkv_raft_commit_duration_seconds": Quantity.COMMIT,
+    "dkv_network_peer_round_trip_time_seconds": Quantity.ROUND_TRIP,
+    "dkv_eventloop_lag_seconds": Quantity.LOOP_LAG,
+}
+_SAMPLE = re.compile(
+    rf"\n(process_\w+|(?:{'|'.join(HISTOGRAMS)})_(?:sum|count))(\{{.*\}})? (\d+(?:\.\d+)?(?:e[+-]\d\d)?)(?=\n)"
+)
+"""The few wanted lines of a scrape. A full parser would hold up Locust's users for several milliseconds."""
+
+
+@dataclass(slots=True)
+class Used:
+    """What was read at one moment: the CPU time and memory of some nodes, and further counters."""
+
+    nodes: dict[str, Usage] = field(default_factory=dict)
+    readings: list[Reading] = field(default_factory=list)
+
+
+def in_metrics(node: str, body: bytes) -> Used:
+    """Return what a node's ``/metrics`` tell. Any other body tells nothing. Pure."""
+    text = body.decode(errors="replace")
+    samples = {(name, labels): float(value) for name, labels, value in _SAMPLE.findall(f"\n{text}\n")}
+    used = Used()
+    with suppress(KeyError):
+        memory_bytes = int(samples["process_resident_memory_bytes", ""])
+        used.nodes[node] = Usage(samples["process_cpu_seconds_total", ""], memory_bytes)
+    for (name, labels), total_s in samples.items():
+        histogram = name.removesuffix("_sum")
+        if histogram in HISTOGRAMS:
+            count = samples.get((f"{histogram}_count", labels), 0)
+            used.readings.append(Reading(HISTOGRAMS[histogram], total_s, count, node, labels))
+    return used
+
+
+def is_on_this_machine(address: str) -> bool:
+    """Whether a node's address is one of this machine, as far as one can tell without looking it up."""
+    host = host_in(address)
+    own = {each.address for interface in psutil.net_if_addrs().values() for each in interface}
+    return is_loopback(host) or host in own or host == socket.gethostname()
+
+
+class Machine:
+    """Reads the operating system's counters, which cost the nodes nothing and work while one is paused.
+
+    *Other programs* are all processes but Locust, the cluster, and their descendants. Their CPU time is the machine's
+    minus the test's, so it includes processes that a container cannot see.
+
+    ``knows_all`` is false if the test has further processes on this machine. Other programs are then not measured.
+    """
+
+    def __init__(self, run_dir: RunDir | None, *, knows_all: bool) -> None:
+        self._run_dir = run_dir
+        self._knows_all = knows_all
+        self._parents: dict[int, int] = {}
+        self._cores: set[int] = set()
+        self._others_s = -float("inf")
+
+    def read(self) -> Used:
+        """Return what can be read now. The supervisor may be gone, and users may have taken the last open file."""
+        used = Used()
+        roots = {os.getpid()}
+        with suppress(HarnessError, OSError):
+            if self._run_dir:
+                state = ask(self._run_dir, "state")
+                roots.add(state["pid"])
+                for node in state["nodes"]:
+                    if node["running"]:
+                        _read_node(node["name"], node["pid"], used)
+            if self._knows_all:
+                used.readings += self._read_others(roots)
+        return used
+
+    def _read_others(self, roots: set[int]) -> Iterator[Reading]:
+        if not self._cores:
+            self._cores = set().union(*map(linux.allowed_processors, roots))
+        own_s = sum(map(_cpu_with_ended_children_s, self._with_descendants(roots)))
+        cores = [times for number, times in enumerate(psutil.cpu_times(percpu=True)) if number in self._cores]
+        busy_s = sum(times.user + times.nice + times.system for times in cores)
+        elapsed_s = len(cores) * time.monotonic()
+        # The kernel samples the machine's time by ticks, so the difference can fall a little, which is no reset.
+        self._others_s = max(self._others_s, busy_s - own_s)
+        yield Reading(Quantity.OTHER_PROGRAMS, self._others_s, elapsed_s)
+        yield Reading(Quantity.STOLEN, sum(getattr(times, "steal", 0) for times in cores), elapsed_s)
+
+    def _with_descendants(self, roots: set[int]) -> set[int]:
+        """Only new processes are asked for their parent. psutil's ``children`` would read every process each time."""
+        known = self._parents
+        self._parents = {}
+        for pid in psutil.pids():
+            with suppress(psutil.Error):
+                self._parents[pid] = known[pid] if pid in known else psutil.Process(pid).ppid()
+        found = set(roots)
+        while children := {pid for pid, parent in self._parents.items() if parent in found} - found:
+            found |= children
+        return found
+
+
+def _cpu_with_ended_children_s(pid: int) -> float:
+    try:
+        times = psutil.Process(pid).cpu_times()
+    except psutil.Error:
+        return 0.0
+    return times.user + times.system + times.children_user + times.children_system
+
+
+def _read_node(name: str, pid: int, used: Used) -> None:
+    try:
+        process = psutil.Process(pid)
+        times = process.cpu_times()
+        resident_bytes = process.memory_info().rss
+    except psutil.Error:
+        return
+    if not resident_bytes:  # It is exiting.
+        return
+    now_s = time.monotonic()
+    used.nodes[name] = Usage(times.user + times.system, resident_bytes)
+    if wait_s := linux.processor_wait_s(pid):
+        used.readings.append(Reading(Quantity.CORE_WAIT, wait_s, now_s, name))
+    if quota := control_groups.quota_of(pid):
+        used.readings.append(Reading(Quantity.CPU_LIMIT, quota.share * now_s, now_s, name))
+        used.readings.append(Reading(Quantity.THROTTLED, quota.throttled_s, now_s, name))

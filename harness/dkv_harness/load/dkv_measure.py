@@ -1,0 +1,51 @@
+"""A locustfile without users, which ``dkv-harness measure`` names last. It adds dkv's flags, and two hidden ones.
+
+Only Locust's own parser knows every abbreviation, configuration file and variable, and the flags that a locustfile
+adds. So ``measure`` asks it what the user has set (``--dkv-describe``), and has it drop settings (``--dkv-unset``).
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from pathlib import Path
+from typing import Any
+
+from dkv_harness.load.run import events, install
+
+DESCRIBE = "--dkv-describe"
+
+
+class _Unset(argparse.Action):
+    """Gives options their defaults again. Locust has no flag that undoes a switch of ``locust.conf``."""
+
+    def __call__(self, parser: Any, namespace: Any, names: Any, option_string: str | None = None) -> None:
+        for name in names.split(","):
+            setattr(namespace, name, parser.get_default(name))
+
+
+def _describe(parser: Any, words: list[str], path: Path) -> None:
+    """Write the options that ``words`` set, those that files and variables set, and the words that mean nothing."""
+    options, unknown = parser.parse_known_args(words)
+
+    def given(parse: Any) -> dict[str, Any]:
+        without_defaults = argparse.Namespace(**dict.fromkeys(vars(options)))
+        found, _ = parse(parser, words, without_defaults)
+        return {name: value for name, value in vars(found).items() if value is not None}
+
+    typed = given(argparse.ArgumentParser.parse_known_args)
+    configured = {name: value for name, value in given(type(parser).parse_known_args).items() if name not in typed}
+    path.write_text(json.dumps({"typed": typed, "configured": configured, "unknown": unknown}, default=str))
+
+
+def _extend(parser: Any) -> None:
+    parser.add_argument("--dkv-unset", action=_Unset, help=argparse.SUPPRESS, include_in_web_ui=False)
+    if DESCRIBE in sys.argv:  # The user's words stand before it.
+        place = sys.argv.index(DESCRIBE)
+        _describe(parser, sys.argv[1:place], Path(sys.argv[place + 1]))
+        sys.exit(0)
+
+
+install()
+events.init_command_line_parser.add_listener(_extend)

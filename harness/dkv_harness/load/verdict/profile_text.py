@@ -1,0 +1,67 @@
+"""Formats a test's profile and cause: a few lines for the terminal, and a table for the report. Pure."""
+
+from __future__ import annotations
+
+from dkv_harness.load.verdict.screen import Line, Rank, lines
+from dkv_harness.measures import causes, wording
+from dkv_harness.measures.causes import Limiter, NodeProfile, Profile
+from dkv_harness.measures.record import Result
+
+
+def terminal_lines(result: Result) -> list[Line]:
+    """Return the cause, and either what was not seen or the busiest node. A warning can be the third line."""
+    profile = result.profile
+    if not (profile.nodes or profile.unseen) and result.diagnosis.cause is Limiter.UNCLEAR:
+        return []
+    found = lines(Rank.FIGURES, cause(result))
+    if profile.unseen:
+        found += lines(Rank.FIGURES, unseen(profile))
+    elif profile.nodes:
+        name, node = causes.busiest_node(profile)
+        known = [f"{title} {text}" for title, text in _cells(node).items() if text != wording.NOTHING]
+        found += lines(Rank.NODES, f"busiest node {name}: {', '.join(known)}")
+    return found
+
+
+def cause(result: Result) -> str:
+    return f"cause: {result.diagnosis.cause}; {result.diagnosis.sentence}"
+
+
+def unseen(profile: Profile) -> str:
+    return f"not seen: {'; '.join(profile.unseen)}"
+
+
+def node_table(profile: Profile) -> list[list[str]]:
+    """Return the headings, and a row for each node."""
+    rows = [[name, *_cells(node).values()] for name, node in profile.nodes.items()]
+    return [["node", *_cells(NodeProfile())], *rows]
+
+
+def machine_lines(profile: Profile) -> list[str]:
+    """Return a line on Locust and one on its machine."""
+    return [
+        f"Locust: CPU {_share(profile.locust_cpu)}, core wait {_share(profile.locust_core_wait)}, "
+        f"event loop blocked {_share(profile.locust_blocked)}, requests late by {_time(profile.locust_late_ms)}",
+        f"All cores of its machine: busy {_share(profile.machine_busy)}, "
+        f"other programs {_share(profile.other_programs)}, stolen by the hypervisor {_share(profile.stolen)}",
+    ]
+
+
+def _cells(node: NodeProfile) -> dict[str, str]:
+    return {
+        "CPU": _share(node.cpu),
+        "core wait": _share(node.core_wait),
+        "throttled": _share(node.throttled),
+        "fsync": _time(node.fsync_ms),
+        "commit": _time(node.commit_ms),
+        "round trip": _time(node.round_trip_ms),
+        "loop lag": _time(node.loop_lag_ms),
+    }
+
+
+def _share(share: float | None) -> str:
+    return wording.NOTHING if share is None else f"{share:.0%}"
+
+
+def _time(time_ms: float | None) -> str:
+    return wording.NOTHING if time_ms is None else wording.duration(time_ms)

@@ -1,0 +1,91 @@
+"""The rule that names where a test's time went, and what the verdict says about it."""
+
+import pytest
+from dkv_harness.load.measurements.ledger import Ledger
+from dkv_harness.load.measurements.resources import Quantity, Reading
+from dkv_harness.load.measurements.timeline import Usage
+from dkv_harness.load.options.flags import Plan
+from dkv_harness.load.verdict import profile_text
+from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.measures.causes import NodeProfile, Profile, diagnose
+
+IDLE = {"cpu": 0.2, "core_wait": 0.01, "fsync_ms": 0.6, "round_trip_ms": 0.3, "loop_lag_ms": 0.2}
+STARVED = {"core_wait": 0.45, "fsync_ms": 8.3, "round_trip_ms": 2.3, "loop_lag_ms": 2.5}
+BUSY_LOOPS = {"other_programs": 0.7, "machine_busy": 1.0}
+AT_QUOTA = {"cpu": 0.148, "cpu_limit": 0.15, "throttled": 0.8, "fsync_ms": 30}
+
+
+def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
+    profiles = {
+        "n1": NodeProfile(**IDLE | nodes, commit_ms=write_ms),
+        "n2": NodeProfile(**IDLE | nodes),
+        "n3": NodeProfile(**IDLE | nodes | (last or {})),
+    }
+    profile = Profile(nodes=profiles, **{"locust_cpu": 0.2} | machine)
+    return diagnose(profile, read_ms=read_ms, write_ms=write_ms, mean_ms=write_ms or read_ms)
+
+
+@pytest.mark.parametrize(
+    ("write_ms", "nodes", "machine", "cause"),
+    [
+        pytest.param(1.7, {}, {}, "unclear", id="nothing is slow"),
+        pytest.param(9.7, {"fsync_ms": 6}, {}, "disk", id="slow flush"),
+        pytest.param(12.4, {"round_trip_ms": 11.1}, {}, "network", id="distance"),
+        pytest.param(26, {"round_trip_ms": 11.1}, {}, "network", id="distance and forwarding"),
+        pytest.param(100, {"fsync_ms": 6}, {}, "unclear", id="the disk explains little"),
+        pytest.param(18, STARVED, BUSY_LOOPS, "other-programs", id="busy loops inflate the fsync"),
+        pytest.param(18, STARVED, BUSY_LOOPS | {"locust_late_ms": 9}, "other-programs", id="and make Locust late"),
+        pytest.param(310, STARVED | {"fsync_ms": 208}, BUSY_LOOPS, "disk", id="but not by 200 ms"),
+        pytest.param(9.7, {"fsync_ms": 6}, {"other_programs": 0.5}, "disk", id="other programs on spare cores"),
+        pytest.param(50, {}, {"locust_late_ms": 45}, "load-generator", id="blocked in an open loop"),
+        pytest.param(50, {}, {"locust_blocked": 0.3}, "load-generator", id="blocked in a closed loop"),
+        pytest.param(50, {}, {"locust_cpu": 0.95}, "load-generator", id="Locust uses its core"),
+        pytest.param(60, AT_QUOTA, {}, "node-cpu", id="throttling inflates the fsync"),
+        pytest.param(60, AT_QUOTA, BUSY_LOOPS | {"locust_core_wait": 0.3}, "node-cpu", id="the quota was used in full"),
+        pytest.param(60, {"cpu": 0.95, "cpu_limit": 2}, {}, "node-cpu", id="a node uses one core"),
+        pytest.param(18, STARVED, {"machine_busy": 0.97}, "node-cpu", id="the test fills the machine"),
+    ],
+)
+def test_cause(write_ms, nodes, machine, cause):
+    assert diagnosis(write_ms, nodes, machine).cause == cause
+
+
+def test_sentence_has_the_measurements():
+    sentence = diagnosis(9.7, {"fsync_ms": 6}, {}).sentence
+    assert sentence == "writes spend most of their time on the disk: fsync 6.00 ms of 9.70 ms"
+
+
+def test_slow_disk_outside_the_majority_is_no_cause():
+    assert diagnosis(9, {}, {}, last={"fsync_ms": 8}).cause == "unclear"
+
+
+@pytest.mark.parametrize(("read_ms", "cause"), [(11.5, "network"), (0.4, "unclear")])
+def test_reads_wait_for_no_disk(read_ms, cause):
+    assert diagnosis(None, {"round_trip_ms": 11, "fsync_ms": 11.2}, {}, read_ms=read_ms).cause == cause
+
+
+def remote_test(other_programs):
+    ledger = Ledger(0)
+    for at_s in (0, 10):
+        readings = [Reading(Quantity.OTHER_PROGRAMS, other_programs * at_s, at_s)]
+        ledger.used(at_s, {"db1:1": Usage(at_s / 10, 1)}, readings)
+    ledger.note(1, 0.01, "POST", "kv:set", "")
+    ledger.window.cpu_s[""] = 1
+    ledger.window.core_wait_s[""] = 4
+    ledger.advance(10)
+    return judge(ledger, Happened(has_cluster=True), Plan())
+
+
+def test_other_programs_warn_and_change_no_exit_code():
+    verdict = remote_test(0.8)
+    (warning,) = verdict.warnings
+    assert warning.startswith("other programs took 80% of the machine's CPU, and the test waited for a core 40%")
+    assert verdict.exit_code == 0
+    assert not remote_test(0.1).warnings
+
+
+def test_terminal_says_what_was_not_seen():
+    cause, unseen = (line.text for line in profile_text.terminal_lines(remote_test(0).result))
+    assert cause.startswith("cause: unclear")
+    assert unseen.startswith("not seen: the disk and network of db1:1")
+    assert "on the nodes' hosts" in unseen
