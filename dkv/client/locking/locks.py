@@ -193,7 +193,7 @@ def _path(name: str, route: str = "/v1/locks") -> str:
     try:
         return f"{route}/{quote(arguments.text('name', name), safe='')}"
     except UnicodeEncodeError as error:
-        raise BadArgument("The name holds half a character (a lone surrogate); nothing was sent.") from error
+        raise BadArgument("The name is not valid Unicode: it has a lone surrogate. Nothing was sent.") from error
 
 
 def _seconds(number: float) -> str:

@@ -45,7 +45,7 @@ class LoopCalls:
             return ended.result(timeout_s)
         except (CancelledError, RuntimeError, TimeoutError):  # The loop is ending, closed or blocked.
             begun.cancel()  # A loop that runs again much later must not send the call.
-            raise UnknownOutcome("The event loop has not carried the renewal out in time.") from None
+            raise UnknownOutcome("The event loop did not complete the renewal in time.") from None
 
     def callback(self, on_lost: OnLost | None) -> Callable[[], None]:
         """Return a function for any thread, which runs ``on_lost`` in the loop, with the caller's context variables."""

@@ -19,11 +19,11 @@ def for_loop(on_lost: OnLost | None) -> OnLost | None:
     """Return ``on_lost`` if an event loop can run it. Raises ``BadArgument``."""
     if on_lost is not None and not callable(on_lost):
         raise BadArgument(
-            f"on_lost is of type {type(on_lost).__name__}, but must be a function: give it without calling it. "
+            f"on_lost is of type {type(on_lost).__name__}, but must be a function: pass it without calling it. "
             "Nothing was sent."
         )
     if _is(inspect.isgeneratorfunction, on_lost) or _is(inspect.isasyncgenfunction, on_lost):
-        raise BadArgument("on_lost is a generator function, whose body a call does not run. Nothing was sent.")
+        raise BadArgument("on_lost is a generator function, so calling it would not run it. Nothing was sent.")
     return on_lost
 
 

@@ -1,6 +1,7 @@
 """The manual's examples of a shared lock run as they are printed."""
 
 import asyncio
+import itertools
 import re
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -8,7 +9,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from dkv.client import AsyncClient, Client
+from dkv.client import AsyncClient, BadArgument, Client
 from tests.dkv.client.store import Store
 from tests.paths import DOCS
 from tests.system.processes import PATIENCE_S
@@ -20,8 +21,8 @@ def store():
     node.stop()
 
 
-def run_example(words, **names):
-    blocks = re.findall(r"```python\n(.*?)```", (DOCS / "python-client.md").read_text(), re.DOTALL)
+def run_example(words, page="python-client.md", **names):
+    blocks = re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(), re.DOTALL)
     [code] = [block for block in blocks if words in block]
     exec(code, names)
     return names
@@ -52,3 +53,35 @@ async def test_the_web_dependency_serves_more_requests_at_once_than_there_are_th
     async with names["async_client"], asyncio.timeout(PATIENCE_S):
         tokens = await asyncio.gather(*(request() for _ in range(60)))
     assert (len(set(tokens)), store.most) == (60, 1)
+
+
+@pytest.fixture
+def two_threads():
+    with ThreadPoolExecutor(1) as first, ThreadPoolExecutor(1) as second:
+        yield first, second
+
+
+@pytest.mark.asyncio
+async def test_the_executor_example_releases_in_a_former_holders_thread(store, two_threads, monkeypatch):
+    first, second = two_threads
+    threads = itertools.cycle([first, second, second, first])
+
+    def run_in_next_thread(_, function):
+        return asyncio.wrap_future(next(threads).submit(function))
+
+    monkeypatch.setattr(asyncio.get_running_loop(), "run_in_executor", run_in_next_thread)
+    process_order = run_example("def process_order", "upgrading.md")["process_order"]
+    with Client(store.address, PATIENCE_S) as client:
+        lock = client.lock("orders", ttl=600)
+        for _ in range(2):
+            await process_order(lock)
+            assert store.holders == set()
+
+
+def test_a_rejected_release_points_to_the_upgrade_notes(store, two_threads):
+    first, second = two_threads
+    with Client(store.address, PATIENCE_S) as client:
+        lock = client.lock("orders", ttl=600)
+        first.submit(lock.acquire).result().release()
+        with second.submit(lock.acquire).result(), pytest.raises(BadArgument, match=r"stays held.*docs/upgrading\.md"):
+            first.submit(lock.release).result()

@@ -54,7 +54,7 @@ def clean_up(lock):
 
 
 def assert_refused(method):
-    with pytest.raises((BadArgument, LockLost), match="share a lock use `held`"):
+    with pytest.raises((BadArgument, LockLost), match="share a lock, get `held`"):
         method()
 
 

@@ -290,7 +290,7 @@ def test_one_object_is_one_holder(node: Any) -> None:
         lock = client.lock("jobs", ttl=10)
         with lock, pytest.raises(BadArgument, match="not reentrant"):
             lock.__enter__()
-        with pytest.raises(LockLost, match="within its block only"):
+        with pytest.raises(LockLost, match="inside its `with` block"):
             _ = lock.token
 
 

@@ -119,7 +119,7 @@ def test_with_one_user_the_object_gives_any_thread_the_token_and_with_several_on
     in_thread(lambda: lock.acquire().release())
     with lock as third:
         assert (lock.token, in_thread(lambda: (lock.is_held, third.token))) == (3, (True, 3))
-        with pytest.raises(LockLost, match="share a lock use `held`"):
+        with pytest.raises(LockLost, match="share a lock, get `held`"):
             in_thread(lock.check)
         with pytest.raises(LockLost):
             first.check()
