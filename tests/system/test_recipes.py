@@ -75,7 +75,7 @@ def test_a_call_taken_back_after_its_window_locks_nobody_out(address):
 
 
 def test_a_service_is_registered_again_after_a_loss(address):
-    with printed("A registry", address) as (client, names), running(names["stay_registered"], "up/a", "here", ttl=1):
+    with printed("Service", address) as (client, names), running(names["stay_registered"], "up/a", "here", ttl=1):
         client.wait("up/a", timeout=PATIENCE_S)
         for lose in (lambda: client.delete("up/a"), lambda: client.set("up/a", "elsewhere")):
             lose()
