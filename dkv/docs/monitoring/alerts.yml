@@ -85,7 +85,7 @@ groups:
           severity: warning
         annotations:
           summary: "The nodes of {{ $labels.job }} run different versions."
-          runbook_url: dkv/docs/operations.md#upgrades
+          runbook_url: dkv/docs/upgrading.md
 
   - name: dkv-requests
     rules:
