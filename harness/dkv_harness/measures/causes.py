@@ -114,6 +114,13 @@ def distortion(profile: Profile) -> str:
     return ""
 
 
+def steal(profile: Profile) -> str:
+    """Return a sentence if a hypervisor withheld enough CPU to distort the test, or else ""."""
+    if (profile.stolen or 0) >= OTHERS_SHARE_MIN:
+        return f"the hypervisor withheld {profile.stolen:.0%} of this virtual machine's CPU time (steal)"
+    return ""
+
+
 def diagnose(profile: Profile, *, read_ms: float | None, write_ms: float | None, mean_ms: float | None) -> Diagnosis:
     """Name the cause. ``read_ms`` and ``write_ms`` are median latencies, and ``mean_ms`` is that of all requests."""
     lag_ms = max((node.loop_lag_ms or 0 for node in profile.nodes.values()), default=0)
@@ -125,6 +132,7 @@ def diagnose(profile: Profile, *, read_ms: float | None, write_ms: float | None,
         or _saturated_node(profile)
         or _full_machine(profile)
         or _delay(profile, read_ms, write_ms, DELAY_MS_MIN)
+        or _hypervisor(profile)
         or Diagnosis()
     )
 
@@ -134,6 +142,12 @@ def _other_programs(profile: Profile) -> Diagnosis | None:
     if (sentence := distortion(profile)) and not _saturated_node(profile):
         return Diagnosis(Limiter.OTHER_PROGRAMS, sentence)
     return None
+
+
+def _hypervisor(profile: Profile) -> Diagnosis | None:
+    """It is judged last, because steal also counts the time that an idle core takes to wake up."""
+    sentence = steal(profile)
+    return Diagnosis(Limiter.OTHER_PROGRAMS, sentence) if sentence else None
 
 
 def _load_generator(profile: Profile, mean_ms: float | None) -> Diagnosis | None:
@@ -163,9 +177,10 @@ def _saturated_node(profile: Profile) -> Diagnosis | None:
 
 def _full_machine(profile: Profile) -> Diagnosis | None:
     name, node = busiest_node(profile)
-    if profile.machine_busy <= MACHINE_SHARE_MAX or (node.core_wait or 0) < CORE_WAIT_SHARE_MIN:
+    busy = profile.machine_busy - (profile.stolen or 0)
+    if busy <= MACHINE_SHARE_MAX or (node.core_wait or 0) < CORE_WAIT_SHARE_MIN:
         return None
-    shared = f"the nodes and Locust share cores that were {profile.machine_busy:.0%} busy"
+    shared = f"the nodes and Locust share cores that were {busy:.0%} busy"
     return Diagnosis(Limiter.NODE_CPU, f"{name} waited for a core {node.core_wait:.0%} of the time: {shared}")
 
 

@@ -119,13 +119,14 @@ def _about(texts: Iterable[str], *affects: Affects) -> list[Caveat]:
 
 
 def _of_other_programs(profile: causes.Profile, plan: Plan) -> Iterator[Caveat]:
-    if not (sentence := causes.distortion(profile)):
-        return
     affects = [Affects.LATENCY, Affects.LIMIT, Affects.EVENTS]
     if not plan.rate_per_s:
         affects.append(Affects.THROUGHPUT)
     advice = "measure on an idle machine" if plan.has_our_users else "your application is one of them if it runs here"
-    yield Caveat(f"{sentence}; {advice}", tuple(affects))
+    if sentence := causes.distortion(profile):
+        yield Caveat(f"{sentence}; {advice}", tuple(affects))
+    elif sentence := causes.steal(profile):
+        yield Caveat(f"{sentence}; measure on dedicated cores", tuple(affects))
 
 
 def _of_generator(verdict: Verdict) -> Iterator[Caveat]:
