@@ -24,8 +24,8 @@ POLL_S = 0.25
 PROCESSES_S = 0.1
 """How often the state of the nodes' processes is polled, unless the cluster is calm. A poll costs a millisecond."""
 SCRAPE_PERIOD_S = 2.0
-SCRAPE_GAP_S = 0.6
-"""The least time between two scrapes of one node, and between any two. A scrape blocks its node for about 5 ms. So it
+SCRAPE_GAP_S = 1.0
+"""The least time between two scrapes of one node, and between any two. A scrape blocks its node for 5 to 12 ms. So it
 delays too few requests to move the p99, and scraping takes about 1 % of a core however many nodes there are.
 """
 

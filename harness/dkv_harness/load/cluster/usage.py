@@ -9,6 +9,7 @@ import time
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 import psutil
 
@@ -31,6 +32,8 @@ _SAMPLE = re.compile(
     rf"\n(process_\w+|(?:{'|'.join(HISTOGRAMS)})_(?:sum|count))(\{{.*\}})? (\d+(?:\.\d+)?(?:e[+-]\d\d)?)(?=\n)"
 )
 """The few wanted lines of a scrape. A full parser would hold up Locust's users for several milliseconds."""
+PROCESSES_MAX = 256
+"""More than the nodes, workers and helper processes of any test on one machine."""
 
 
 @dataclass(slots=True)
@@ -76,7 +79,10 @@ class Machine:
     def __init__(self, run_dir: RunDir | None, *, knows_all: bool) -> None:
         self._run_dir = run_dir
         self._knows_all = knows_all
+        roster = run_dir.load() if run_dir else None
+        self._has_cpu_limit = bool(roster and roster.cpu)
         self._parents: dict[int, int] = {}
+        self._process = lru_cache(PROCESSES_MAX)(psutil.Process)  # Creating one costs as much as reading it.
         self._cores: set[int] = set()
         self._others_s = -float("inf")
 
@@ -90,7 +96,7 @@ class Machine:
                 roots.add(state["pid"])
                 for node in state["nodes"]:
                     if node["running"]:
-                        _read_node(node["name"], node["pid"], used)
+                        self._read_node(node["name"], node["pid"], used)
             if self._knows_all:
                 used.readings += self._read_others(roots)
         return used
@@ -98,7 +104,7 @@ class Machine:
     def _read_others(self, roots: set[int]) -> Iterator[Reading]:
         if not self._cores:
             self._cores = set().union(*map(linux.allowed_processors, roots))
-        own_s = sum(map(_cpu_with_ended_children_s, self._with_descendants(roots)))
+        own_s = sum(map(self._cpu_with_ended_children_s, self._with_descendants(roots)))
         cores = [times for number, times in enumerate(psutil.cpu_times(percpu=True)) if number in self._cores]
         busy_s = sum(times.user + times.nice + times.system for times in cores)
         elapsed_s = len(cores) * time.monotonic()
@@ -119,28 +125,26 @@ class Machine:
             found |= children
         return found
 
+    def _cpu_with_ended_children_s(self, pid: int) -> float:
+        try:
+            times = self._process(pid).cpu_times()
+        except psutil.Error:
+            return 0.0
+        return times.user + times.system + times.children_user + times.children_system
 
-def _cpu_with_ended_children_s(pid: int) -> float:
-    try:
-        times = psutil.Process(pid).cpu_times()
-    except psutil.Error:
-        return 0.0
-    return times.user + times.system + times.children_user + times.children_system
-
-
-def _read_node(name: str, pid: int, used: Used) -> None:
-    try:
-        process = psutil.Process(pid)
-        times = process.cpu_times()
-        resident_bytes = process.memory_info().rss
-    except psutil.Error:
-        return
-    if not resident_bytes:  # It is exiting.
-        return
-    now_s = time.monotonic()
-    used.nodes[name] = Usage(times.user + times.system, resident_bytes)
-    if wait_s := linux.processor_wait_s(pid):
-        used.readings.append(Reading(Quantity.CORE_WAIT, wait_s, now_s, name))
-    if quota := control_groups.quota_of(pid):
-        used.readings.append(Reading(Quantity.CPU_LIMIT, quota.share * now_s, now_s, name))
-        used.readings.append(Reading(Quantity.THROTTLED, quota.throttled_s, now_s, name))
+    def _read_node(self, name: str, pid: int, used: Used) -> None:
+        try:
+            process = self._process(pid)
+            times = process.cpu_times()
+            resident_bytes = process.memory_info().rss
+        except psutil.Error:
+            return
+        if not resident_bytes:  # It is exiting.
+            return
+        now_s = time.monotonic()
+        used.nodes[name] = Usage(times.user + times.system, resident_bytes)
+        if wait_s := linux.processor_wait_s(pid):
+            used.readings.append(Reading(Quantity.CORE_WAIT, wait_s, now_s, name))
+        if self._has_cpu_limit and (quota := control_groups.quota_of(pid)):
+            used.readings.append(Reading(Quantity.CPU_LIMIT, quota.share * now_s, now_s, name))
+            used.readings.append(Reading(Quantity.THROTTLED, quota.throttled_s, now_s, name))
