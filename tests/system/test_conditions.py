@@ -1,6 +1,7 @@
 """A cluster's conditions on real nodes. A busy machine only adds time, so the tests check that no delay is missing."""
 
 import json
+import shlex
 import subprocess
 import sys
 import timeit
@@ -87,3 +88,10 @@ def test_bench_delays_all_systems_or_says_why_it_cannot(tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
     assert min(sample.p50_ms for sample in recording.read(tmp_path).samples) >= 29
     assert "conditions: round trip 20 ms, flush 10 ms" in (tmp_path / "summary.md").read_text()
+
+
+def test_production_keeps_the_users_own_setting(testbed):
+    command = shlex.join([sys.executable, "-m", "dkv", "serve", "--state-bytes-max", "64MiB"])
+    testbed.verb("up", "1", "-d", "--production", "--node-command", command)
+    config = testbed.healthy().status.config
+    assert (config["state_bytes_max"], config["on_follower"]) == (64 << 20, "forward")

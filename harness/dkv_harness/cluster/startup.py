@@ -19,11 +19,11 @@ from dkv.notation import counted
 from dkv_harness.cluster.access import observe, security
 from dkv_harness.cluster.access.exchange import Credentials, Reply, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.configuration import conditions, ports, roster
+from dkv_harness.cluster.configuration import conditions, node_flags, ports, roster
 from dkv_harness.cluster.configuration.ports import Held
 from dkv_harness.cluster.configuration.roster import Places, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
 from dkv_harness.cluster.file_damage import damage_log
 from dkv_harness.cluster.processes import control_groups
 from dkv_harness.cluster.processes.process import module_command
@@ -191,6 +191,8 @@ def passed_over(plan: PreparedCluster, port_offset: int, fault_ports: bool | Non
     if plan.is_known and fault_ports not in (None, known.fault_ports):
         flag = "--fault-port" if fault_ports else "--no-fault-port"
         warnings.append(f"WARNING: the cluster stays as it is: {flag} is for new ones")
+    if known.system == DKV and (flags := node_flags.overridden(known)):
+        warnings.append(f"WARNING: the testbed overrides these settings of --node-command: {', '.join(flags)}")
     return warnings + conditions.inexact(link_s=known.round_trip_s, flush_s=known.flush_s)
 
 

@@ -7,10 +7,10 @@ import yaml
 from dkv_harness.cluster import startup
 from dkv_harness.cluster.access import links
 from dkv_harness.cluster.configuration import conditions, roster
+from dkv_harness.cluster.configuration.node_flags import Home, command_line
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.cluster.processes import control_groups
-from dkv_harness.cluster.supervision.supervisor import Home, command_line
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.interfaces import Shape
 

@@ -1,7 +1,7 @@
 """The ``Roster`` of a local cluster, stored as ``cluster.json``: its nodes, their addresses, and how they are started.
 
 A name is never used twice in one run directory, because a node that left keeps its data on disk and must not be
-mistaken for a new one. ``supervisor`` builds each node's command line from the roster.
+mistaken for a new one. ``node_flags`` builds each node's command line from the roster.
 """
 
 from __future__ import annotations

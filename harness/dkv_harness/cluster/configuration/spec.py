@@ -22,7 +22,7 @@ NODES_DEFAULT = 3
 
 @dataclass(frozen=True, kw_only=True)
 class NodeOptions:
-    """The options of dkv's nodes, which a run directory keeps in its roster. ``supervisor`` turns them into flags."""
+    """The options of dkv's nodes, which a run directory keeps in its roster. ``node_flags`` turns them into flags."""
 
     fault_ports: bool = False
     """Whether new nodes get a port through which faults are injected."""

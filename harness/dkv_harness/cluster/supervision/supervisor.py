@@ -17,77 +17,19 @@ import signal
 import sys
 import time
 from collections.abc import Awaitable, Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 from dkv_harness.cluster.configuration import ports, roster
-from dkv_harness.cluster.configuration.conditions import PRODUCTION_QUOTA_BYTES
-from dkv_harness.cluster.configuration.roster import Node, Roster
+from dkv_harness.cluster.configuration.node_flags import Home, command_line
+from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.cluster.processes.node_process import Child
 from dkv_harness.cluster.supervision.control import LINE_BYTES_MAX
 from dkv_harness.cluster.supervision.cpu_limits import CpuLimits
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
 from dkv_harness.runtime import linux
-
-GOSSIP_PROFILE = "local"
-
-
-@dataclass(frozen=True, slots=True)
-class Home:
-    """The paths of a node's files. ``settled`` says that the node has joined the cluster and still has its data."""
-
-    data_dir: str
-    gossip_key: str = ""
-    settled: bool = False
-    certificate: str = ""
-    key: str = ""
-    authority: str = ""
-    root_token: str = ""
-    secret: str = ""
-
-
-def command_line(roster: Roster, name: str, home: Home) -> list[str]:
-    """Return the command line that starts a dkv node. For other systems the roster has the command lines already.
-
-    A ``settled`` node gets no ``--join``: it finds the others by the gossip state in its data. Until the cluster is
-    ``founded``, the first node founds it and each other node joins through the one before it. After that, a node that
-    is not settled joins through any other, so that a wiped directory can never found a second cluster.
-    """
-    node = roster.node(name)
-    return [*node.entry, *roster.command, *_dkv(roster, node, home)]
-
-
-def _dkv(roster: Roster, node: Node, home: Home) -> list[str]:
-    flags = ["--id", node.name, "--rest", node.rest, "--raft", node.raft, "--data-dir", home.data_dir]
-    flags += ["--gossip", node.gossip, "--gossip-profile", GOSSIP_PROFILE, "--gossip-rpc", node.gossip_rpc]
-    if roster.encrypted:
-        flags += ["--gossip-key", home.gossip_key]
-    if roster.tls:
-        flags += ["--tls-cert", home.certificate, "--tls-key", home.key, "--tls-ca", home.authority]
-        flags += ["--plain-http", "refuse"]
-    if roster.tokens:
-        flags += ["--token-file", home.root_token]
-    if roster.production:
-        flags += ["--secret-file", home.secret, "--on-follower", "forward"]
-        flags += ["--state-bytes-max", str(PRODUCTION_QUOTA_BYTES)]
-    if roster.round_trip_s:
-        flags += ["--link-delay", str(roster.round_trip_s / 2)]
-    if roster.flush_s:
-        flags += ["--flush-delay", str(roster.flush_s)]
-    if contacts := () if home.settled else _contacts(roster, node):
-        flags += ["--join", ",".join(contact.gossip for contact in contacts)]
-    if node.fault:
-        flags += ["--fault-port", node.fault.rpartition(":")[2]]
-    return flags + roster.layout.flags(node.name)
-
-
-def _contacts(roster: Roster, node: Node) -> tuple[Node, ...]:
-    if roster.founded:
-        return tuple(other for other in roster.nodes if other != node)
-    before = roster.nodes.index(node) - 1
-    return () if before < 0 else (roster.nodes[before],)
-
 
 GRACE_S = 10.0
 """The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
@@ -352,7 +294,7 @@ class Supervisor:
         if node.commands:
             child.start_together([[*node.entry, *command] for command in node.commands], _log_ended)
         else:
-            child.start(command_line(self._roster, name, home), _log_ended)
+            child.start(command_line(self._roster, name, home, Path(self._origin)), _log_ended)
         if self._cpu_limits:
             self._cpu_limits.apply_when_ready(child)
         _log("started", node=child.name, pid=child.pid)

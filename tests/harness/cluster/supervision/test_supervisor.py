@@ -12,9 +12,10 @@ from pathlib import Path
 import psutil
 import pytest
 from dkv_harness.cluster.configuration import roster
+from dkv_harness.cluster.configuration.node_flags import Home, command_line
 from dkv_harness.cluster.configuration.roster import Place
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.supervision.supervisor import Home, Supervisor, command_line
+from dkv_harness.cluster.supervision.supervisor import Supervisor
 
 THREE = roster.new_roster(3, 0, ("dkv", "serve"))
 NEW = Home("/data")
