@@ -19,6 +19,7 @@ from contextlib import closing, suppress
 from dkv.slots import HOME
 from dkv_harness.cluster.access import observe, security
 from dkv_harness.cluster.access.exchange import Credentials, KeptConnections, get_all
+from dkv_harness.cluster.access.fault_ports import FAULT_S
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.configuration.roster import HERE, Places
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -163,6 +164,7 @@ class Cluster:
         began = time.monotonic()
         self.operator.start(names)
         self.say(f"waiting until {', '.join(names)} can serve")
+        self.operator.ports.restore_links(names, READY_S)
         what = f"{', '.join(names)} to be ready"
         survey = self.wait(
             lambda now: not quorum_runs(now) or _soon_ready(now, names, self.credentials), READY_S, what, names
@@ -174,7 +176,10 @@ class Cluster:
             )
             raise Undecided(f"{', '.join(names)} started, and can serve when a majority of the voters runs{damaged}")
         elapsed_s = time.monotonic() - began
-        return [f"started {name} (pid {survey.member(name).pid}), ready after {elapsed_s:.1f} s" for name in names]
+        # A node that has repaired its files has started once more within its process, again without faults.
+        warnings = self.operator.ports.restore_links(names, FAULT_S)
+        started = [f"started {name} (pid {survey.member(name).pid}), ready after {elapsed_s:.1f} s" for name in names]
+        return started + warnings
 
     def wait_ready(self, names: Sequence[str]) -> None:
         """Wait until ``/readyz`` succeeds on these nodes. Raises as ``wait`` does.

@@ -87,7 +87,7 @@ class Operator:
 
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir
-        self.ports = FaultPorts(self._nodes)
+        self.ports = FaultPorts(self._nodes, run_dir.links)
         self.links: LinkInjector = self.ports
         self.disks: Mapping[str, DiskInjector] = {}
         self.floods: list[Flood] = []

@@ -1,28 +1,35 @@
 """``FaultPorts`` is the client of the nodes' *fault ports*, the HTTP ports through which faults are injected into dkv.
 
-It needs no root, and keeps no state: the nodes are asked each time. A node drops or delays whole *messages*, so nothing
-is left half-sent, and a one-way cut is exactly one way. A restarted node has forgotten its faults, but a cut link stays
-cut at its other end.
+It needs no root. A node drops or delays whole *messages*, so nothing is left half-sent, and a one-way cut is exactly
+one way. A restarted node has forgotten its faults, but a real link would still have its own. So the link faults are
+also recorded in a file, from which ``restore_links`` gives them to the new process.
 """
 
 from __future__ import annotations
 
+import json
+import time
+import uuid
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from dkv_harness.cluster.access.exchange import PARALLEL_MAX, Reply, Unanswered, exchange
-from dkv_harness.cluster.access.links import Broken, documents, understood
+from dkv_harness.cluster.access.links import Broken, Document, documents, understood
 from dkv_harness.cluster.access.observe import state_of
 from dkv_harness.errors import Refused
 from dkv_harness.interfaces import Link
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import State
 
 FAULT_S = 1.0
 """The timeout of a request to a fault port, which only has to store the fault. A paused node does so on resuming."""
+OPENING_POLL_S = 0.02
+"""How often a starting node's fault port is tried. It opens first of all, before the node loads its data."""
 
 
 class Unreached(Refused):
@@ -30,12 +37,16 @@ class Unreached(Refused):
 
 
 class FaultPorts:
-    """The fault ports of a cluster, which are also a ``LinkInjector``. ``nodes`` returns the supervisor's facts."""
+    """The fault ports of a cluster, which are also a ``LinkInjector``. ``nodes`` returns the supervisor's facts.
+
+    ``record`` is the file of the link faults, which all commands on this cluster share.
+    """
 
     name = "hook"
 
-    def __init__(self, nodes: Callable[[], Sequence[dict[str, Any]]]) -> None:
+    def __init__(self, nodes: Callable[[], Sequence[dict[str, Any]]], record: Path | None = None) -> None:
         self._nodes = nodes
+        self._record = record
         self.within: Callable[[str, Callable[[], Reply]], Reply] = lambda _, call: call()
         """Makes a call inside the network namespace of the named node, because the port is on that node's loopback."""
 
@@ -51,17 +62,73 @@ class FaultPorts:
 
     def heal(self, names: Sequence[str] = ()) -> list[str]:
         """Remove all faults of these nodes, or of every node. It warns and raises as ``put`` does."""
-        return self._ask("DELETE", "/faults", dict.fromkeys(names or self._names()))[1]
+        healed = names or self._names()
+        self._keep({name: links for name, links in self._recorded().items() if name not in healed})
+        if self._are_all_down():
+            return []
+        return self._ask("DELETE", "/faults", dict.fromkeys(healed))[1]
 
     def state(self, name: str) -> dict[str, Any]:
         """Return the node's faults, and what they have affected. Raises Unreached."""
         return dict(self._ask("GET", "/faults", {name: None})[0][name])
 
     def current(self) -> Broken:
-        return _broken(self._states())
+        return self._with_recorded(self._states())
 
     def set_links(self, wanted: Broken) -> list[str]:
-        return self.put("links", documents(self._names(), wanted.cuts, wanted.shapes))
+        by_node = documents(self._names(), wanted.cuts, wanted.shapes)
+        if self.exist():
+            self._keep(by_node)
+        if self._are_all_down():
+            return []
+        return self.put("links", by_node)
+
+    def restore_links(self, names: Sequence[str], timeout_s: float) -> list[str]:
+        """Give these starting nodes their link faults as soon as their ports open. Return warnings.
+
+        The record is read again after each request, because another command may have changed it meanwhile.
+        """
+        sent: dict[str, Document] = {name: {} for name in names}
+        deadline = AwakeDeadline(timeout_s)
+        while unsent := self._unsent(sent):
+            if deadline.is_over:
+                return [f"WARNING: {name} has lost its link faults: its fault port does not answer" for name in unsent]
+            try:
+                accepted, _ = self._ask("PUT", "/faults/links", unsent)
+                sent |= {name: unsent[name] for name in accepted}
+            except Unreached:
+                time.sleep(OPENING_POLL_S)
+        return []
+
+    def _unsent(self, sent: Mapping[str, Document]) -> dict[str, Document]:
+        """Return the recorded link faults of those of these nodes that run and were sent other ones."""
+        recorded = self._recorded()
+        running = [node["name"] for node in self._nodes() if node["running"] and node["name"] in sent]
+        wanted = {name: recorded.get(name, {}) for name in running}
+        return {name: links for name, links in wanted.items() if links != sent[name]}
+
+    def _with_recorded(self, states: Mapping[str, Any]) -> Broken:
+        """Return the faults of the nodes that have answered, and the recorded link faults of the other nodes."""
+        recorded = self._recorded()
+        members = recorded.keys() & self._names() if recorded else ()
+        return _broken({name: {"links": recorded[name]} for name in members} | dict(states))
+
+    def _recorded(self) -> dict[str, Document]:
+        with suppress(FileNotFoundError):
+            if self._record is not None:
+                return dict(json.loads(self._record.read_bytes()))
+        return {}
+
+    def _keep(self, by_node: Mapping[str, Document]) -> None:
+        """Replace the record atomically. This comes before the requests, so that no starting node misses a change."""
+        if self._record is None:
+            return
+        if not any(by_node.values()):
+            self._record.unlink(missing_ok=True)
+            return
+        draft = self._record.with_suffix(f".{uuid.uuid4().hex}")
+        draft.write_text(json.dumps(by_node))
+        draft.replace(self._record)
 
     def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         states = self._states()
@@ -70,19 +137,24 @@ class FaultPorts:
 
     def save(self) -> Callable[[], None]:
         """Return a function that brings back exactly the present faults."""
-        return partial(self._restore, self._states())
+        states = self._states()
+        return partial(self._restore, states, self._with_recorded(states))
 
-    def _restore(self, before: Mapping[str, Any]) -> None:
+    def _restore(self, before: Mapping[str, Any], links: Broken) -> None:
         # A node whose disk is very slow may not answer, but it takes a request later. So all are told, unasked.
         with suppress(Unreached):
             self.put("disk", {name: before.get(name, {}).get("disk", {}) for name in self._names()})
-        self.set_links(_broken(before))
+        self.set_links(links)
         now = self._states()
         if both := sorted(before.keys() & now.keys()):
             self.put("clock", {name: _clocks(before[name], now[name]) for name in both})
         # A point counts its hits from when it is armed, so those that are still armed are left alone.
         if disarmed := [name for name in both if before[name]["points"] != now[name]["points"]]:
             self.put("points", {name: before[name]["points"] for name in disarmed})
+
+    def _are_all_down(self) -> bool:
+        """Whether the record alone takes a change of links, until the nodes start."""
+        return all(node["fault"] and not node["running"] for node in self._nodes())
 
     def _names(self) -> list[str]:
         return [node["name"] for node in self._nodes()]

@@ -2,7 +2,7 @@
 
 The fault port is the HTTP port through which faults are injected into a node. This module does no I/O.
 
-A cut is sent to both ends of a link, so that it holds when one of them restarts and forgets it. A *shape*, such as a
+A cut is sent to both ends of a link, so that it holds while one of them is dead or starting. A *shape*, such as a
 delay or a loss rate, is sent to one end only, because at both ends it would apply twice.
 """
 

@@ -5,6 +5,7 @@
     control.sock        the supervisor's socket
     supervisor.log
     acts.jsonl          what was done to the nodes, and when
+    links.json          the link faults, which a restarted node gets again
     flood-ID.jsonl      what a running flood has got done
     gossip.key          made by `up --gossip-key`
     cluster.secrets/    made by `up --tls`, `--tokens` and `--production`
@@ -68,6 +69,11 @@ class RunDir:
     def acts(self) -> Path:
         """The record of what was done to the nodes."""
         return self.path / "acts.jsonl"
+
+    @property
+    def links(self) -> Path:
+        """The record of the link faults. It exists only while there are any."""
+        return self.path / "links.json"
 
     @property
     def gossip_key(self) -> Path:
@@ -232,6 +238,7 @@ class RunDir:
             if folder.exists():
                 shutil.rmtree(folder)
         self.remove_floods()
+        self.links.unlink(missing_ok=True)
         self.acts.unlink(missing_ok=True)
         for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
             (self.path / name).unlink(missing_ok=True)

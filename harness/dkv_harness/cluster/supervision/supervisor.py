@@ -102,6 +102,7 @@ class Supervisor:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGCHLD])  # Our parent may have blocked it.
         # A killed supervisor may have left its socket. We hold the lock, so the socket is not in use.
         self._run_dir.control.unlink(missing_ok=True)
+        self._run_dir.links.unlink(missing_ok=True)  # Faults end with the cluster.
         server = await asyncio.start_unix_server(self._serve, self._run_dir.control.name, limit=LINE_BYTES_MAX)
         polling = asyncio.create_task(self._end_when_abandoned())
         try:

@@ -112,3 +112,35 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
     cluster.resume("n3")
     told = cluster.restart_in_turn("n2,n3")
     assert [" ".join(line.split()[:2]) for line in told] == ["stopped n2", "started n2", "stopped n3", "started n3"]
+
+
+@pytest.mark.slow
+def test_link_faults_outlast_restarts_of_either_end(harness: Harness) -> None:
+    harness.up("3")
+    harness.run("slow-link", "n1", "n3", "20ms")
+    harness.run("slow-link", "n2", "n3", "1ms")  # A short delay is set at the other end.
+    before = harness.run("-o", "json", "one-way", "n2", "n3").last["links"]
+    assert (len(before["shaped"]), len(before["cut"])) == (4, 1)
+    for command in ("restart n3", "roll n1,n2", "restart all"):
+        assert harness.run(*command.split()).code == 0
+        assert harness.status()["links"] == before, command
+
+
+@pytest.mark.slow
+def test_a_node_gets_the_link_changes_made_while_it_was_down(harness: Harness) -> None:
+    harness.up("3")
+    for command in ("slow-link n3 20ms", "kill n3", "slow-link n1 n3 30ms", "heal n2 n3", "start n3"):
+        assert harness.run(*command.split()).code == 0
+    delays_s = {(each["from"], each["to"]): each["delay_s"] for each in harness.status()["links"]["shaped"]}
+    assert delays_s == {("n1", "n3"): 0.03, ("n3", "n1"): 0.03, ("n3", "n2"): 0.02}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "commands", ["kill n2; heal; start n2", "kill all; heal; start all", "down; up -d; restart n2"]
+)
+def test_ended_link_faults_do_not_return(harness: Harness, commands: str) -> None:
+    harness.up("2")
+    for command in ("slow-link n2 20ms", *commands.split(";")):
+        assert harness.run(*command.split()).code == 0
+    assert harness.status()["links"] == {"cut": [], "shaped": []}
