@@ -1,6 +1,8 @@
 """How the Python client's users connect ahead, and how they name a lack of open files."""
 
 import errno
+import ssl
+from contextlib import closing
 from unittest.mock import Mock
 
 import gevent
@@ -8,7 +10,7 @@ import pytest
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.python_client import PythonClient
 from dkv_harness.load.clients.replies import NO_FILES
-from dkv_harness.load.clients.targets import OPEN
+from dkv_harness.load.clients.targets import OPEN, Access
 
 
 @pytest.fixture
@@ -39,3 +41,16 @@ def test_connections_open_in_steps_as_far_as_files_and_cluster_allow(client, mon
 def test_a_lack_of_open_files_has_its_own_code(client, monkeypatch):
     monkeypatch.setattr("dkv.client.transport.pool_sync.dial", Mock(side_effect=OSError(errno.EMFILE, "")))
     assert client.do({"cmd": "get", "key": "a", "level": "none"}, Mock()) == NO_FILES
+
+
+@pytest.mark.parametrize(
+    ("has_tls", "expects_failover", "gets"), [(True, True, 12), (True, False, 4), (False, True, 4)]
+)
+def test_tls_connections_open_to_every_node_before_a_failover(has_tls, expects_failover, gets):
+    access = Access(tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)) if has_tls else OPEN
+    nodes = [f"127.0.0.1:{port}" for port in (1, 2, 3)]
+    with closing(PythonClient(nodes, access, 1, Mock(), is_async=False, expects_failover=expects_failover)) as client:
+        client._get_at_once = Mock()
+        for _ in range(4):
+            client.open_ahead("weak")
+    assert [call.args for call in client._get_at_once.call_args_list[-2:]] == [(4, "weak"), (gets, "none")]

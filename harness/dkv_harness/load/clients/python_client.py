@@ -5,6 +5,7 @@ All users of a process share one client, as the threads or tasks of a program do
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
@@ -17,8 +18,9 @@ from dkv_harness.load.clients.replies import NO_FILES
 from dkv_harness.load.clients.targets import Access
 
 OPENING_KEY = "load"
-OPENING_LEVELS = ("none", "weak")
-"""The gets that open connections. Those of the first level spread over the nodes, and the others go to the leader."""
+SPREAD = "none"
+AT_LEADER = "weak"
+"""The levels of the gets that open connections: to all nodes in turn, and to the leader."""
 AHEAD_MAX = 256
 """A ``Client`` keeps no more idle connections than this."""
 FILES_PER_USER = 8
@@ -28,7 +30,10 @@ DIALS_MAX = 32
 
 
 class PythonClient:
-    """A ``Client``, or an ``AsyncClient`` if ``is_async``. ``on_answer`` gets the address of each node that answers."""
+    """A ``Client``, or an ``AsyncClient`` if ``is_async``. ``on_answer`` gets the address of each node that answers.
+
+    With ``expects_failover`` and TLS, each user gets a connection to every node ahead, since any may become the leader.
+    """
 
     def __init__(
         self,
@@ -39,6 +44,7 @@ class PythonClient:
         *,
         is_async: bool,
         spreads_reads: bool = False,
+        expects_failover: bool = False,
     ) -> None:
         def on_event(event: Event) -> None:
             if event.node and event.type is EventType.OK and event.key != OPENING_KEY:
@@ -53,6 +59,7 @@ class PythonClient:
             addresses, timeout_s, history=on_event, token=access.token, ca=access.tls, spread_reads=spreads_reads
         )
         self._is_async = is_async
+        self._spread_per_user = len(addresses) if expects_failover and access.tls else 1
         self._users = 0
         self._connected_users = 0
         self._opening = Semaphore()
@@ -66,8 +73,9 @@ class PythonClient:
         self._users = min(self._users + 1, AHEAD_MAX, open_files.limit() // FILES_PER_USER)
         with self._opening:
             while self._connected_users < self._users:
-                count = min(self._users, self._connected_users + DIALS_MAX)
-                is_served = all(self._get_at_once(count, each) for each in {level, *OPENING_LEVELS})
+                count = min(self._users, self._connected_users + math.ceil(DIALS_MAX / self._spread_per_user))
+                gets = {level: count, AT_LEADER: count, SPREAD: min(count * self._spread_per_user, AHEAD_MAX)}
+                is_served = all(self._get_at_once(number, each) for each, number in gets.items())
                 self._connected_users = count if is_served else AHEAD_MAX
 
     def _get_at_once(self, count: int, level: str) -> bool:

@@ -24,7 +24,7 @@ from locust.runners import STATE_RUNNING
 
 from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.pacing.choices import is_addable
-from dkv_harness.load.pacing.growth import Growth
+from dkv_harness.load.pacing.growth import DiallingGrowth, Growth
 from dkv_harness.load.pacing.mix import Mix
 from dkv_harness.load.pacing.schedule import Schedule
 from dkv_harness.load.patches.raised import RAISED, USER
@@ -58,16 +58,18 @@ def _awake_s() -> float:
 class Pacer:
     """Releases users one at a time, so that they send at a fixed rate. No user sends before ``set_rate`` is called.
 
-    ``window`` returns the ``Window`` in which requests are currently counted.
+    ``window`` returns the ``Window`` in which requests are currently counted. ``users_dial`` says that added users
+    make their TLS handshakes within their requests, where ``handshakes`` cannot pace them.
     """
 
-    def __init__(self, environment: Any, window: Callable[[], Window]) -> None:
+    def __init__(self, environment: Any, window: Callable[[], Window], *, users_dial: bool = False) -> None:
         self._environment = environment
         self._window = window
         self._schedule: Schedule | None = None
         self._rate_per_s = 0.0
         self._mix = Mix()
-        self._growth = Growth(_awake_s, perf_counter())
+        growth = DiallingGrowth if users_dial else Growth
+        self._growth = growth(_awake_s, perf_counter())
         self._timer = ExitStack()
         self._idle: defaultdict[str, list[Any]] = defaultdict(list)
         """The gevent waiters of the users that are waiting to send, by class name."""

@@ -70,7 +70,8 @@ class SendingRun(Run):
             own_skew = None if options.dkv_zipf == ycsb.THETA else self.zipf
             self.records = Records(plan.workload, options.dkv_keys, uuid.uuid4().hex[:8], own_skew)
         if plan.rate_per_s:
-            self.pacer = Pacer(self.environment, lambda: self.window)
+            users_dial = plan.client != flags.RAW and self.access.tls is not None
+            self.pacer = Pacer(self.environment, lambda: self.window, users_dial=users_dial)
         if plan.client == flags.RAW:
             self.tasks.spawn(self.cluster.follow_health)
         elif self.cluster.addresses:
@@ -81,6 +82,7 @@ class SendingRun(Run):
                 lambda node: self.timeline.shares.answered(node, time.time()),
                 is_async=plan.client == flags.ASYNC,
                 spreads_reads=options.dkv_reads == flags.SPREAD,
+                expects_failover=bool(plan.events),
             )
         # Another kind of user may block the process while it waits, and a stall would then pass for a hiccup.
         if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
