@@ -12,6 +12,7 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from time import perf_counter, process_time
 from typing import Any
 
@@ -48,6 +49,10 @@ so that a slow machine keeps time for its requests. Waiting for a distant node c
 """
 HANDSHAKING_USERS_MAX = 32
 """The most users that connect at once. Hundreds would wait for each other's handshakes until they time out."""
+FIRST_REQUEST_S = 0.5
+"""How long after its ``on_start`` an added user is expected to ask for its first request. One that uses only a client
+of its own never does, and must not hold up the warm-up.
+"""
 
 
 def _awake_s() -> float:
@@ -77,6 +82,13 @@ class Pacer:
         self._added_by_class = Counter[str]()
         self._starting: dict[Any, str] = {}
         """Maps the greenlet of each added user that has not yet called ``wait_until_due`` to its class name."""
+        self._expected_by_s: dict[Any, float] = {}
+        """Until when each of those is expected to call it, once its ``on_start`` has returned."""
+        self._paced_classes: set[str] = set()
+        """The classes of which a user has called it. Any other class gets only one added user, since its users may send
+        at their own pace, and more of them would change the load.
+        """
+        self._provided: Mapping[str, float] = {}
         self._connecting = 0
         self._handshaking = Semaphore(HANDSHAKING_USERS_MAX)
         self._handshakes_from_s = 0.0
@@ -99,11 +111,14 @@ class Pacer:
 
     @property
     def starting(self) -> int:
-        """The number of added users that are not yet ready to send."""
-        return len(self._starting)
+        """The number of users that are not yet ready to send, and are expected to become so."""
+        now_s = perf_counter()
+        expected = sum(now_s < self._expected_by_s.get(greenlet, math.inf) for greenlet in self._starting)
+        return max(expected, self._connecting)
 
     def provide(self, users: Mapping[str, float]) -> None:
         """Add users until there are so many of each class, or the same part of each number if they are too many."""
+        self._provided = users
         running = self._added_by_class + Counter(self._environment.runner.user_classes_count)
         part = USERS_MAX / max(USERS_MAX, sum(users.values()))
         for name, count in users.items():
@@ -138,6 +153,10 @@ class Pacer:
         """Wait until the calling user may send. Return the request's scheduled time, by ``perf_counter``."""
         if self._is_stopped:
             return perf_counter()  # Do not delay requests that a user sends while it stops.
+        if user_class not in self._paced_classes:
+            self._paced_classes.add(user_class)
+            if self._provided:
+                self.provide(self._provided)
         now_s = perf_counter()
         if self._starting.pop(gevent.getcurrent(), None) is None:
             self._growth.note_answer(now_s)
@@ -285,6 +304,8 @@ class Pacer:
             self._add(name)
 
     def _add(self, name: str) -> None:
+        if name not in self._paced_classes and name in self._starting.values():
+            return
         if self._has_room():
             self._added_by_class[name] += 1
             self._await_first_request(self._added.spawn(RAISED.noting(USER, lambda: self._start_user(name))), name)
@@ -294,9 +315,18 @@ class Pacer:
             return
         self._window().counts["added"] += 1
         user = self._environment.user_classes_by_name[name](self._environment)
+        user.on_start = partial(self._run_on_start, user.on_start)
         self._await_first_request(user.start(self._added), name)
         self._added.discard(gevent.getcurrent())  # This greenlet was a placeholder for the user.
 
+    def _run_on_start(self, on_start: Callable[[], None]) -> None:
+        on_start()
+        self._expected_by_s[gevent.getcurrent()] = perf_counter() + FIRST_REQUEST_S
+
     def _await_first_request(self, greenlet: Any, name: str) -> None:
         self._starting[greenlet] = name
-        greenlet.rawlink(lambda ended: self._starting.pop(ended, None))
+        greenlet.rawlink(self._forget)
+
+    def _forget(self, greenlet: Any) -> None:
+        self._starting.pop(greenlet, None)
+        self._expected_by_s.pop(greenlet, None)
