@@ -1,10 +1,13 @@
-"""What becomes of a poll of the cluster when its test ends."""
+"""How polls of the cluster are recorded, and what becomes of one when its test ends."""
 
 from unittest.mock import Mock
 
 import gevent
 import pytest
+from dkv_harness.load.measurements.timeline import LEADS, Condition, Poll
 from gevent.event import Event
+from gevent.pool import Group
+from gevent.queue import Queue
 
 
 @pytest.fixture
@@ -35,3 +38,30 @@ def test_a_poll_is_not_killed_with_its_test_and_records_nothing_afterwards(polli
 def test_the_error_of_a_poll_reaches_its_caller(polling):
     with pytest.raises(KeyError):
         polling.usage(Mock(usage=Mock(side_effect=KeyError)), Mock())
+
+
+@pytest.mark.parametrize("state", ["killed", "dead", "paused"])
+def test_an_old_poll_does_not_show_a_harmed_node_as_leader(polling, state):
+    leads, harmed = Condition.of("n1", LEADS), Condition.of("n1", state)
+    polls, noted, tasks = Queue(), Queue(), Group()
+    cluster = Mock(poll=polls.get, harmed=list, is_calm=lambda: False)
+    timeline = Mock(note_poll=lambda _, conditions, *more: noted.put(list(conditions)))
+
+    def next_noted():
+        while not noted.empty():
+            noted.get()
+        return noted.get()
+
+    tasks.spawn(polling.conditions, cluster, timeline, int, tasks)
+    try:
+        polls.put(Poll([leads]))
+        assert any(next_noted() == [leads] for _ in range(100))
+        cluster.harmed = lambda: [harmed]
+        assert next_noted() == [harmed]
+        cluster.harmed = list
+        assert next_noted() == []
+        polls.put(Poll([leads]))  # This poll may have begun before the fault.
+        polls.put(Poll([leads]))
+        assert any(next_noted() == [leads] for _ in range(100))
+    finally:
+        tasks.kill()

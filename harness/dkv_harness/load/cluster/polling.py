@@ -11,7 +11,7 @@ from gevent.pool import Group
 from gevent.util import wrap_errors
 
 from dkv_harness.load.cluster.under_load import UnderLoad
-from dkv_harness.load.measurements.timeline import Poll, Timeline
+from dkv_harness.load.measurements.timeline import LEADS, Condition, Poll, Timeline
 
 T = TypeVar("T")
 
@@ -25,21 +25,28 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
     """Poll the cluster for its leader and faults. ``users`` counts the running users.
 
     A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
-    effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes.
+    effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes. If that
+    poll's leader was killed or paused since the poll began, it is left out, also if it runs again by now.
     """
     poll = Poll(())
-    noted_s = time.monotonic()
+    poll_began_s = noted_s = time.monotonic()
+    harmed_s: dict[str, float] = {}
 
     def note() -> None:
         nonlocal noted_s
         harmed = cluster.harmed()
         noted_s = time.monotonic()
-        timeline.note_poll(time.time(), [*poll.conditions, *harmed], users(), poll.voters)
+        harmed_s.update({each.node: noted_s for each in harmed})
+        outdated = {Condition.of(node, LEADS) for node, at_s in harmed_s.items() if at_s >= poll_began_s}
+        polled = [each for each in poll.conditions if each not in outdated]
+        timeline.note_poll(time.time(), [*polled, *harmed], users(), poll.voters)
 
     def keep_polling() -> None:
-        nonlocal poll
+        nonlocal poll, poll_began_s
         while True:
+            began_s = time.monotonic()
             poll = _shielded(cluster.poll)
+            poll_began_s = began_s
             note()
             sleep(POLL_S)
 
