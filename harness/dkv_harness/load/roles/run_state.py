@@ -15,7 +15,7 @@ from typing import Any
 
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness.errors import HarnessError
-from dkv_harness.load.clients import replies
+from dkv_harness.load.clients import missing_credentials, replies
 from dkv_harness.load.clients.targets import Access, NoCluster
 from dkv_harness.load.cluster.dkv_cluster import DkvCluster
 from dkv_harness.load.cluster.foreign import Foreign
@@ -180,12 +180,15 @@ class Run(ABC):
         exception: object = None,
         request_type: str = "",
         response: object = None,
+        url: object = "",
         **_: Any,
     ) -> None:
         """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
         now_s = time.time()
         took_s = None if response_time is None else response_time / 1e3
         code = replies.code_of(exception, response) if exception else ""
+        if code and missing_credentials.is_cause(exception, response, url, self.cluster.addresses):
+            self.window.counts[missing_credentials.COUNT] += 1
         if took_s and not code and CALLS.is_cut_off():
             self.ledger.abandoned.append(Wait(now_s - took_s, took_s, str(request_type), str(name), may_be_asleep=True))
             return

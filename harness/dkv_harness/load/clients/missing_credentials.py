@@ -1,0 +1,40 @@
+"""Recognizes requests of a locustfile's own HTTP client that a node's TLS or tokens have failed, and gives advice.
+
+Only dkv's users get the cluster's credentials by themselves. Any other user may also send to other hosts, which must
+not see the token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.load.clients.replies import Response
+from dkv_harness.load.clients.targets import Access
+
+COUNT = "missing credentials"
+"""The key under which a ``Window`` counts such requests."""
+
+
+def is_cause(exception: object, response: object, url: object, nodes: Collection[str]) -> bool:
+    """Whether a failed request went to one of ``nodes``, and lacked the CA certificate or a valid token."""
+    if isinstance(response, Response):  # dkv's own users have the credentials.
+        return False
+    error = getattr(response, "error", None) or exception  # A locustfile may have replaced the exception.
+    if getattr(response, "status_code", None) != 401 and "CERTIFICATE_VERIFY_FAILED" not in str(error):
+        return False
+    address = str(url).partition("://")[2].partition("/")[0]
+    return address in nodes or address.replace("localhost:", "127.0.0.1:") in nodes
+
+
+def advice(access: Access, run_dir: RunDir | None) -> str:
+    """Say what the cluster requires, and where that is."""
+    needed = []
+    if access.tls:
+        needed.append(f"the CA certificate in {run_dir.authority if run_dir else '$DKV_TLS_CA'}")
+    if access.token or not needed:
+        needed.append(f"a token such as that in {run_dir.root_token if run_dir else '$DKV_TOKEN_FILE'}")
+    return (
+        f"requests to the nodes failed for lack of credentials. Your own HTTP client needs {' and '.join(needed)}: "
+        'see "TLS and tokens" in harness/docs/locust.md, or derive the user from KvUser and call its get and set'
+    )

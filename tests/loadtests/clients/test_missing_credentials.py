@@ -1,0 +1,23 @@
+"""Which failures are due to the credentials that a locustfile's own client lacks."""
+
+from types import SimpleNamespace
+
+import pytest
+from dkv_harness.load.clients.missing_credentials import is_cause
+from dkv_harness.load.clients.replies import Response
+
+
+@pytest.mark.parametrize(
+    ("response", "url", "expected"),
+    [
+        (SimpleNamespace(status_code=401), "http://127.0.0.1:1/", True),
+        (SimpleNamespace(error=OSError("[SSL: CERTIFICATE_VERIFY_FAILED]")), "https://localhost:1/v1/kv", True),
+        (SimpleNamespace(status_code=401), "http://127.0.0.1:10/", False),
+        (SimpleNamespace(status_code=503), "http://127.0.0.1:1/", False),
+        (Response(401, b"", {}), "http://127.0.0.1:1/", False),
+        (None, None, False),
+    ],
+    ids=["token", "CA", "an application", "another failure", "a KvUser", "no HTTP"],
+)
+def test_cause(response, url, expected):
+    assert is_cause(Exception("failed"), response, url, ["127.0.0.1:1"]) is expected
