@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from dkv.notation import counted
+from dkv_harness.load.clients import missing_credentials
 from dkv_harness.load.measurements.window import GENERATOR_SHARE_MAX, Window
 
 WAITING_SHARE_MIN = 0.5
@@ -105,6 +106,8 @@ def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, ma
     failed = window.latencies.failure_count()
     if failed > succeeded or (not succeeded and waiting >= WAITING_SHARE_MIN):
         told = f"{failed:,} of {counted(failed + succeeded, 'request')} failed" if failed else "no request was answered"
+        if window.counts[missing_credentials.COUNT] > failed / 2:
+            system = "users' missing credentials"
         return f"limited by the {system}: {told}, so the rate says nothing about its speed"
     advice = "--dkv-find-limit finds the highest rate" if has_our_users else "-u sets the number of users"
     cores = Cores.of(window)

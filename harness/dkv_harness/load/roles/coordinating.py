@@ -20,7 +20,7 @@ from dkv.notation import counted
 from dkv_harness.cluster.processes import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.load.clients import open_files
+from dkv_harness.load.clients import missing_credentials, open_files
 from dkv_harness.load.clients.replies import NO_FILES
 from dkv_harness.load.cluster import polling
 from dkv_harness.load.cluster.preload import Preload
@@ -443,6 +443,9 @@ class CoordinatingRun(Run):
             return
         self._phase, self._failures_judged = Phase.OVER, self.window.counts[BY_LOCUST]
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
+        if verdict.window.counts[missing_credentials.COUNT]:
+            advice = missing_credentials.advice(self.access, self.cluster.run_dir)
+            verdict = replace(verdict, warnings=[*verdict.warnings, advice])
         nodes = self._nodes_at_start
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
         if self.cluster.conditions:
