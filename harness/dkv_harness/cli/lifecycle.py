@@ -169,6 +169,8 @@ def _present(
             sentences[-1] += f", {len(survey.groups)} groups settled after {serving.settled_s:.2f} s"
     else:
         sentences.append(f"WARNING: not all nodes vote; the voters are {', '.join(survey.voters)}")
+    if plan.roster.cpu and serving.settled_s is None:
+        sentences.append(f"WARNING: --cpu {plan.roster.cpu:g} may be less than these nodes need when idle: raise it")
     if len(survey.voters) in (1, 2):
         few = ("a single voter", "two voters")[len(survey.voters) - 1]
         sentences.append(f"WARNING: {few} can lose none; three are the fewest that can lose one")

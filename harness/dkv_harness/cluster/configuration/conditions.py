@@ -20,8 +20,8 @@ DELAY_S_MAX = 0.3
 TRUE_FROM_S = 0.00025
 """A shorter delay is mostly the time that a process needs to wake up."""
 
-CPU_MIN = 0.03
-"""The smallest CPU limit, in cores. An idle node needs about 0.02."""
+CPU_MIN = 0.05
+"""The smallest CPU limit, in cores. With 0.03, five idle nodes with TLS no longer answered."""
 CPU_MAX = 4
 """A node can use little more than one core, so a larger number is probably meant as a percentage or as millicores."""
 _CPU_RANGE = f"a share of a core from {CPU_MIN} to {CPU_MAX}, or 0 for no limit"
