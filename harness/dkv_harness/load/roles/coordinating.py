@@ -21,7 +21,7 @@ from dkv.notation import counted
 from dkv_harness.cluster.processes import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.load.clients import open_files
+from dkv_harness.load.clients import missing_credentials, open_files
 from dkv_harness.load.clients.replies import NO_FILES
 from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
@@ -48,6 +48,7 @@ from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.measures import recording
+from dkv_harness.measures.record import Caveat
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
@@ -459,6 +460,9 @@ class CoordinatingRun(Run):
             return
         self._phase, self._failures_judged = Phase.OVER, self.window.counts[BY_LOCUST]
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
+        if verdict.window.counts[missing_credentials.COUNT]:
+            advice = missing_credentials.advice(self.access, self.cluster.run_dir)
+            verdict = replace(verdict, caveats=[*verdict.caveats, Caveat(advice)])
         nodes = self._nodes_at_start
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
         if self.cluster.conditions:
