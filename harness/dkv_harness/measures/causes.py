@@ -151,12 +151,14 @@ def _hypervisor(profile: Profile) -> Diagnosis | None:
 
 
 def _load_generator(profile: Profile, mean_ms: float | None) -> Diagnosis | None:
+    """Lateness alone proves nothing: requests are also late while a stalled cluster holds all users."""
     late_ms = profile.locust_late_ms
+    is_blocked = profile.locust_blocked > BLOCKED_SHARE_MAX
     if profile.locust_cpu > GENERATOR_SHARE_MAX:
         sentence = f"Locust used {profile.locust_cpu:.0%} of the one core that a process can use"
-    elif late_ms and mean_ms and late_ms >= max(DELAY_MS_MIN, LATENCY_SHARE_MIN * mean_ms):
+    elif is_blocked and late_ms and mean_ms and late_ms >= max(DELAY_MS_MIN, LATENCY_SHARE_MIN * mean_ms):
         sentence = f"Locust sent requests late: {wording.duration(late_ms)} of {wording.duration(mean_ms)} on average"
-    elif late_ms is None and profile.locust_blocked > BLOCKED_SHARE_MAX:
+    elif is_blocked and late_ms is None:
         sentence = f"Locust's event loop was blocked {profile.locust_blocked:.0%} of the time"
     else:
         return None
