@@ -15,7 +15,7 @@ from dkv_harness.cli.main import verbs
 from dkv_harness.cluster.verbs.commands import FAULT_NAMES
 from dkv_harness.cluster.verbs.partitions import parse_duration
 from dkv_harness.experiment.event_list import FORMS, parse_events
-from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.stages import parse_stages
 

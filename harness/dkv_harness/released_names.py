@@ -26,7 +26,7 @@ MOVED = {
     "bench.load.verdict": "load.verdict.verdict",
     "load.asyncio_loop": "load.clients.asyncio_loop",
     "load.by_hand": "load.events.by_hand",
-    "load.calls": "load.measurements.calls",
+    "load.calls": "load.counters.calls",
     "load.chart": "load.pages.chart",
     "load.choices": "load.pacing.choices",
     "load.conditions": "load.cluster.conditions",
@@ -40,14 +40,14 @@ MOVED = {
     "load.flags": "load.options.flags",
     "load.foreign": "load.cluster.foreign",
     "load.health": "load.clients.health",
-    "load.hiccups": "load.measurements.hiccups",
+    "load.hiccups": "load.counters.hiccups",
     "load.judging": "load.verdict.judging",
-    "load.latency": "load.measurements.latency",
-    "load.ledger": "load.measurements.ledger",
+    "load.latency": "load.counters.latency",
+    "load.ledger": "load.counters.ledger",
     "load.limit": "load.pacing.limit",
-    "load.measurements.quick_stop": "load.patches.runners",
-    "load.measurements.raised": "load.patches.raised",
-    "load.measurements.streams": "load.patches.streams",
+    "load.counters.quick_stop": "load.patches.runners",
+    "load.counters.raised": "load.patches.raised",
+    "load.counters.streams": "load.patches.streams",
     "load.mix": "load.pacing.mix",
     "load.pacer": "load.pacing.pacer",
     "load.page": "load.pages.page",
@@ -58,32 +58,41 @@ MOVED = {
     "load.recorded_clients": "load.events.recorded_clients",
     "load.records": "load.clients.records",
     "load.replies": "load.clients.replies",
-    "load.requirement": "load.measurements.requirement",
+    "load.requirement": "load.counters.requirement",
     "load.results": "load.pages.results",
     "load.roles.exits": "load.patches.exits",
     "load.run_state": "load.roles.run_state",
     "load.schedule": "load.pacing.schedule",
     "load.sending": "load.roles.sending",
-    "load.shares": "load.measurements.shares",
+    "load.shares": "load.counters.shares",
     "load.stages": "load.pacing.stages",
     "load.targets": "load.clients.targets",
     "load.temporary": "load.cluster.temporary",
-    "load.timeline": "load.measurements.timeline",
+    "load.timeline": "load.counters.timeline",
     "load.under_load": "load.cluster.under_load",
     "load.unused": "load.options.unused",
     "load.user": "load.users.user",
     "load.watching_user": "load.users.watching_user",
-    "load.window": "load.measurements.window",
+    "load.window": "load.counters.window",
     "load.workers": "load.roles.workers",
     "load.zipf": "workloads.zipf",
     "rundir": "cluster.configuration.rundir",
 }
 """Each released path below ``dkv_harness``, with today's. A row for ``load.…`` also holds for ``bench.load.…``."""
+RENAMED = {"curve": "measure", "measures": "results", "load.measurements": "load.counters"}
+"""Each released package that has moved with all its modules."""
 
 
 def install() -> None:
     """Have Python look into the table first, or it would load a second copy of a module of a moved package."""
     sys.meta_path.insert(0, _Finder())
+
+
+def _in_renamed_package(path: str) -> str | None:
+    for old, new in RENAMED.items():
+        if f"{path}.".startswith(f"{old}."):
+            return new + path.removeprefix(old)
+    return None
 
 
 class _Finder:
@@ -93,7 +102,7 @@ class _Finder:
         if not name.startswith(PREFIX):
             return None
         path = name.removeprefix(PREFIX)
-        moved_to = MOVED.get(path) or MOVED.get(path.replace("bench.load.", "load."))
+        moved_to = MOVED.get(path) or MOVED.get(path.replace("bench.load.", "load.")) or _in_renamed_package(path)
         if moved_to is None:
             return None
         return ModuleSpec(name, self, loader_state=PREFIX + moved_to)  # type: ignore[arg-type]

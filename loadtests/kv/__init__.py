@@ -7,7 +7,7 @@ import sys
 
 from dkv_harness.load import run
 from dkv_harness.load.clients import replies, targets
-from dkv_harness.load.measurements import latency
+from dkv_harness.load.counters import latency
 from dkv_harness.load.users import user
 from dkv_harness.workloads import zipf
 

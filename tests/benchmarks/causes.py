@@ -11,8 +11,8 @@ from collections import Counter
 from contextlib import ExitStack
 from pathlib import Path
 
-from dkv_harness.curve.locust_words import USERS_FILE
-from dkv_harness.measures import recording
+from dkv_harness.measure.locust_words import USERS_FILE
+from dkv_harness.results import recording
 
 BLOCKING = """
 import time

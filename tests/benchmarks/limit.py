@@ -28,8 +28,8 @@ from dkv_harness.bench.traffic import DRAWS, Traffic
 from dkv_harness.cluster.processes import builds
 from dkv_harness.generators.dialects import LINEARIZABLE, DkvDialect, Request
 from dkv_harness.load.clients import records
-from dkv_harness.measures import recording
-from dkv_harness.measures.percentiles import percentile
+from dkv_harness.results import recording
+from dkv_harness.results.percentiles import percentile
 from dkv_harness.workloads import ycsb
 from dkv_harness.workloads.zipf import Zipf
 

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from dkv_harness.bench.overview import LOADS
 from dkv_harness.bench.summary import markdown_table
-from dkv_harness.measures import recording, wording
-from dkv_harness.measures.wording import ETCD_GRPC, OURS
+from dkv_harness.results import recording, wording
+from dkv_harness.results.wording import ETCD_GRPC, OURS
 
 from tests.paths import ROOT
 

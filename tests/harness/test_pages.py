@@ -13,10 +13,10 @@ import pytest
 from dkv_harness.cluster.access.links import Broken, around, between
 from dkv_harness.live import server
 from dkv_harness.live.timeline import Timeline as Watched
-from dkv_harness.load.measurements.timeline import Condition, Span, Usage
+from dkv_harness.load.counters.timeline import Condition, Span, Usage
 from dkv_harness.load.pages import chart, results
-from dkv_harness.measures.event_costs import EventWindow, Request, costs
 from dkv_harness.report import fields, files, theme
+from dkv_harness.results.event_costs import EventWindow, Request, costs
 from dkv_harness.runtime.node_names import sides
 from dkv_harness.survey.survey import State
 

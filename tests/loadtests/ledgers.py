@@ -3,12 +3,12 @@
 from collections.abc import Iterable
 from typing import Any
 
-from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
-from dkv_harness.measures.request_log import Request
+from dkv_harness.results.request_log import Request
 
 
 def verdict_of(plan: Plan, window: Window, code_on_error: int = 1, **happened: Any) -> Verdict:

@@ -12,13 +12,13 @@ from dataclasses import dataclass
 from random import Random
 
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load.measurements.ledger import Ledger, Users, Wait
-from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.counters.ledger import Ledger, Users, Wait
+from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
-from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.results.event_costs import EventWindow
 
 EVENT_S = 3.0
 END_S = 10.0

@@ -32,6 +32,12 @@ assert importlib.util.find_spec("rundir") is None
 for old, new in dkv_harness.released_names.MOVED.items():
     assert importlib.import_module(f"dkv_harness.{old}").__name__ == f"dkv_harness.{new}", old
 from dkv_harness.rundir import find
+import dkv_harness.curve.factors, dkv_harness.load.measurements.ledger
+from dkv_harness.measures import recording
+from dkv_harness.measures.measurements import Cell
+assert dkv_harness.curve.factors is dkv_harness.measure.factors
+assert load.measurements.ledger is load.counters.ledger
+assert (recording, Cell) == (dkv_harness.results.recording, dkv_harness.results.measurements.Cell)
 """
 
 

@@ -17,7 +17,7 @@ from unittest.mock import MagicMock
 import gevent
 import pytest
 from dkv_harness.load.clients.targets import OPEN, Access, Target, of_master
-from dkv_harness.load.measurements.timeline import Condition
+from dkv_harness.load.counters.timeline import Condition
 from dkv_harness.load.verdict.verdict import Cause
 from gevent import GreenletExit
 from gevent.event import Event

@@ -9,7 +9,7 @@ import timeit
 import pytest
 from dkv_harness.cluster.access.exchange import exchange
 from dkv_harness.faults.injectors import network_kernel, relay, slow_flushes
-from dkv_harness.measures import recording
+from dkv_harness.results import recording
 
 from tests.system.testbed import Testbed
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from dkv_harness.cli.bench import LOADTESTS
-from dkv_harness.measures import recording
+from dkv_harness.results import recording
 
 from tests.benchmarks.known_capacity import serving
 from tests.free_ports import free_pair

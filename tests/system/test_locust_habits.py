@@ -22,7 +22,7 @@ from dkv_harness.cli.bench import LOADTESTS
 from dkv_harness.cluster.access import observe
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.faults.injectors import network_kernel, relay
-from dkv_harness.measures import recording
+from dkv_harness.results import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair

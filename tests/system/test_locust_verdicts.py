@@ -14,7 +14,7 @@ import pytest
 from dkv_harness.cli.bench import LOADTESTS
 from dkv_harness.cluster import acts
 from dkv_harness.cluster.verbs import partitions
-from dkv_harness.measures import recording
+from dkv_harness.results import recording
 
 from dkv.client import Client
 from tests.free_ports import free_pair

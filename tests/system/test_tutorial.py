@@ -17,8 +17,8 @@ from dkv_harness.bench.traffic import Values, key
 from dkv_harness.cli.bench import LOADTESTS
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.disk import mounts
-from dkv_harness.measures.measurements import Cell
 from dkv_harness.pytest_plugin import MakeCluster
+from dkv_harness.results.measurements import Cell
 
 from tests.harness.command import PORT_OFFSET
 

@@ -14,11 +14,11 @@ from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.bench.machine import PAUSES
 from dkv_harness.bench.matrix import YCSB_RECORD_BYTES
 from dkv_harness.cluster.processes import control_groups
-from dkv_harness.measures import statistics, wording
-from dkv_harness.measures.measurements import Cell, Loop, Sample
-from dkv_harness.measures.recording import Recording
-from dkv_harness.measures.statistics import ROUNDS_WANTED, Spread, confidence_max, spread
-from dkv_harness.measures.wording import number, place
+from dkv_harness.results import statistics, wording
+from dkv_harness.results.measurements import Cell, Loop, Sample
+from dkv_harness.results.recording import Recording
+from dkv_harness.results.statistics import ROUNDS_WANTED, Spread, confidence_max, spread
+from dkv_harness.results.wording import number, place
 
 GENERATOR_BUSY_CORES = 0.8
 """If the generator uses more than this share of its one core, it may be what limits the rate."""

@@ -15,12 +15,12 @@ import msgspec
 from dkv.notation import counted
 from dkv_harness.bench.events import tables
 from dkv_harness.cluster.processes import control_groups
-from dkv_harness.measures import statistics, wording
-from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
-from dkv_harness.measures.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
-from dkv_harness.measures.recording import Recording
-from dkv_harness.measures.statistics import Interval, of_median, spread
-from dkv_harness.measures.wording import OURS, number
+from dkv_harness.results import statistics, wording
+from dkv_harness.results.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.results.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
+from dkv_harness.results.recording import Recording
+from dkv_harness.results.statistics import Interval, of_median, spread
+from dkv_harness.results.wording import OURS, number
 
 T = TypeVar("T")
 

@@ -27,8 +27,8 @@ from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.dialects import LINEARIZABLE
-from dkv_harness.measures.measurements import Cell
-from dkv_harness.measures.wording import OURS, is_other_build
+from dkv_harness.results.measurements import Cell
+from dkv_harness.results.wording import OURS, is_other_build
 
 NODES = 3
 VALUE_BYTES = 16

@@ -56,9 +56,9 @@ from dkv_harness.cluster.processes.builds import builds, part, this_build
 from dkv_harness.cluster.processes.process import module_command
 from dkv_harness.errors import HarnessError, Refused, UsageError, how_to_install
 from dkv_harness.experiment.event_targets import prepare_network
-from dkv_harness.measures import recording, wording
-from dkv_harness.measures.measurements import Cell
-from dkv_harness.measures.recording import RunFiles
+from dkv_harness.results import recording, wording
+from dkv_harness.results.measurements import Cell
+from dkv_harness.results.recording import RunFiles
 from dkv_harness.runtime import signals
 from dkv_harness.runtime.conditions_text import conditions_in
 

@@ -28,8 +28,8 @@ from dkv_harness.bench import machine, whole_runs
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.bench.whole_runs import Failures, Measure, Side
-from dkv_harness.measures import record, statistics, wording
-from dkv_harness.measures.measurements import (
+from dkv_harness.results import record, statistics, wording
+from dkv_harness.results.measurements import (
     DEFINITIONS,
     HIGHEST_RATE,
     LIMIT_GAP,
@@ -39,10 +39,10 @@ from dkv_harness.measures.measurements import (
     Loop,
     Sample,
 )
-from dkv_harness.measures.record import Affects
-from dkv_harness.measures.recording import Recording
-from dkv_harness.measures.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
-from dkv_harness.measures.wording import OURS
+from dkv_harness.results.record import Affects
+from dkv_harness.results.recording import Recording
+from dkv_harness.results.statistics import ROUNDS_MIN, FigureKey, Interval, of_ratio_of_medians, spread
+from dkv_harness.results.wording import OURS
 from dkv_harness.runtime.terminal import clean, table
 
 MATTERS = 0.05

@@ -30,7 +30,7 @@ from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster.access.exchange import Unanswered, exchange
 from dkv_harness.errors import NodeDied, Refused, Undecided
 from dkv_harness.generators.dialects import Dialect
-from dkv_harness.measures.measurements import Cell
+from dkv_harness.results.measurements import Cell
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.systems.supervised.adapted import AdaptedSystem
 from dkv_harness.systems.supervised.dkv import DkvSystem

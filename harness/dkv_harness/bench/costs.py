@@ -22,7 +22,7 @@ from dkv_harness.bench.matrix import BUSY, KEYS
 from dkv_harness.bench.run import measure as measure_load
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import Refused, Undecided
-from dkv_harness.measures.measurements import Cell
+from dkv_harness.results.measurements import Cell
 
 Socket = tuple[str, str]
 """A TCP socket's local address and peer address."""

@@ -20,9 +20,9 @@ from dkv_harness.bench.run import measure as load
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.verbs import membership
-from dkv_harness.measures.measurements import Cell
-from dkv_harness.measures.statistics import p99_ms
-from dkv_harness.measures.wording import OURS
+from dkv_harness.results.measurements import Cell
+from dkv_harness.results.statistics import p99_ms
+from dkv_harness.results.wording import OURS
 
 SIZES = (3, 5)
 

@@ -17,7 +17,7 @@ from dkv_harness.cluster.startup import PROBE_KEY
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.dialects import NONE, Request
 from dkv_harness.generators.link import connect
-from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.results.measurements import Cell, Loop
 
 TRIED_AMONG = 100
 """Before a load, one request of each kind is sent as a trial. Only the load's first TRIED_AMONG requests are searched

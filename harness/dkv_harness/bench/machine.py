@@ -25,9 +25,9 @@ from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.cluster.configuration.ports import HOST
 from dkv_harness.cluster.processes.child_process import ChildProcess
 from dkv_harness.generators.dialects import DkvDialect
-from dkv_harness.measures.measurements import Cell
-from dkv_harness.measures.recording import Recording, RunFiles
-from dkv_harness.measures.statistics import Spread, spread
+from dkv_harness.results.measurements import Cell
+from dkv_harness.results.recording import Recording, RunFiles
+from dkv_harness.results.statistics import Spread, spread
 
 PAUSES = "pauses_s"
 """The manifest's key for the duration of each stall that caused a measurement to be repeated."""

@@ -14,7 +14,7 @@ import msgspec
 
 from dkv_harness.errors import UsageError
 from dkv_harness.generators.dialects import LINEARIZABLE, NONE
-from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.results.measurements import Cell, Loop
 from dkv_harness.workloads import ycsb
 
 IN_FLIGHT = (1, 64, 256, 1_024)

@@ -20,7 +20,7 @@ from dkv_harness.bench.generator_process import LoadResult, cpu_s
 from dkv_harness.bench.traffic import Traffic
 from dkv_harness.cluster.processes.child_process import Parent
 from dkv_harness.generators.link import LAST_ANSWERS_S, Link, connect
-from dkv_harness.measures.statistics import p99_ms
+from dkv_harness.results.statistics import p99_ms
 from dkv_harness.runtime import linux
 
 TICK_NS_MIN = 200_000

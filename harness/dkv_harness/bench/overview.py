@@ -15,8 +15,8 @@ from dkv_harness.bench.matrix import BUSY, KEYS, KIB
 from dkv_harness.bench.run import WARM_UP, Block, BlockResult, described, load_of, load_settled
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.generators.dialects import LINEARIZABLE
-from dkv_harness.measures import statistics
-from dkv_harness.measures.measurements import Cell
+from dkv_harness.results import statistics
+from dkv_harness.results.measurements import Cell
 
 NODES = 3
 VALUE_BYTES = KIB

@@ -12,9 +12,9 @@ from typing import Any, Protocol
 import msgspec
 
 from dkv_harness.bench import matrix
-from dkv_harness.measures import statistics
-from dkv_harness.measures.measurements import Figure, Sample
-from dkv_harness.measures.wording import order
+from dkv_harness.results import statistics
+from dkv_harness.results.measurements import Figure, Sample
+from dkv_harness.results.wording import order
 
 
 class Progress(Protocol):

@@ -27,8 +27,8 @@ from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.machine import Cores
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import HarnessError
-from dkv_harness.measures.measurements import Cell, Loop, Sample
-from dkv_harness.measures.statistics import US_PER_MS, histogram
+from dkv_harness.results.measurements import Cell, Loop, Sample
+from dkv_harness.results.statistics import US_PER_MS, histogram
 
 PERCENTILES = (50, 90, 99, 99.9, 100)
 BESIDE_MARGIN_S = 0.3

@@ -19,8 +19,8 @@ from dkv_harness.bench.contenders import Contender, Unmeasurable
 from dkv_harness.bench.machine import PAUSES, StallDetector
 from dkv_harness.bench.progress import Progress
 from dkv_harness.errors import HarnessError
-from dkv_harness.measures.measurements import Figure, Sample
-from dkv_harness.measures.recording import RunFiles
+from dkv_harness.results.measurements import Figure, Sample
+from dkv_harness.results.recording import RunFiles
 
 Item = TypeVar("Item")
 

@@ -20,8 +20,8 @@ from dkv_harness.bench.openloop import LATE_MS_MAX
 from dkv_harness.bench.run import load_settled, sample
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import Undecided
-from dkv_harness.measures.measurements import Cell, Loop
-from dkv_harness.measures.statistics import p99_ms
+from dkv_harness.results.measurements import Cell, Loop
+from dkv_harness.results.statistics import p99_ms
 
 NODES = (3, 5, 7)
 SIZES = (KEYS, 100_000, MANY_KEYS)

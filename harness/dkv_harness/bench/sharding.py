@@ -26,8 +26,8 @@ from dkv_harness.cluster.configuration import layout
 from dkv_harness.cluster.processes.control_groups import SHARE, ControlGroups, NoControlGroups
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.routed_load import RoutedLoad, Work
-from dkv_harness.measures.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5
 from dkv_harness.report.statistics import percentile
+from dkv_harness.results.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5
 
 SHAPES = {SIX_OF_3: (6, 3), SIX_OF_5: (6, 5)}
 """The number of groups, and of replicas per group, of each system with a fixed layout."""

@@ -18,12 +18,12 @@ from dkv_harness.bench import caveats
 from dkv_harness.bench.charts import charts_of
 from dkv_harness.bench.events import policy, steady_load, tables
 from dkv_harness.errors import how_to_install
-from dkv_harness.measures import plots, recording, statistics, wording
-from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
-from dkv_harness.measures.plots import Chart
-from dkv_harness.measures.recording import Recording, write_atomically
-from dkv_harness.measures.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
-from dkv_harness.measures.wording import OURS
+from dkv_harness.results import plots, recording, statistics, wording
+from dkv_harness.results.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.results.plots import Chart
+from dkv_harness.results.recording import Recording, write_atomically
+from dkv_harness.results.statistics import FigureKey, Spread, of_median, of_ratio_of_medians, spread
+from dkv_harness.results.wording import OURS
 
 
 def markdown_table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

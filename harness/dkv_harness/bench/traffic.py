@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, cast
 
 from dkv_harness.bench.matrix import BATCH, PAGE, READS_PER_CENT, TXN_KEYS, kind
 from dkv_harness.generators.dialects import Dialect, FullDialect, Request
-from dkv_harness.measures.measurements import Cell
+from dkv_harness.results.measurements import Cell
 from dkv_harness.workloads import ycsb, zipfian
 from dkv_harness.workloads.ycsb import Distribution, Operation
 

@@ -18,9 +18,9 @@ from itertools import accumulate
 from statistics import median
 from typing import NamedTuple
 
-from dkv_harness.measures import percentiles, statistics
-from dkv_harness.measures.measurements import Sample
-from dkv_harness.measures.record import Affects, Requests, Result
+from dkv_harness.results import percentiles, statistics
+from dkv_harness.results.measurements import Sample
+from dkv_harness.results.record import Affects, Requests, Result
 
 PERCENTILES = {50: 1.0, 99: 10.0, 99.9: 100.0}
 """Maps each compared percentile to its margin in ms. One hiccup of the machine can move it by that much."""

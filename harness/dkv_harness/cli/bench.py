@@ -152,7 +152,7 @@ def compare(context: click.Context, /, before: Path, after: Path, output: str | 
       dkv-harness compare results/before results/after
     """
     from dkv_harness.bench import commands
-    from dkv_harness.curve import comparing
+    from dkv_harness.measure import comparing
 
     def work(as_json: bool) -> int:
         if comparing.is_curve(before) or comparing.is_curve(after):

@@ -83,7 +83,7 @@ def measure(
     def work(as_json: bool) -> int:
         if missing := [package for package in ("hdrh", "locust", "matplotlib") if find_spec(package) is None]:
             raise Refused(f"`measure` cannot run without {' and '.join(missing)}: {how_to_install('load')}")
-        from dkv_harness.curve import commands  # Imported late, so that the other subcommands start quickly.
+        from dkv_harness.measure import commands  # Imported late, so that the other subcommands start quickly.
 
         return commands.measure(
             vary=vary,

@@ -2,7 +2,7 @@
 
 ``dkv_users`` is the locustfile, and ``run`` gives each process its role. Imports point down this list of folders:
 ``users``, ``roles``, ``pages`` and ``events``, ``verdict`` and ``cluster``, ``options``, ``pacing``, ``patches``,
-``measurements``, ``clients``.
+``counters``, ``clients``.
 """
 
 import sys

@@ -14,7 +14,7 @@ from locust.argument_parser import DEFAULT_CONFIG_FILES
 from locust.runners import STATE_INIT, LocalRunner, MasterRunner, WorkerRunner
 
 from dkv_harness.load.clients.targets import NoCluster, NoneNamed
-from dkv_harness.load.measurements.calls import speaks_http
+from dkv_harness.load.counters.calls import speaks_http
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.pages import page

@@ -16,9 +16,9 @@ from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.traffic import Traffic, Values
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.generators.dialects import DkvDialect
-from dkv_harness.measures import recording
-from dkv_harness.measures.measurements import Cell, Figure, Sample
-from dkv_harness.measures.recording import RunFiles
+from dkv_harness.results import recording
+from dkv_harness.results.measurements import Cell, Figure, Sample
+from dkv_harness.results.recording import RunFiles
 
 NODES = ("n1", "n2", "n3")
 

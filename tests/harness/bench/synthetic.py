@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 import msgspec
-from dkv_harness.measures.measurements import Cell, Figure, Loop, Sample
+from dkv_harness.results.measurements import Cell, Figure, Loop, Sample
 from hdrh.histogram import HdrHistogram
 
 SPEEDS = {"dkv": 19_000.0, "etcd": 7_200.0, "zookeeper": 17_000.0, "pysyncobj": 1_900.0}

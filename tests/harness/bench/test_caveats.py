@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from dkv_harness.bench import machine
 from dkv_harness.bench.caveats import caveats
-from dkv_harness.measures.measurements import Loop, Sample
-from dkv_harness.measures.recording import Recording
+from dkv_harness.results.measurements import Loop, Sample
+from dkv_harness.results.recording import Recording
 
 from tests.harness.bench import synthetic
 

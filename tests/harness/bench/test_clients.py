@@ -11,8 +11,8 @@ from dkv_harness.bench.progress import LineProgress
 from dkv_harness.bench.runner import Runner
 from dkv_harness.bench.systems import lineup
 from dkv_harness.errors import HarnessError
-from dkv_harness.measures import recording
-from dkv_harness.measures.recording import RunFiles
+from dkv_harness.results import recording
+from dkv_harness.results.recording import RunFiles
 
 from tests.harness.command import PORT_OFFSET
 

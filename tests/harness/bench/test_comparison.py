@@ -10,8 +10,8 @@ import msgspec
 import pytest
 from dkv_harness.bench import comparison, machine
 from dkv_harness.bench.comparison import Change, Comparison, compare, text
-from dkv_harness.measures.measurements import Figure, Loop, Sample
-from dkv_harness.measures.recording import Recording
+from dkv_harness.results.measurements import Figure, Loop, Sample
+from dkv_harness.results.recording import Recording
 
 from dkv.errors import CompareExit
 from tests.harness.bench import synthetic

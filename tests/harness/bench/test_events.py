@@ -18,10 +18,10 @@ from dkv_harness.bench.events import policy, rounds, steady_load, tables
 from dkv_harness.bench.events.policy import CommonPolicy
 from dkv_harness.cluster.floods.flood import Tally
 from dkv_harness.interfaces import NotApplied, Unknown, Version
-from dkv_harness.measures import recording
-from dkv_harness.measures.event_costs import EventWindow, Request, costs, kept_rows
-from dkv_harness.measures.measurements import EventList, EventRow
-from dkv_harness.measures.recording import Recording, RunFiles
+from dkv_harness.results import recording
+from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
+from dkv_harness.results.measurements import EventList, EventRow
+from dkv_harness.results.recording import Recording, RunFiles
 from dkv_harness.systems.adapter import Connection, Node
 
 from tests.harness.command import PORT_OFFSET, Harness

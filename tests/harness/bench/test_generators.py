@@ -20,7 +20,7 @@ from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect, ZooKeeperWire
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.dialects import LINEARIZABLE, DkvDialect
 from dkv_harness.generators.link import connect
-from dkv_harness.measures.measurements import Cell
+from dkv_harness.results.measurements import Cell
 
 
 class Server(asyncio.Protocol):

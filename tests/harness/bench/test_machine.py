@@ -17,7 +17,7 @@ from dkv_harness.bench.progress import LineProgress
 from dkv_harness.bench.runner import ATTEMPTS, Runner
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import HarnessError
-from dkv_harness.measures.recording import MANIFEST, RunFiles
+from dkv_harness.results.recording import MANIFEST, RunFiles
 
 
 @pytest.mark.slow

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from dkv_harness.bench import matrix
 from dkv_harness.errors import UsageError
-from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.results.measurements import Cell, Loop
 
 
 @pytest.mark.parametrize("make", matrix.MATRICES.values(), ids=matrix.MATRICES)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.bench import overview, run
-from dkv_harness.measures import recording, wording
+from dkv_harness.results import recording, wording
 
 from tests.harness.bench.fake_contenders import Scene
 

@@ -9,10 +9,10 @@ from random import Random
 
 import pytest
 from dkv_harness.bench.charts import charts_of
-from dkv_harness.measures import plots, wording
-from dkv_harness.measures.measurements import Figure, Loop
-from dkv_harness.measures.plots import Chart, Curves, Forest, Strip
-from dkv_harness.measures.recording import Recording
+from dkv_harness.results import plots, wording
+from dkv_harness.results.measurements import Figure, Loop
+from dkv_harness.results.plots import Chart, Curves, Forest, Strip
+from dkv_harness.results.recording import Recording
 
 from tests.harness.bench import synthetic
 

@@ -17,9 +17,9 @@ from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.progress import medians
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.errors import HarnessError, Refused, UsageError
-from dkv_harness.measures import recording
-from dkv_harness.measures.measurements import Cell, Figure
-from dkv_harness.measures.recording import RunFiles
+from dkv_harness.results import recording
+from dkv_harness.results.measurements import Cell, Figure
+from dkv_harness.results.recording import RunFiles
 from hypothesis import given
 from hypothesis import strategies as st
 

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from dkv_harness.bench import scaling
 from dkv_harness.bench.scaling import APART, SHARES, rates
-from dkv_harness.measures import recording
-from dkv_harness.measures.measurements import Loop
+from dkv_harness.results import recording
+from dkv_harness.results.measurements import Loop
 from hypothesis import given
 from hypothesis import strategies as st
 

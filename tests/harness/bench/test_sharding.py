@@ -13,9 +13,9 @@ from dkv_harness.bench.sharding import percentile_ms
 from dkv_harness.bench.systems import sharded_nodes
 from dkv_harness.cluster.processes.builds import part
 from dkv_harness.generators.routed_load import RoutedLoad
-from dkv_harness.measures import recording
-from dkv_harness.measures.measurements import Figure
-from dkv_harness.measures.wording import ONE_GROUP, SIX_OF_3
+from dkv_harness.results import recording
+from dkv_harness.results.measurements import Figure
+from dkv_harness.results.wording import ONE_GROUP, SIX_OF_3
 
 from tests import results_index
 from tests.dkv.client.conftest import Answer, ScriptedNode

@@ -9,9 +9,9 @@ from random import Random
 
 import msgspec
 import pytest
-from dkv_harness.measures import statistics
-from dkv_harness.measures.measurements import Figure
-from dkv_harness.measures.statistics import Interval, spread
+from dkv_harness.results import statistics
+from dkv_harness.results.measurements import Figure
+from dkv_harness.results.statistics import Interval, spread
 from hdrh.histogram import HdrHistogram
 from hypothesis import given
 from hypothesis import strategies as st

@@ -13,9 +13,9 @@ import pytest
 from dkv_harness.bench import summary
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.errors import Refused
-from dkv_harness.measures import plots, recording, wording
-from dkv_harness.measures.measurements import Figure, Loop
-from dkv_harness.measures.statistics import Interval, spread
+from dkv_harness.results import plots, recording, wording
+from dkv_harness.results.measurements import Figure, Loop
+from dkv_harness.results.statistics import Interval, spread
 
 from tests.harness.bench import synthetic
 

@@ -12,7 +12,7 @@ from dkv_harness.bench import matrix, traffic
 from dkv_harness.bench.traffic import generate
 from dkv_harness.bench.wires.zookeeper import ZooKeeperDialect
 from dkv_harness.generators.dialects import Dialect, DkvDialect, EtcdDialect
-from dkv_harness.measures.measurements import Cell
+from dkv_harness.results.measurements import Cell
 
 DKV, ETCD = DkvDialect(), EtcdDialect()
 MIXES = [cell for cell in matrix.full() if matrix.kind(cell.operation) == "mix"]

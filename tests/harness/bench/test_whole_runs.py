@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 from dkv_harness.bench import whole_runs
 from dkv_harness.bench.comparison import compare, text
-from dkv_harness.measures import statistics
-from dkv_harness.measures.event_costs import EventWindow, Request, costs, kept_rows
-from dkv_harness.measures.measurements import HIGHEST_RATE, EventList, Figure, Loop, Sample
-from dkv_harness.measures.recording import Recording
+from dkv_harness.results import statistics
+from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
+from dkv_harness.results.measurements import HIGHEST_RATE, EventList, Figure, Loop, Sample
+from dkv_harness.results.recording import Recording
 
 from tests.harness.bench import synthetic
 

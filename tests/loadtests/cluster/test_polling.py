@@ -4,7 +4,7 @@ from unittest.mock import Mock
 
 import gevent
 import pytest
-from dkv_harness.load.measurements.timeline import LEADS, Condition, Poll
+from dkv_harness.load.counters.timeline import LEADS, Condition, Poll
 from gevent.event import Event
 from gevent.pool import Group
 from gevent.queue import Queue

@@ -3,9 +3,9 @@
 import pytest
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.crashes import Crash
+from dkv_harness.load.counters.timeline import SILENT, Condition, Span
 from dkv_harness.load.events.by_hand import Seen, windows
-from dkv_harness.load.measurements.timeline import SILENT, Condition, Span
-from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.results.event_costs import EventWindow
 
 LIST, HAND = 1, 2
 

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 from unittest.mock import MagicMock
 
 import pytest
-from dkv_harness.load.measurements.ledger import Ledger, Users, Wait
+from dkv_harness.load.counters.ledger import Ledger, Users, Wait
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import judge
 

@@ -8,14 +8,14 @@ from collections.abc import Callable
 
 import pytest
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load.measurements.hiccups import Hiccups
-from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.counters.hiccups import Hiccups
+from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Verdict
-from dkv_harness.measures.event_costs import Cost, EventWindow, costs, lines, numbered
-from dkv_harness.measures.request_log import Request, RequestLog
+from dkv_harness.results.event_costs import Cost, EventWindow, costs, lines, numbered
+from dkv_harness.results.request_log import Request, RequestLog
 
 from tests.loadtests.ledgers import ledger_of
 

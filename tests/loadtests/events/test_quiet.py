@@ -2,7 +2,7 @@
 
 import pytest
 from dkv_harness.load.events.quiet import is_strained
-from dkv_harness.measures.request_log import Request
+from dkv_harness.results.request_log import Request
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,8 @@ import threading
 import pytest
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import NotApplied, Version
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.events import recorded_clients
-from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options.flags import Plan
 
 from tests.loadtests.ledgers import verdict_of

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import gevent
 import pytest
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.window import Window
 from gevent.event import Event
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing.schedule import Schedule
 

@@ -4,8 +4,8 @@ from collections import deque
 from types import SimpleNamespace
 
 import pytest
-from dkv_harness.load.measurements.ledger import Ledger, Users, Wait
-from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.counters.ledger import Ledger, Users, Wait
+from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.verdict import failures

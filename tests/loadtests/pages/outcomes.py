@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dkv_harness.load.measurements.timeline import Condition, Timeline, Usage
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.timeline import Condition, Timeline, Usage
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options import flags
 from dkv_harness.load.pages import results
 from dkv_harness.load.verdict.verdict import Reason, Verdict

@@ -6,15 +6,15 @@ from random import Random
 
 import pytest
 from dkv_harness.bench import comparison
-from dkv_harness.curve import comparing, tables
-from dkv_harness.curve.factors import variants_of
-from dkv_harness.curve.figures import Curve, Row
 from dkv_harness.errors import Refused
-from dkv_harness.load.measurements.ledger import Ledger
+from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pages import results
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.measures import plots, recording, statistics, wording
+from dkv_harness.measure import comparing, tables
+from dkv_harness.measure.factors import variants_of
+from dkv_harness.measure.figures import Curve, Row
+from dkv_harness.results import plots, recording, statistics, wording
 
 from tests.loadtests.pages.outcomes import outcome
 

@@ -15,10 +15,10 @@ from dkv_harness.load.options import flags
 from dkv_harness.load.pages import results
 from dkv_harness.load.pages.page import section
 from dkv_harness.load.verdict.verdict import Cause, Reason
-from dkv_harness.measures import recording
-from dkv_harness.measures.event_costs import EventWindow, costs
-from dkv_harness.measures.request_log import Request
 from dkv_harness.report import files as reports
+from dkv_harness.results import recording
+from dkv_harness.results.event_costs import EventWindow, costs
+from dkv_harness.results.request_log import Request
 
 from tests import results_index
 from tests.loadtests.pages.outcomes import outcome

@@ -62,7 +62,7 @@ def test_users_are_dealt_out_anew_when_a_worker_goes_and_when_it_returns(monkeyp
 
 def test_a_silent_workers_users_are_counted_as_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")
-    from dkv_harness.load.measurements.window import Window
+    from dkv_harness.load.counters.window import Window
     from dkv_harness.load.options.flags import Plan
     from dkv_harness.load.roles import workers
 

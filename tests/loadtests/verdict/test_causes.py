@@ -1,13 +1,13 @@
 """The rule that names where a test's time went, and what the verdict says about it."""
 
 import pytest
-from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.load.measurements.resources import Quantity, Reading
-from dkv_harness.load.measurements.timeline import Usage
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.resources import Quantity, Reading
+from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.measures.causes import NodeProfile, Profile, diagnose
+from dkv_harness.results.causes import NodeProfile, Profile, diagnose
 
 IDLE = {"cpu": 0.2, "core_wait": 0.01, "fsync_ms": 0.6, "round_trip_ms": 0.3, "loop_lag_ms": 0.2}
 STARVED = {"core_wait": 0.45, "fsync_ms": 8.3, "round_trip_ms": 2.3, "loop_lag_ms": 2.5}

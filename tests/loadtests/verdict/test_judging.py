@@ -11,10 +11,10 @@ from itertools import product
 
 import pytest
 from dkv_harness.cluster.acts import Act
+from dkv_harness.load.counters.ledger import NAMES_MAX, OTHERS, Ledger, Users, Wait
+from dkv_harness.load.counters.timeline import LEADERLESS, Condition, Span
+from dkv_harness.load.counters.window import STREAMS
 from dkv_harness.load.events.by_hand import Seen, disturbed
-from dkv_harness.load.measurements.ledger import NAMES_MAX, OTHERS, Ledger, Users, Wait
-from dkv_harness.load.measurements.timeline import LEADERLESS, Condition, Span
-from dkv_harness.load.measurements.window import STREAMS
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.failures import Disturbances

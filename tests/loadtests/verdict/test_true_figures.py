@@ -9,12 +9,12 @@ from random import Random
 
 import pytest
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load.measurements.ledger import NAMES_MAX, Ledger, Users
-from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.counters.ledger import NAMES_MAX, Ledger, Users
+from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Cause, Verdict
-from dkv_harness.measures import percentiles
+from dkv_harness.results import percentiles
 
 from tests.loadtests.scripted import END_S, EVENT_S, HAPPENED, TIMEOUT_S, Route, Script, drawn, played
 

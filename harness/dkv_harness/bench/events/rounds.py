@@ -33,10 +33,10 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of, uses_fuse
 from dkv_harness.experiment.target import Target, adapted_target, dkv_target
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
-from dkv_harness.measures import event_costs, wording
-from dkv_harness.measures.event_costs import Cost
-from dkv_harness.measures.measurements import EventList
-from dkv_harness.measures.wording import OURS
+from dkv_harness.results import event_costs, wording
+from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.measurements import EventList
+from dkv_harness.results.wording import OURS
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
 from dkv_harness.systems.supervised.adapted import AdaptedSystem

@@ -28,7 +28,7 @@ from dkv_harness.bench.traffic import key
 from dkv_harness.cluster.processes.child_process import ChildProcess, Parent
 from dkv_harness.generators import dialects
 from dkv_harness.interfaces import NotApplied, Unknown, Version
-from dkv_harness.measures.request_log import Request, RequestLog
+from dkv_harness.results.request_log import Request, RequestLog
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Connection, Node
 from dkv_harness.systems.connections import HttpConnection

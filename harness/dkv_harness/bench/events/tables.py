@@ -12,10 +12,10 @@ from statistics import median
 from typing import Any
 
 from dkv_harness.bench.whole_runs import Failures
-from dkv_harness.measures import wording
-from dkv_harness.measures.event_costs import SLOW_S
-from dkv_harness.measures.measurements import EventList, EventRow
-from dkv_harness.measures.plots import Dots
+from dkv_harness.results import wording
+from dkv_harness.results.event_costs import SLOW_S
+from dkv_harness.results.measurements import EventList, EventRow
+from dkv_harness.results.plots import Dots
 
 KINDS = ("writes", "reads")
 FIGURES = {

@@ -24,7 +24,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.dialects import LINEARIZABLE, NONE, Dialect, Pairs, Request
-from dkv_harness.measures.measurements import Cell, Loop
+from dkv_harness.results.measurements import Cell, Loop
 from dkv_harness.systems.adapter import Adapter, Connection, Node
 from dkv_harness.systems.clients.adapted_client import answer_of
 from dkv_harness.systems.supervised.adapted import PROBE_KEY, AdaptedSystem

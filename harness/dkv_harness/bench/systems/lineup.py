@@ -19,7 +19,7 @@ from dkv_harness.bench.wires.nats import NatsDialect, NatsWire
 from dkv_harness.cluster.processes.builds import Build, this_build
 from dkv_harness.errors import Refused
 from dkv_harness.generators.dialects import NONE, Dialect, EtcdDialect, ExampleDialect
-from dkv_harness.measures.wording import ETCD_GRPC, ETCD_JSON, OURS
+from dkv_harness.results.wording import ETCD_GRPC, ETCD_JSON, OURS
 from dkv_harness.systems import nats, registry
 from dkv_harness.systems.adapter import Adapter
 from dkv_harness.systems.clients.adapted_client import answer_of

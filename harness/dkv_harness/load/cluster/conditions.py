@@ -19,7 +19,7 @@ from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
-from dkv_harness.load.measurements.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll
+from dkv_harness.load.counters.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll
 from dkv_harness.survey.status import NO_LEADER, NodeStatus
 from dkv_harness.survey.survey import Member, State, Survey
 

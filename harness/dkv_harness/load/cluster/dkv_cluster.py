@@ -29,7 +29,7 @@ from dkv_harness.load.cluster import conditions, traffic, usage
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
-from dkv_harness.load.measurements.timeline import Poll
+from dkv_harness.load.counters.timeline import Poll
 from dkv_harness.load.options import flags
 
 FOLLOW_S = 1.0

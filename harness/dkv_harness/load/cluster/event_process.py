@@ -28,7 +28,7 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.event_targets import cluster_of
 from dkv_harness.experiment.target import adapted_target
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
-from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.results.event_costs import EventWindow
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
 from dkv_harness.systems.supervised.adapted import AdaptedSystem

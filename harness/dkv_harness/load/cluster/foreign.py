@@ -28,7 +28,7 @@ from dkv_harness.load.clients.health import CHECK_S
 from dkv_harness.load.clients.targets import NoCluster
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
-from dkv_harness.load.measurements.timeline import LEADS, SILENT, Condition, Poll
+from dkv_harness.load.counters.timeline import LEADS, SILENT, Condition, Poll
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing import choices
 from dkv_harness.survey.survey import Member, State, Survey

@@ -13,9 +13,9 @@ from gevent.util import wrap_errors
 
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.cluster.usage import Machine
-from dkv_harness.load.measurements import profiling
-from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.load.measurements.timeline import LEADS, Condition, Poll, Timeline
+from dkv_harness.load.counters import profiling
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.timeline import LEADS, Condition, Poll, Timeline
 
 T = TypeVar("T")
 

@@ -19,8 +19,8 @@ from dkv_harness.load.clients.targets import OPEN, NoCluster
 from dkv_harness.load.cluster import conditions
 from dkv_harness.load.cluster.event_process import EventProcess
 from dkv_harness.load.cluster.usage import Used
-from dkv_harness.load.measurements.calls import speaks_http
-from dkv_harness.load.measurements.timeline import Condition, Poll
+from dkv_harness.load.counters.calls import speaks_http
+from dkv_harness.load.counters.timeline import Condition, Poll
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches.raised import package_of
 from dkv_harness.systems.adapter import Node

@@ -18,8 +18,8 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.processes import control_groups
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import HarnessError
-from dkv_harness.load.measurements.resources import Quantity, Reading
-from dkv_harness.load.measurements.timeline import Usage
+from dkv_harness.load.counters.resources import Quantity, Reading
+from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.runtime import linux
 
 HISTOGRAMS = {

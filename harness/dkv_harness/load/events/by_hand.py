@@ -16,9 +16,9 @@ from dkv_harness.cluster.crashes import Crash
 from dkv_harness.cluster.operator import DISK_VERBS
 from dkv_harness.experiment.event_driver import LEAD_S
 from dkv_harness.experiment.event_list import ENDED_BY, Event
-from dkv_harness.load.measurements.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
+from dkv_harness.load.counters.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
 from dkv_harness.load.verdict.failures import Disturbances
-from dkv_harness.measures.event_costs import EventWindow
+from dkv_harness.results.event_costs import EventWindow
 from dkv_harness.survey.survey import State
 
 POLLED_LEAD_S = 0.5

@@ -13,10 +13,10 @@ from gevent.pool import Group
 
 from dkv_harness.experiment.event_driver import WARM_S, planned_windows
 from dkv_harness.load.cluster.event_process import Order
+from dkv_harness.load.counters import shortfall
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.events import quiet
 from dkv_harness.load.events.event_run import EventRun
-from dkv_harness.load.measurements import shortfall
-from dkv_harness.load.measurements.window import Window
 from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import limit
@@ -26,7 +26,7 @@ from dkv_harness.load.pacing.schedule import RATE_PER_S_MIN
 from dkv_harness.load.pacing.search import Search
 from dkv_harness.load.pacing.warm_up import Paced, WarmUp
 from dkv_harness.load.verdict import failures
-from dkv_harness.measures.request_log import Request
+from dkv_harness.results.request_log import Request
 
 LOWERINGS_MAX = 3
 """How often the default rate is lowered. Each time at least halves it, so after three the rate is not the problem."""

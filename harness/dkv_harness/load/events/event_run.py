@@ -22,17 +22,17 @@ from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order
 from dkv_harness.load.cluster.polling import POLL_S
 from dkv_harness.load.cluster.traffic import Traffic
 from dkv_harness.load.cluster.under_load import UnderLoad
+from dkv_harness.load.counters.timeline import Timeline
 from dkv_harness.load.events import by_hand, recorded_clients
 from dkv_harness.load.events.recorded_clients import RecordedClients
-from dkv_harness.load.measurements.timeline import Timeline
 from dkv_harness.load.patches.raised import RAISED
 from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.judging import Happened
-from dkv_harness.measures import event_costs
-from dkv_harness.measures.event_costs import Cost, EventWindow, costs
-from dkv_harness.measures.measurements import EventList
-from dkv_harness.measures.request_log import RequestLog
+from dkv_harness.results import event_costs
+from dkv_harness.results.event_costs import Cost, EventWindow, costs
+from dkv_harness.results.measurements import EventList
+from dkv_harness.results.request_log import RequestLog
 
 MARGIN_S = 5.0
 """While a test runs, a row is computed from the requests that ended in its window or within this time of it."""

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from dkv_harness.experiment.event_driver import LEAD_S
-from dkv_harness.measures import recovery
-from dkv_harness.measures.causes import GENERATOR_SHARE_MAX
-from dkv_harness.measures.event_costs import SLOW_S
-from dkv_harness.measures.request_log import Request
+from dkv_harness.results import recovery
+from dkv_harness.results.causes import GENERATOR_SHARE_MAX
+from dkv_harness.results.event_costs import SLOW_S
+from dkv_harness.results.request_log import Request
 
 JUDGED_S_MIN = 2.0
 """The shortest load whose rate is judged. In a shorter one, opening the connections would decide."""

@@ -11,7 +11,7 @@ from typing import Any
 from dkv.notation import TIMES, quoted, seconds_in
 from dkv_harness.experiment.event_driver import WINDOW_S
 from dkv_harness.experiment.event_list import Event, parse_events, parts_of
-from dkv_harness.load.measurements.requirement import RATE, Term, parse_requirement
+from dkv_harness.load.counters.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
 from dkv_harness.load.pacing.stages import Stage, mean_level, parse_stages

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from dkv_harness.experiment.event_list import parse_events
-from dkv_harness.load.measurements.requirement import parse_requirement
+from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options import flags
 
 OF_OUR_USERS = (

@@ -14,9 +14,9 @@ from typing import NamedTuple
 
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES, UNANSWERED
-from dkv_harness.load.measurements import bottleneck
-from dkv_harness.load.measurements.latency import Latencies
-from dkv_harness.load.measurements.requirement import (
+from dkv_harness.load.counters import bottleneck
+from dkv_harness.load.counters.latency import Latencies
+from dkv_harness.load.counters.requirement import (
     FAILURES,
     RATE,
     Finding,
@@ -25,12 +25,12 @@ from dkv_harness.load.measurements.requirement import (
     judge,
     parse_requirement,
 )
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX
-from dkv_harness.measures import wording
-from dkv_harness.measures.causes import Diagnosis, Limiter
-from dkv_harness.measures.measurements import LIMIT_GAP
-from dkv_harness.measures.record import Limit, SearchStep
+from dkv_harness.results import wording
+from dkv_harness.results.causes import Diagnosis, Limiter
+from dkv_harness.results.measurements import LIMIT_GAP
+from dkv_harness.results.record import Limit, SearchStep
 
 FIRST_PER_S = 500
 USUAL_FAILURES = "failures<0.1%"

@@ -23,7 +23,7 @@ from gevent.pool import Group
 from locust.exception import StopUser
 from locust.runners import STATE_RUNNING
 
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.pacing.choices import is_addable
 from dkv_harness.load.pacing.growth import DiallingGrowth, Growth
 from dkv_harness.load.pacing.mix import Mix

@@ -13,7 +13,7 @@ from typing import Any
 from gevent import sleep
 from locust.runners import STATE_RUNNING
 
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.pacing.choices import is_addable, is_ours
 from dkv_harness.load.pacing.mix import by_weight
 from dkv_harness.load.patches import runners

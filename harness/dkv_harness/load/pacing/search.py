@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator, Sequence
 
 from gevent import sleep
 
-from dkv_harness.load.measurements.requirement import Term
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.requirement import Term
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rates import Rates

@@ -12,9 +12,9 @@ from typing import Any, Protocol
 
 from gevent import sleep
 
-from dkv_harness.load.measurements.bottleneck import backlog_s
-from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.bottleneck import backlog_s
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.pacing.rates import Rates
 
 PROBE_S = 0.1

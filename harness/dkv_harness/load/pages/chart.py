@@ -11,10 +11,10 @@ from datetime import UTC, datetime
 from html import escape
 
 from dkv.notation import counted
-from dkv_harness.load.measurements.resources import Quantity
-from dkv_harness.load.measurements.timeline import Condition, Span, Timeline
-from dkv_harness.measures import wording
-from dkv_harness.measures.event_costs import Cost
+from dkv_harness.load.counters.resources import Quantity
+from dkv_harness.load.counters.timeline import Condition, Span, Timeline
+from dkv_harness.results import wording
+from dkv_harness.results.event_costs import Cost
 from dkv_harness.runtime.node_names import by_number, listed
 
 WIDTH = 1150

@@ -13,14 +13,14 @@ from typing import Any
 import gevent
 
 from dkv.protocol.addresses import is_loopback
-from dkv_harness.load.measurements.timeline import Timeline
+from dkv_harness.load.counters.timeline import Timeline
 from dkv_harness.load.pages import chart
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
-from dkv_harness.measures import event_costs, record, wording
-from dkv_harness.measures.event_costs import Cost
-from dkv_harness.measures.record import Affects, Result
 from dkv_harness.report import theme
+from dkv_harness.results import event_costs, record, wording
+from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.record import Affects, Result
 from dkv_harness.runtime.masking import masked
 
 MARK = 'id="dkv-timeline"'

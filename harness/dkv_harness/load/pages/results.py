@@ -22,17 +22,18 @@ import msgspec
 from dkv.notation import counted
 from dkv_harness.errors import how_to_install
 from dkv_harness.history.records import Validity
-from dkv_harness.load.measurements.latency import rounded
-from dkv_harness.load.measurements.timeline import BITS, Timeline
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.latency import rounded
+from dkv_harness.load.counters.timeline import BITS, Timeline
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import RAW, Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pages import chart
 from dkv_harness.load.pages.page import document, picture, requests_section, section, verdict_banner
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
-from dkv_harness.measures import plots, record, statistics, wording
-from dkv_harness.measures.event_costs import kept_rows
-from dkv_harness.measures.measurements import (
+from dkv_harness.report import fields, theme
+from dkv_harness.results import plots, record, statistics, wording
+from dkv_harness.results.event_costs import kept_rows
+from dkv_harness.results.measurements import (
     DEFINITIONS,
     HIGHEST_RATE,
     LIMITED_BY,
@@ -42,11 +43,10 @@ from dkv_harness.measures.measurements import (
     Loop,
     Sample,
 )
-from dkv_harness.measures.plots import Curves, Line, Point
-from dkv_harness.measures.record import Affects, Requests
-from dkv_harness.measures.recording import FIGURES, MANIFEST, RESULT, SAMPLES, RunFiles, write_atomically
-from dkv_harness.measures.request_log import RequestLog, title_of
-from dkv_harness.report import fields, theme
+from dkv_harness.results.plots import Curves, Line, Point
+from dkv_harness.results.record import Affects, Requests
+from dkv_harness.results.recording import FIGURES, MANIFEST, RESULT, SAMPLES, RunFiles, write_atomically
+from dkv_harness.results.request_log import RequestLog, title_of
 from dkv_harness.runtime.masking import masked
 from dkv_harness.workloads import ycsb
 

@@ -12,7 +12,7 @@ from gevent import GreenletExit, getcurrent
 from locust.clients import HttpSession
 from locust.contrib.fasthttp import FastHttpSession
 
-from dkv_harness.load.measurements.calls import CALLS
+from dkv_harness.load.counters.calls import CALLS
 from dkv_harness.load.patches import streams
 from dkv_harness.load.patches.parts import wrap
 

@@ -9,7 +9,7 @@ from typing import Any
 import locust
 from gevent import getcurrent
 
-from dkv_harness.load.measurements.calls import CALLS, speaks_http
+from dkv_harness.load.counters.calls import CALLS, speaks_http
 from dkv_harness.load.patches.parts import wrap
 from dkv_harness.load.patches.raised import RAISED, USER
 

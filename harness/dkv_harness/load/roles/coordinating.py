@@ -25,12 +25,12 @@ from dkv_harness.load.clients import missing_credentials, open_files
 from dkv_harness.load.clients.replies import NO_FILES
 from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
+from dkv_harness.load.counters import bottleneck
+from dkv_harness.load.counters.requirement import check_names, missed_so_far, verdict_lines
+from dkv_harness.load.counters.window import BY_LOCUST, Window
 from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
-from dkv_harness.load.measurements import bottleneck
-from dkv_harness.load.measurements.requirement import check_names, missed_so_far, verdict_lines
-from dkv_harness.load.measurements.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, unused
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
@@ -47,8 +47,8 @@ from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
-from dkv_harness.measures import recording
-from dkv_harness.measures.record import Caveat
+from dkv_harness.results import recording
+from dkv_harness.results.record import Caveat
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb

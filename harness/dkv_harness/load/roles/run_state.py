@@ -20,13 +20,13 @@ from dkv_harness.load.clients.targets import Access, NoCluster
 from dkv_harness.load.cluster.dkv_cluster import DkvCluster
 from dkv_harness.load.cluster.foreign import Foreign
 from dkv_harness.load.cluster.under_load import UnderLoad
-from dkv_harness.load.measurements.calls import CALLS
-from dkv_harness.load.measurements.hiccups import Hiccups
-from dkv_harness.load.measurements.latency import Latencies
-from dkv_harness.load.measurements.ledger import Ledger, Wait
-from dkv_harness.load.measurements.requirement import parse_requirement
-from dkv_harness.load.measurements.timeline import Timeline
-from dkv_harness.load.measurements.window import BY_LOCUST, Window
+from dkv_harness.load.counters.calls import CALLS
+from dkv_harness.load.counters.hiccups import Hiccups
+from dkv_harness.load.counters.latency import Latencies
+from dkv_harness.load.counters.ledger import Ledger, Wait
+from dkv_harness.load.counters.requirement import parse_requirement
+from dkv_harness.load.counters.timeline import Timeline
+from dkv_harness.load.counters.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, secret_values
 from dkv_harness.load.patches import listeners, runners
 from dkv_harness.load.patches.raised import DEFECT, RAISED, OwnGreenlets

@@ -22,10 +22,10 @@ from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.python_client import PythonClient
 from dkv_harness.load.clients.records import Records
-from dkv_harness.load.measurements.calls import CALLS, speaks_http, wait_of
-from dkv_harness.load.measurements.hiccups import BEAT_S, Hiccups
-from dkv_harness.load.measurements.ledger import Users
-from dkv_harness.load.measurements.processors import Processors
+from dkv_harness.load.counters.calls import CALLS, speaks_http, wait_of
+from dkv_harness.load.counters.hiccups import BEAT_S, Hiccups
+from dkv_harness.load.counters.ledger import Users
+from dkv_harness.load.counters.processors import Processors
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches import listeners

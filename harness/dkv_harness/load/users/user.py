@@ -26,7 +26,7 @@ from dkv.protocol import invitations
 from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.pool import Pool
 from dkv_harness.load.clients.replies import NO_FILES, Response, document, failure, found_nothing
-from dkv_harness.load.measurements.calls import CALLS
+from dkv_harness.load.counters.calls import CALLS
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches.http_clients import PacedEvent

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from dkv_harness.load.measurements.bottleneck import Cores
-from dkv_harness.load.measurements.latency import spellings
-from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.load.measurements.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term
+from dkv_harness.load.counters.bottleneck import Cores
+from dkv_harness.load.counters.latency import spellings
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term
 from dkv_harness.load.verdict import table
-from dkv_harness.measures import stalls, wording
-from dkv_harness.measures.event_costs import Cost
-from dkv_harness.measures.request_log import Request
+from dkv_harness.results import stalls, wording
+from dkv_harness.results.event_costs import Cost
+from dkv_harness.results.request_log import Request
 
 
 def of_terms(

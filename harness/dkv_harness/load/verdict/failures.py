@@ -15,12 +15,12 @@ from itertools import pairwise
 from typing import NamedTuple
 
 from dkv_harness.load.clients.replies import UNANSWERED
-from dkv_harness.load.measurements.ledger import Ledger, Row
-from dkv_harness.load.measurements.requirement import EACH_EVENT, FAILURES
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.ledger import Ledger, Row
+from dkv_harness.load.counters.requirement import EACH_EVENT, FAILURES
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
-from dkv_harness.measures.event_costs import EventWindow
-from dkv_harness.measures.request_log import Request
+from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.request_log import Request
 
 UNANSWERED_S = 2.0
 UNKNOWN_NAME_S = 10.0

@@ -12,20 +12,20 @@ from dataclasses import dataclass, replace
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES
-from dkv_harness.load.measurements import profiling, requirement, shortfall
-from dkv_harness.load.measurements.bottleneck import Cores
-from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.load.measurements.requirement import FAILURES, Finding, Term
-from dkv_harness.load.measurements.window import BY_LOCUST, STREAMS, Window
+from dkv_harness.load.counters import profiling, requirement, shortfall
+from dkv_harness.load.counters.bottleneck import Cores
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.requirement import FAILURES, Finding, Term
+from dkv_harness.load.counters.window import BY_LOCUST, STREAMS, Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import doubts, failures, table
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.verdict import LOST_USERS, Cause, Reason, Verdict
-from dkv_harness.measures import causes, event_costs
-from dkv_harness.measures.event_costs import REST, Cost, EventWindow
-from dkv_harness.measures.record import Affects, Caveat
+from dkv_harness.results import causes, event_costs
+from dkv_harness.results.event_costs import REST, Cost, EventWindow
+from dkv_harness.results.record import Affects, Caveat
 
 LOST_USERS_S_MAX = 1.5
 """The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.

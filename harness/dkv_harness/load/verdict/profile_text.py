@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from dkv_harness.load.verdict.screen import Line, Rank, lines
-from dkv_harness.measures import causes, wording
-from dkv_harness.measures.causes import Limiter, NodeProfile, Profile
-from dkv_harness.measures.record import Result
+from dkv_harness.results import causes, wording
+from dkv_harness.results.causes import Limiter, NodeProfile, Profile
+from dkv_harness.results.record import Result
 
 
 def terminal_lines(result: Result) -> list[Line]:

@@ -7,10 +7,10 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from dkv_harness.load.clients.replies import UNANSWERED, is_write
-from dkv_harness.load.measurements.ledger import Ledger
-from dkv_harness.measures import event_costs
-from dkv_harness.measures.event_costs import REST, Cost, EventWindow
-from dkv_harness.measures.request_log import Request
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.results import event_costs
+from dkv_harness.results.event_costs import REST, Cost, EventWindow
+from dkv_harness.results.request_log import Request
 
 
 def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[Cost]:

@@ -15,18 +15,18 @@ from typing import NamedTuple
 import msgspec
 
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.load.measurements import profiling
-from dkv_harness.load.measurements.latency import success_lines
-from dkv_harness.load.measurements.requirement import Finding, verdict_lines
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters import profiling
+from dkv_harness.load.counters.latency import success_lines
+from dkv_harness.load.counters.requirement import Finding, verdict_lines
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.screen import Line, Rank, lines
-from dkv_harness.measures import event_costs
-from dkv_harness.measures.causes import Profile
-from dkv_harness.measures.record import Caveat, Result
+from dkv_harness.results import event_costs
+from dkv_harness.results.causes import Profile
+from dkv_harness.results.record import Caveat, Result
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
 OVERTIME = "failures lasted beyond the list, so the load went on for {:.1f} s; only Locust's own tables have that time"

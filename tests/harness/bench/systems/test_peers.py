@@ -12,7 +12,7 @@ from dkv_harness.bench.systems import lineup
 from dkv_harness.bench.systems.lineup import Programs
 from dkv_harness.bench.traffic import Values
 from dkv_harness.errors import Refused
-from dkv_harness.measures.measurements import Cell
+from dkv_harness.results.measurements import Cell
 from dkv_harness.systems import registry
 from dkv_harness.systems.nats import Nats
 

@@ -26,7 +26,7 @@ from dkv_harness.cluster.operator import Operator
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import parse_events
 from dkv_harness.history.records import Validity
-from dkv_harness.measures.event_costs import costs
+from dkv_harness.results.event_costs import costs
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
 from tests.dkv.client.conftest import Answer, ScriptedNode

@@ -1,0 +1,243 @@
+"""Counts latencies in microseconds and failures by error code, in addition to Locust's own statistics. Pure.
+
+Locust rounds latencies below 100 ms to whole milliseconds, which is too coarse for dkv; these keep three significant
+digits. Every request is counted, as in Locust's table, but the figures are about the measured interval.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection
+from enum import StrEnum
+from typing import Any
+
+from dkv.notation import counted
+from dkv_harness.load.clients.replies import is_write
+from dkv_harness.results import percentiles, statistics, wording
+from dkv_harness.results.record import Requests, Result, latency_table
+from dkv_harness.results.request_log import Route, title_of
+from dkv_harness.runtime.terminal import table
+
+BITS = 11
+"""The leading bits of a latency that are kept, as in an HDR histogram with three significant digits. Counting rounded
+values in a dict takes a tenth of the time of recording them in the histogram.
+"""
+UNTIMED = -1
+"""Stands for the latency of a success that was reported without one. It counts in rates and shares."""
+
+
+def rounded(micros: int, bits: int = BITS) -> int:
+    """Round to the midpoint of the values with the same leading ``bits`` bits, so that few distinct values remain."""
+    shift = micros.bit_length() - bits
+    return micros if shift <= 0 else (micros >> shift << shift) + (1 << shift - 1)
+
+
+def spellings(name: str, method: str) -> tuple[str, ...]:
+    """Return the ways to name a request: ``kv:get`` is also ``get``, and with its method ``POST kv:get``."""
+    return name, name.removeprefix("kv:"), f"{method} {name}"
+
+
+class Part(StrEnum):
+    """How and when requests ended. The values are the fields of a worker's report."""
+
+    ANSWERED = "counts"
+    """Successes within the interval, by latency. Only these make the rate."""
+    ANSWERED_LATER = "later"
+    """Successes that were due within the interval and ended after it, by latency."""
+    ANSWERED_OUTSIDE = "outside"
+    """Successes of what a locustfile sends before or after the interval, by latency."""
+    FAILED = "failures"
+    FAILED_OUTSIDE = "failures outside"
+    """FAILED and FAILED_OUTSIDE count by code."""
+    WAITED = "waited"
+    """The requests of FAILED once more, by the time until they failed."""
+    OPEN = "open"
+    """Requests without an end, by age."""
+
+
+SUCCESSES = (Part.ANSWERED, Part.ANSWERED_LATER, Part.ANSWERED_OUTSIDE)
+FAILURES = (Part.FAILED, Part.FAILED_OUTSIDE)
+Which = str | Collection[Route] | None
+"""Chooses requests: by one of their ``spellings``, by their routes, or all."""
+
+
+class Latencies:
+    """The requests of each route, and their figures. Workers ``encode`` theirs, and the master sums them by ``add``."""
+
+    def __init__(self) -> None:
+        self._parts = {part: defaultdict[Route, Counter[Any]](Counter) for part in Part}
+
+    def succeeded(self, name: str, seconds: float | None, method: str = "", part: Part = Part.ANSWERED) -> None:
+        """Count a successful request and its latency."""
+        self._parts[part][name, method][UNTIMED if seconds is None else rounded(round(seconds * 1e6))] += 1
+
+    def failed(self, name: str, code: str, method: str = "", seconds: float = 0, *, is_outside: bool = False) -> None:
+        """Count a failed request by its code, and the time until it failed."""
+        self._parts[Part.FAILED_OUTSIDE if is_outside else Part.FAILED][name, method][code] += 1
+        if seconds and not is_outside:
+            self._parts[Part.WAITED][name, method][rounded(round(seconds * 1e6))] += 1
+
+    def waiting(self, name: str, seconds: float, method: str = "") -> None:
+        """Count an open request's age. That request is no success."""
+        self._parts[Part.OPEN][name, method][rounded(round(seconds * 1e6))] += 1
+
+    def put_outside(self) -> None:
+        """Note that all requests so far came before the interval."""
+        for inside, outside in ((Part.ANSWERED, Part.ANSWERED_OUTSIDE), (Part.FAILED, Part.FAILED_OUTSIDE)):
+            for route, counts in self._parts[inside].items():
+                self._parts[outside][route].update(counts)
+            self._parts[inside].clear()
+        self._parts[Part.WAITED].clear()
+
+    def encode(self) -> dict[str, Any]:
+        """Return the requests as plain values, which a worker can send to the master."""
+        return {
+            part.value: [(*route, [*counts.items()]) for route, counts in rows.items()]
+            for part, rows in self._parts.items()
+        }
+
+    def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
+        """Add what ``encode`` returned in another process. ``is_later`` says that the interval had ended before."""
+        for part in Part:
+            rows = self._parts[Part.ANSWERED_LATER if is_later and part is Part.ANSWERED else part]
+            for name, method, counts in encoded.get(part, ()):
+                rows[name, method].update(dict(counts))
+
+    def routes(self, name: Which = None) -> set[Route]:
+        """Return the chosen routes."""
+        if name is not None and not isinstance(name, str):
+            return {*name}
+        return {route for rows in self._parts.values() for route in rows if name in (None, *spellings(*route))}
+
+    @property
+    def writes(self) -> set[Route]:
+        return {(name, method) for name, method in self.routes() if is_write(method, name)}
+
+    @property
+    def reads(self) -> set[Route]:
+        return self.routes() - self.writes
+
+    def _sum(self, name: Which, *parts: Part) -> Counter[Any]:
+        together = Counter[Any]()
+        for route in self.routes(name):
+            for part in parts:
+                together.update(self._parts[part].get(route, ()))
+        return together
+
+    def _timed(self, name: Which, *parts: Part) -> Counter[int]:
+        counts = self._sum(name, *parts)
+        del counts[UNTIMED]
+        return counts
+
+    @property
+    def failures(self) -> Counter[tuple[str, str]]:
+        """The number of failures by name and code."""
+        found = Counter[tuple[str, str]]()
+        for route in self.routes():
+            found.update({(route[0], code): count for code, count in self._sum([route], *FAILURES).items()})
+        return found
+
+    def successes(self, name: Which = None) -> int:
+        return self._sum(name, *SUCCESSES).total()
+
+    def failure_count(self, name: Which = None) -> int:
+        return self._sum(name, *FAILURES).total()
+
+    def failed_with(self, code: str) -> int:
+        return self._sum(None, *FAILURES)[code]
+
+    def open_count(self) -> int:
+        return self._sum(None, Part.OPEN).total()
+
+    def failed_per_cent(self, name: Which = None) -> float | None:
+        """Return the share of failures in the interval, or of all requests if that is greater; None if none ended."""
+        failed = self.failure_count(name)
+        ended = failed + self.successes(name)
+        if not ended:
+            return None
+        ended_inside = self._sum(name, Part.FAILED, Part.ANSWERED, Part.ANSWERED_LATER).total()
+        return max(100 * failed / ended, 100 * self._sum(name, Part.FAILED).total() / max(1, ended_inside))
+
+    def rate_per_s(self, seconds: float, name: Which = None) -> float:
+        """Return the successes that ended within the interval, divided by its length."""
+        return self._sum(name, Part.ANSWERED).total() / seconds
+
+    def _times(self, name: Which) -> tuple[Counter[int], Counter[int]]:
+        """Return the answers and the waits. A name that is used only outside the interval, as a logout, has those."""
+        answers = self._timed(name, Part.ANSWERED, Part.ANSWERED_LATER)
+        waits = self._sum(name, Part.WAITED, Part.OPEN)
+        return (answers, waits) if answers or waits else (self._timed(name, Part.ANSWERED_OUTSIDE), waits)
+
+    def percentile_ms(self, per_cent: float, name: Which = None) -> float | None:
+        """Return a percentile of the latency; None if no request was answered."""
+        micros = percentiles.percentile(per_cent, *self._times(name))
+        return None if micros is None else micros / 1e3
+
+    def mean_ms(self, name: Which = None) -> float | None:
+        """Return the mean latency; None if no request was answered."""
+        micros = percentiles.mean(*self._times(name))
+        return None if micros is None else micros / 1e3
+
+    def histogram(self, name: Which = None) -> Any:
+        """Return an HDR histogram of all successes and the ages of open requests, for a script's own figures."""
+        return statistics.histogram(self._timed(name, *SUCCESSES, Part.OPEN))
+
+    def slowest_s(self, name: Which = None) -> float:
+        """Return the longest latency of a success; 0 if there was none."""
+        return float(max(self._timed(name, *SUCCESSES), default=0)) / 1e6
+
+    def requests(self, seconds: float, name: Which = None) -> Requests:
+        """Return the chosen requests as the result record has them. ``seconds`` is the length of the interval."""
+        answers, waits = self._times(name)
+        return Requests(
+            succeeded=self.successes(name),
+            failed=self.failure_count(name),
+            rate_per_s=self.rate_per_s(seconds, name),
+            answers_us=dict(sorted(answers.items())),
+            waits_us=dict(sorted(waits.items())),
+        )
+
+    def result(self, seconds: float) -> Result:
+        """Return a result record that has only the requests."""
+        routes = sorted(self.routes())
+        return Result(
+            duration_s=seconds,
+            all=self.requests(seconds),
+            reads=self.requests(seconds, self.reads),
+            writes=self.requests(seconds, self.writes),
+            names={title_of(route, routes): self.requests(seconds, [route]) for route in routes},
+        )
+
+    def lines(self, seconds: float) -> list[str]:
+        """Format the whole table. ``seconds`` is the length of the interval."""
+        return [*success_lines(self.result(seconds)), *self.remarks(), *self.failure_lines()]
+
+    def remarks(self) -> list[str]:
+        """Return a line on the requests outside the interval, and one on the open ones, if there are any."""
+        lines = []
+        if outside := self._sum(None, Part.ANSWERED_OUTSIDE, Part.ANSWERED_LATER).total():
+            lines.append(f"in no rate: {counted(outside, 'request')} that ended before or after the measured time")
+        if ages := self._sum(None, Part.OPEN):
+            oldest = wording.duration(max(ages) / 1e3)
+            lines.append(
+                f"still open: {counted(ages.total(), 'request')}, for up to {oldest}; the latencies include these waits"
+            )
+        return lines
+
+    def failure_lines(self) -> list[str]:
+        """Format the failures by route and code."""
+        routes = sorted(self.routes())
+        failed = [
+            (title_of(route, routes), str(count), code)
+            for route in routes
+            for code, count in sorted(self._sum([route], *FAILURES).items())
+        ]
+        return table([("failed", "requests", "code"), *failed]) if failed else ["no failures"]
+
+
+def success_lines(result: Result) -> list[str]:
+    """Format a heading, a row for each name, and a row for all if there are several."""
+    titled = [(title, requests) for title, requests in result.names.items() if requests.succeeded]
+    if len(titled) > 1:
+        titled.append(("all", result.all))
+    return table(latency_table(titled, {}), 1)

@@ -1,0 +1,238 @@
+"""``Ledger`` has the requests of one test: each that began is answered, has failed, or is still open. Pure.
+
+A worker's ledger holds only what it has not yet reported. Times are wall-clock times.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping, Sequence
+from copy import copy, deepcopy
+from typing import Any, NamedTuple
+
+from dkv_harness.load.clients.replies import NO_FILES, is_write
+from dkv_harness.load.counters.latency import Part, spellings
+from dkv_harness.load.counters.requirement import Term, counts_failures
+from dkv_harness.load.counters.resources import Quantity, Reading
+from dkv_harness.load.counters.timeline import Timeline, Usage
+from dkv_harness.load.counters.window import PAUSE_S_MIN, Window
+from dkv_harness.results.request_log import RequestLog
+from dkv_harness.runtime.masking import masked
+
+NAMES_MAX = 100
+OTHERS = "(other names)"
+"""A process counts NAMES_MAX names apart, besides those of terms, and the rest together. A locustfile that does not
+name its requests has a name for each URL.
+"""
+OTHER_CODES = "(other codes)"
+"""Stands for all codes after the first NAMES_MAX, since a locustfile's own message may differ for each failure."""
+
+
+class Wait(NamedTuple):
+    """A request that has no answer, or a user's silence after such a request."""
+
+    began_s: float
+    age_s: float
+    method: str
+    name: str
+    may_be_asleep: bool = False
+    """Whether it is a block that a locustfile has timed itself. That may hold a sleep, so it never fails by its age."""
+
+
+class Users(NamedTuple):
+    """What the users of one process were waiting for, when that was last looked at."""
+
+    open: Sequence[Wait] = ()
+    silent: Sequence[Wait] = ()
+    stopped_s: float = math.inf
+    """When the last user ended, if none runs."""
+    starting: int = 0
+    """How many of the users that the pacer has added are not yet ready to send."""
+
+
+class Row(NamedTuple):
+    """How the requests of one method and name are counted."""
+
+    name: str
+    is_write: bool
+    has_term: bool
+    """Whether a term counts all failures of these requests."""
+
+
+class Ledger:
+    """The counts since the last reset (``window``), and if they are wanted each second's and each request's figures."""
+
+    def __init__(self, began_s: float) -> None:
+        self.window = Window(began_s)
+        self.timeline = Timeline()
+        self.log = RequestLog()
+        self.keeps_seconds = self.keeps_requests = False
+        self.users: dict[str, Users] = {}
+        self.abandoned: list[Wait] = []
+        """The requests whose users Locust has stopped, with their ages then."""
+        self.reset_s = 0.0
+        self.is_preparing = False
+        """Whether the measured interval has yet to begin."""
+        self.closed_s = math.inf
+        """When the measured interval ended."""
+        self.is_stopping = False
+        self._codes: set[str] = set()
+        self.at_list_end: Ledger | None = None
+        """The ledger whose window and open requests are those of ``prolong``."""
+        self._frozen: Ledger | None = None
+        self._stopped: Ledger | None = None
+        self.require(())
+
+    def require(self, terms: Iterable[Term]) -> None:
+        """Count apart the requests that these terms name."""
+        self._terms = [*terms]
+        self._rows: dict[tuple[str, str], Row] = {}
+
+    def row(self, method: str, name: str) -> Row:
+        if row := self._rows.get((method, name)):
+            return row
+        has_room = len(self._rows) < NAMES_MAX
+        shown = masked(name) if has_room or any(term.name for term in self._terms) else OTHERS
+        if not has_room and not any(term.name in spellings(shown, method) for term in self._terms):
+            shown = OTHERS
+        row = Row(shown, is_write(method, name), counts_failures(self._terms, (shown, method)))
+        if has_room:
+            self._rows[method, name] = row
+        return row
+
+    def note(self, now_s: float, took_s: float | None, method: str, name: str, code: str, held_s: float = 0.0) -> None:
+        """Count a request that has just ended. ``code`` is "" for a success; ``held_s`` is as in ``Request``."""
+        window = self.window
+        name, writes, has_term = self.row(method, name)
+        due_s = now_s - (took_s or 0)
+        part = self._part(due_s, now_s)
+        if code:
+            code = self._bounded(code)
+            window.latencies.failed(name, code, method, took_s or 0, is_outside=part is Part.ANSWERED_OUTSIDE)
+            if not has_term and code != NO_FILES:  # That is a lack of load, and no fault of the system.
+                window.failed_at[round(now_s, 1), writes] += 1
+                window.last_s[name, writes, True] = now_s
+        else:
+            window.latencies.succeeded(name, took_s, method, part)
+            if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
+                window.last_s[name, writes, False] = now_s
+                window.answered[name, writes] += 1
+        if self.keeps_seconds:
+            self.timeline.request(now_s, (took_s or 0) * 1e3, failed=bool(code))
+        if self.keeps_requests:
+            self.log.note(due_s, took_s or 0, writes, code, held_s, (name, method))
+
+    def _part(self, due_s: float, ended_s: float) -> Part:
+        if self.is_preparing or due_s > self.closed_s:
+            return Part.ANSWERED_OUTSIDE
+        return Part.ANSWERED_LATER if ended_s > self.closed_s else Part.ANSWERED
+
+    def _bounded(self, code: str) -> str:
+        if len(self._codes) < NAMES_MAX:
+            self._codes.add(code)
+        return code if code in self._codes else OTHER_CODES
+
+    def used(self, now_s: float, nodes: Mapping[str, Usage], readings: Iterable[Reading]) -> None:
+        """Record the use of resources."""
+        cpu = [Reading(Quantity.CPU, usage.cpu_s, now_s, node) for node, usage in nodes.items()]
+        self.timeline.resources.note(now_s, [*cpu, *readings])
+        if self.keeps_seconds:
+            self.timeline.used(now_s, nodes)
+
+    def begin(self, now_s: float) -> None:
+        """Begin the measured interval, or begin it anew. What has ended so far lies outside of it."""
+        self.is_preparing = False
+        self.window.begin(now_s)
+
+    def advance(self, now_s: float) -> None:
+        """Extend the measured interval up to now, unless it has ended."""
+        self.window.ended_s = min(now_s, self.closed_s)
+
+    def close(self) -> None:
+        """End the measured interval where it stands."""
+        self.closed_s = self.window.ended_s
+
+    def note_pause(self, pause: Wait) -> None:
+        """Count a wait for a stream's data that has just ended."""
+        if self._keeps_pause(pause.age_s):
+            row = self.row(pause.method, pause.name)
+            key = row.name, pause.method, round(pause.began_s, 2 if self.keeps_requests else 0)
+            self.window.pauses_s[key] = max(pause.age_s, self.window.pauses_s.get(key, 0))
+
+    def _keeps_pause(self, age_s: float) -> bool:
+        return self.keeps_requests or age_s >= PAUSE_S_MIN
+
+    def prolong(self) -> None:
+        """Note that the measurement goes on beyond its list of events."""
+        ended = self.at_list_end = copy(self)
+        ended.window = deepcopy(self.window)
+        ended.users = {**self.users}
+        ended.abandoned = [*self.abandoned]
+
+    def freeze(self) -> None:
+        """End what is ``measured``, although the load goes on."""
+        frozen = self._frozen = copy(self)
+        frozen.window, frozen.log, frozen.users = deepcopy((self.window, self.log, self.users))
+        frozen.abandoned = [*self.abandoned]
+        frozen._frozen = None
+
+    def stop(self) -> None:
+        """Note that the test stops. Its users may still send, and a master's workers do so until it has cleaned up."""
+        stopped = self._stopped = copy(self)
+        stopped.window = copy(self.window)
+        stopped.users = {**self.users}
+        stopped.abandoned = [*self.abandoned]
+        stopped.window.failed_at, stopped.window.last_s = copy(self.window.failed_at), copy(self.window.last_s)
+        stopped.window.answered = copy(self.window.answered)
+        self.is_stopping = True
+
+    @property
+    def at_stop(self) -> Ledger:
+        """The ledger whose times of failures and successes, and whose open requests, are those of ``stop``."""
+        return self._stopped or self
+
+    @property
+    def measured(self) -> Ledger:
+        """The requests that terms and tables are about: those up to ``freeze``, or else all."""
+        return self._frozen or self
+
+    @property
+    def frozen_s(self) -> float:
+        """When the ledger was frozen, which may be never."""
+        return self._frozen.window.ended_s if self._frozen else math.inf
+
+    @property
+    def open(self) -> list[Wait]:
+        return [*self.abandoned, *(wait for users in self.users.values() for wait in users.open)]
+
+    @property
+    def users_stopped_s(self) -> float:
+        """When the last user of all processes ended by itself, which may be never."""
+        return max((users.stopped_s for users in self.users.values()), default=math.inf)
+
+    def cut(self) -> Window:
+        """End the current window, begin the next, and return the one that ended."""
+        window = self.window
+        self.window = Window(self.window.ended_s)
+        self.abandoned = []
+        self.reset_s = window.ended_s
+        return window
+
+    def take(self) -> dict[str, Any]:
+        """Remove what was counted, and return it as plain values for the master's ``add``."""
+        waits = {"users": self.users, "abandoned": self.abandoned}
+        kept = {"seconds": self.timeline.take(), "nodes": self.timeline.shares.take(), "requests": self.log.take()}
+        return self.cut().encode() | waits | kept
+
+    def add(self, taken: dict[str, Any]) -> None:
+        """Add what a worker's ``take`` returned."""
+        pauses_s = [(key, age_s) for key, age_s in taken.get("pauses_s", ()) if self._keeps_pause(age_s)]
+        self.window.add(taken | {"pauses_s": pauses_s}, is_later=self.closed_s < math.inf)
+        self.timeline.shares.add(taken["nodes"])
+        self.abandoned += map(Wait._make, taken["abandoned"])
+        for process, (requests, silent, *rest) in taken["users"].items():
+            self.users[process] = Users([*map(Wait._make, requests)], [*map(Wait._make, silent)], *rest)
+        if self.keeps_requests:
+            self.log.add(taken["requests"])
+        if self.keeps_seconds:
+            self.timeline.add(taken["seconds"])

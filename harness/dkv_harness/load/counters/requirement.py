@@ -1,0 +1,221 @@
+"""Parses ``--dkv-require``, such as ``p99<20ms,failures<0.1%,rate>2000``, and checks a test against it. Pure.
+
+Each comparison is a term. It is about the whole test, or about its events: those of ``--dkv-events``, and any
+that come by hand.
+"""
+
+from __future__ import annotations
+
+import math
+import operator
+import re
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+from dkv.notation import TIMES_WITH_UNIT, UNIT_S, seconds_in
+from dkv_harness.load.counters.latency import Latencies, spellings
+from dkv_harness.results import wording
+from dkv_harness.results.event_costs import REST, Cost
+from dkv_harness.results.request_log import Route
+from dkv_harness.runtime.masking import masked
+
+EXAMPLE = "p99<20ms,failures<0.1%,rate>2000"
+REQUESTS = ("get", "set", "delete", "scan", "txn", "rmw", "watch", "event")
+RATE = "rate"
+FAILURES = "failures"
+SLOW = "slow"
+STALL = "stall"
+EVENT_TIMES = {
+    STALL: "stall_ms",
+    "write-stall": "write_stall_ms",
+    "read-stall": "read_stall_ms",
+    "recovery": "recovery_ms",
+}
+"""Maps each time that is measured only for events to its field in ``Cost``."""
+EACH_EVENT = 0
+
+_TERM = re.compile(r"(?:(.+)\.)?([a-z-]+[\d.]*)\s*(<=|>=|<|>|=)\s*(\d{1,12}(?:\.\d+)?|\.\d+)\s*(\S*)")
+_COMMA = re.compile(r',(?=[^"]*(?:"[^"]*"[^"]*)*$)')
+"""Matches a comma outside of quotes."""
+_PERCENTILE = re.compile(r"p[1-9]\d?(\.\d+)?")
+_SIGNS = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge, "=": operator.eq}
+_MICROS = {unit: round(unit_s * 1e6) for unit, unit_s in UNIT_S.items()}
+
+
+class Term(NamedTuple):
+    """One comparison, such as ``get.p99<20ms``.
+
+    ``name`` is one of the ``spellings`` of the requests that it is about, or None for all. ``limit`` is in ``unit``.
+    """
+
+    text: str
+    name: str | None
+    measure: str
+    sign: str
+    limit: float
+    unit: str
+    event: int | None = None
+    """The number of the event that it is about, or EACH_EVENT; None if it is about the whole test."""
+
+    @property
+    def limit_ms(self) -> float | None:
+        """The requirement's limit in milliseconds, or None if it is not about latency."""
+        return self.limit * _MICROS[self.unit] / 1_000 if self.unit in _MICROS else None
+
+
+class Finding(NamedTuple):
+    """A term and its measured value, in the term's unit.
+
+    ``value`` is None if there was nothing to measure, and the term then counts as missed.
+    """
+
+    term: Term
+    value: float | None
+    where: str = ""
+    """For a term about each event, text that names the event with this value, such as " in event 2"."""
+
+    @property
+    def held(self) -> bool:
+        return self.value is not None and bool(_SIGNS[self.term.sign](self.value, self.term.limit))
+
+    def __str__(self) -> str:
+        if self.value is None:
+            return f"{self.term.text} (nothing to measure{self.where})"
+        if math.isinf(self.value):
+            return f"{self.term.text} (was endless{self.where})"
+        is_count = self.term.measure == FAILURES and not self.term.unit
+        shown = f"{self.value:.0f}" if is_count else wording.number(self.value)
+        return f"{self.term.text} (was {shown}{self.term.unit}{self.where})"
+
+
+def parse_requirement(text: str) -> tuple[Term, ...]:
+    """Parse comma-separated terms. Raises ValueError."""
+    return tuple(_term(part.strip()) for part in _COMMA.split(text))
+
+
+def _term(text: str) -> Term:
+    match = _TERM.fullmatch(text)
+    if match is None:
+        raise ValueError(f"--dkv-require: {text!r} is no comparison; a requirement looks like '{EXAMPLE}'")
+    name, measure, sign, limit, unit = match.groups()
+    term = Term(text, None, measure, sign, float(limit), unit)
+    if unit not in _MICROS and not math.isnan(limit_s := seconds_in(limit + unit, needs_unit=True)):
+        term = term._replace(limit=limit_s, unit="s")  # It has several units, as 1m30s.
+    if name == "events" or (not name and measure in (*EVENT_TIMES, SLOW)):
+        term = term._replace(event=EACH_EVENT)
+    elif name and re.fullmatch(r"[1-9]\d{0,3}", name):
+        term = term._replace(event=int(name))
+    elif name:
+        term = term._replace(text=masked(name) + text[len(name) :], name=masked(re.sub(r'^"(.+)"$', r"\1", name)))
+        if measure == STALL:
+            term = term._replace(event=EACH_EVENT)
+    if flaw := _flaw(term):
+        raise ValueError(f"--dkv-require: {text!r} {flaw}")
+    return term
+
+
+def check_names(terms: Iterable[Term]) -> None:
+    """Raise ValueError if a term names a request that dkv's own users never make."""
+    for term in terms:
+        if term.name and term.name.rpartition("kv:")[2] not in REQUESTS:
+            raise ValueError(f"--dkv-require: {term.text!r} names no kind of request: there are {', '.join(REQUESTS)}")
+
+
+def _flaw(term: Term) -> str:
+    if term.measure == RATE:
+        is_right = term.sign in (">", ">=") and term.unit in ("", "/s")
+        return "" if is_right else "must give the least number of requests a second, as in rate>2000"
+    if term.measure == FAILURES:
+        is_right = term.unit in ("", "%") and term.sign in (("<", "<=") if term.limit else ("<=", "="))
+        return "" if is_right else "must give the most that may fail, as in failures<0.1%, failures<10 or failures=0"
+    of_event = term.event is not None
+    if of_event and term.measure == SLOW:
+        is_right = term.unit == "%" and term.sign in (("<", "<=") if term.limit else ("<=", "="))
+        return "" if is_right else "must give the greatest share of slow requests, as in slow<1%"
+    if of_event and term.measure not in (*EVENT_TIMES, "p99"):
+        return f"is no figure of an event: there are {', '.join(EVENT_TIMES)}, slow, p99, failures and rate"
+    if of_event or term.measure in ("mean", "max") or _PERCENTILE.fullmatch(term.measure):
+        is_right = term.sign in ("<", "<=") and term.unit in _MICROS and term.limit > 0
+        return (
+            "" if is_right else f"must give the longest time, as in {term.measure}<20ms, written as {TIMES_WITH_UNIT}"
+        )
+    if term.measure in (*EVENT_TIMES, SLOW):
+        return "is not measured for one name: of an event's figures only the stall is, as in buy.stall<1s"
+    return "measures nothing that is known: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
+
+
+def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:
+    """Evaluate each term. ``seconds`` is the length of the measured interval.
+
+    ``costs`` is the table of events, whose first row is the quiet (baseline) window.
+    """
+    return [
+        Finding(term, _value(term, latencies, seconds)) if term.event is None else _of_events(term, costs)
+        for term in terms
+    ]
+
+
+def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]:
+    """Return the terms that an event has already missed in a running test. Rows without results yet are ignored."""
+    found = (
+        Finding(term, _of_event(term, cost), f" in event {number}")
+        for term in terms
+        for number, cost in enumerate(costs)
+        if number and term.event in (EACH_EVENT, number)
+    )
+    return [finding for finding in found if finding.value is not None and not finding.held]
+
+
+def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
+    """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST."""
+    if term.event != EACH_EVENT:
+        return Finding(term, _of_event(term, costs[term.event or 0]))
+    each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
+    each = [found for found, cost in zip(each[1:], costs[1:], strict=True) if not cost.window.left_out]
+    if term.name:  # A rare name need not come in each window.
+        each = [found for found in each if found.value is not None] or each
+    if each and (rest := costs[0].outside.get(REST)) and (value := _of_event(term, rest)) is not None:
+        each.append(Finding(term, value, f" in the {REST}"))
+    sign = -1 if term.measure == RATE else 1
+    no_event = Finding(term, None, ", since no event came")
+    return max(each, key=lambda found: math.inf if found.value is None else sign * found.value, default=no_event)
+
+
+def _of_event(term: Term, cost: Cost) -> float | None:
+    if term.name:
+        stalls_ms = (ms for route, ms in cost.stalls_ms.items() if term.name in spellings(*route))
+        return _in_unit(max(stalls_ms, default=None), term)
+    if not cost.requests and term.measure not in EVENT_TIMES:
+        return None
+    if term.measure == FAILURES:
+        return cost.failures.total() * (100 / cost.requests if term.unit else 1)
+    if term.measure in (RATE, SLOW):
+        return cost.rate_per_s if term.measure == RATE else cost.slow_per_cent
+    return _in_unit(getattr(cost, EVENT_TIMES.get(term.measure, "p99_ms")), term)
+
+
+def _in_unit(ms: float | None, term: Term) -> float | None:
+    return None if ms is None else round(ms * 1_000, 3) / _MICROS[term.unit]
+
+
+def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
+    if term.measure == RATE:
+        return latencies.rate_per_s(seconds, term.name)
+    if term.measure == FAILURES:
+        per_cent = latencies.failed_per_cent(term.name)
+        return per_cent if term.unit or per_cent is None else latencies.failure_count(term.name)
+    if term.measure == "mean":
+        return _in_unit(latencies.mean_ms(term.name), term)
+    return _in_unit(latencies.percentile_ms(100 if term.measure == "max" else float(term.measure[1:]), term.name), term)
+
+
+def counts_failures(terms: Iterable[Term], route: Route) -> bool:
+    """Whether a term counts all failures of a route, whenever they come. That term alone then judges them."""
+    names = (None, *spellings(*route))
+    return any(term.measure == FAILURES and term.event is None and term.name in names for term in terms)
+
+
+def verdict_lines(findings: Sequence[Finding]) -> list[str]:
+    """Format a line for the terms that held, then one for those that were missed."""
+    by_outcome = {held: ", ".join(str(each) for each in findings if each.held is held) for held in (True, False)}
+    return [f"requirement {'held' if held else 'MISSED'}: {what}" for held, what in by_outcome.items() if what]

@@ -1,0 +1,127 @@
+"""``Resources`` keeps readings of the counters of nodes, Locust and the machine, and gives means for any period. Pure.
+
+Each counter is a sum with a weight: the seconds of all fsyncs and their number, or CPU seconds and elapsed seconds. The
+mean of a period is the growth of the sum divided by that of the weight, as in a Prometheus query.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left
+from collections import defaultdict
+from collections.abc import Iterable
+from enum import Enum, auto
+from statistics import median_low
+from typing import NamedTuple
+
+from dkv_harness.results.causes import NodeProfile
+from dkv_harness.runtime.node_names import by_number
+
+POINTS_MAX = 10_000
+"""The most readings that a counter keeps: three hours, in 240 KB. Then every second one is dropped."""
+
+
+class Quantity(Enum):
+    CPU = auto()
+    CPU_LIMIT = auto()
+    CORE_WAIT = auto()
+    THROTTLED = auto()
+    FSYNC = auto()
+    COMMIT = auto()
+    ROUND_TRIP = auto()
+    LOOP_LAG = auto()
+    LOCUST_CPU = auto()
+    LOCUST_LATE = auto()
+    OTHER_PROGRAMS = auto()
+    STOLEN = auto()
+
+
+class Reading(NamedTuple):
+    """A counter's present value. ``node`` is "" for Locust and the machine, and only a round trip has a ``peer``."""
+
+    quantity: Quantity
+    total_s: float
+    weight: float
+    node: str = ""
+    peer: str = ""
+
+
+class _Counter:
+    """The growth of one counter since its first reading. An interval in which it was reset adds nothing."""
+
+    def __init__(self) -> None:
+        self._times_s = array("d")
+        self._totals_s = array("d")
+        self._weights = array("d")
+        self._last: Reading | None = None
+        self._total_s = self._weight = 0.0
+
+    def note(self, now_s: float, reading: Reading) -> None:
+        last = self._last
+        self._last = reading
+        if last and reading.total_s >= last.total_s and reading.weight >= last.weight:
+            self._total_s += reading.total_s - last.total_s
+            self._weight += reading.weight - last.weight
+        for points, value in ((self._times_s, now_s), (self._totals_s, self._total_s), (self._weights, self._weight)):
+            points.append(value)
+            if len(points) > POINTS_MAX:
+                del points[1:-1:2]
+
+    def mean(self, from_s: float, to_s: float) -> float | None:
+        weight = self._at(self._weights, to_s) - self._at(self._weights, from_s)
+        if weight <= 0:
+            return None
+        return (self._at(self._totals_s, to_s) - self._at(self._totals_s, from_s)) / weight
+
+    def _at(self, points: array[float], time_s: float) -> float:
+        """Interpolate between the two readings around a time."""
+        times_s = self._times_s
+        after = bisect_left(times_s, time_s)
+        if after == 0:
+            return points[0]
+        if after == len(points):
+            return points[-1]
+        before = after - 1
+        share = (time_s - times_s[before]) / (times_s[after] - times_s[before])
+        return points[before] + share * (points[after] - points[before])
+
+
+class Resources:
+    """All counters of one test. Times are wall-clock times."""
+
+    def __init__(self) -> None:
+        self._counters: dict[tuple[Quantity, str], defaultdict[str, _Counter]] = {}
+
+    def note(self, now_s: float, readings: Iterable[Reading]) -> None:
+        for reading in readings:
+            by_peer = self._counters.setdefault((reading.quantity, reading.node), defaultdict(_Counter))
+            by_peer[reading.peer].note(now_s, reading)
+
+    @property
+    def nodes(self) -> list[str]:
+        return sorted({node for _, node in self._counters if node}, key=by_number)
+
+    def mean(self, quantity: Quantity, from_s: float, to_s: float, node: str = "") -> float | None:
+        """Return a period's mean, or None if nothing was counted. Of peers, it is the last that a majority needs."""
+        if (quantity, node) not in self._counters:
+            return None
+        means = [counter.mean(from_s, to_s) for counter in self._counters[quantity, node].values()]
+        known = [mean for mean in means if mean is not None]
+        return median_low(known) if known else None
+
+    def of_node(self, node: str, from_s: float, to_s: float) -> NodeProfile:
+        def mean(quantity: Quantity, factor: float = 1) -> float | None:
+            value = self.mean(quantity, from_s, to_s, node)
+            return None if value is None else round(factor * value, 3)
+
+        throttled = mean(Quantity.THROTTLED)
+        return NodeProfile(
+            cpu=mean(Quantity.CPU),
+            cpu_limit=mean(Quantity.CPU_LIMIT),
+            core_wait=mean(Quantity.CORE_WAIT),
+            throttled=throttled and min(1.0, throttled),  # The kernel adds up the throttled time of all cores.
+            fsync_ms=mean(Quantity.FSYNC, 1e3),
+            commit_ms=mean(Quantity.COMMIT, 1e3),
+            round_trip_ms=mean(Quantity.ROUND_TRIP, 1e3),
+            loop_lag_ms=mean(Quantity.LOOP_LAG, 1e3),
+        )

@@ -1,0 +1,47 @@
+"""The rule for whether an open loop makes its load, both before a test's events and at its end. Pure."""
+
+from __future__ import annotations
+
+from dkv_harness.load.counters.bottleneck import Cores
+from dkv_harness.load.counters.window import Window
+
+MISSING_SHARE_MAX = 0.01
+MISSING_S_MAX = 1.0
+"""A test may fall short by MISSING_SHARE_MAX of its requests, or by those due in MISSING_S_MAX if that is more. The
+latter allows for the test's start and end, and for moving a dead worker's load to the others.
+"""
+UNDER_WAY_S = 0.2
+"""The requests of this much time may be missing from any count, because they or a worker's report are under way."""
+
+
+def is_short(due: float, made: int, seconds: float, test_s: float) -> bool:
+    """Whether a test of ``test_s`` falls short, if all of it goes like these ``seconds``."""
+    share_max = max(MISSING_SHARE_MAX, MISSING_S_MAX / test_s, UNDER_WAY_S / seconds)
+    return due - made > max(1, due * share_max)
+
+
+def rate_to_try(answered_per_s: float) -> float:
+    """Return about half of what was answered, since events and hiccups need room to spare."""
+    return float(f"{answered_per_s / 2:.1g}")
+
+
+def of_test(window: Window, rate_per_s: float) -> str:
+    """Return a sentence if a finished test has sent too few requests, else ""."""
+    due = window.due or rate_per_s * window.seconds
+    made = window.late_micros.total() + window.counts["queued"]
+    if not is_short(due, made, window.seconds, window.seconds):
+        return ""
+    sentence = f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent{cause(window)}"
+    if window.rate_per_s:
+        sentence += f"; try --dkv-rate {rate_to_try(window.rate_per_s):g}"
+    return sentence
+
+
+def cause(window: Window) -> str:
+    """Return a clause on why the load fell short, or "" if that is not known."""
+    cores = Cores.of(window)
+    if cores.is_machine_full or cores.is_generator_busy:
+        return f", because of {cores.cause()}"
+    if window.counts["queued"]:
+        return ", because all users were waiting and no more could be added"
+    return ""

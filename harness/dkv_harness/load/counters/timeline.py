@@ -1,0 +1,207 @@
+"""A load test second by second: the users' requests, and the cluster's leader, faults and resource use. Pure.
+
+Times are wall-clock times, because workers on several machines share no other clock.
+"""
+
+from __future__ import annotations
+
+from array import array
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, NamedTuple
+
+from dkv_harness.load.counters.latency import rounded
+from dkv_harness.load.counters.resources import Resources
+from dkv_harness.load.counters.shares import Shares
+from dkv_harness.results.percentiles import percentile
+
+BITS = 7
+"""The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
+LEADS = "leads"
+JOINS = "joins"
+LEAVES = "leaves"
+SILENT = "does not answer"
+STARTING = "starting"
+LEADERLESS = "no leader"
+
+
+class Second(NamedTuple):
+    """The requests that ended in one or more seconds. ``micros`` counts the successful ones by latency in µs."""
+
+    failed: int
+    micros: Counter[int]
+
+    @property
+    def succeeded(self) -> int:
+        return self.micros.total()
+
+    def percentile_ms(self, per_cent: float) -> float | None:
+        """Return a percentile of the successes; None if there was none."""
+        micros = percentile(per_cent, self.micros)
+        return None if micros is None else micros / 1_000
+
+
+class Condition(NamedTuple):
+    """A state of the cluster that lasts for a while: a fault such as "n2 paused", or a fact such as "n1 leads"."""
+
+    label: str
+    is_fault: bool = True
+    node: str = ""
+    state: str = ""
+
+    @classmethod
+    def of(cls, node: str, state: str) -> Condition:
+        """Return the condition that one node is in ``state``."""
+        return cls(f"{node} {state}", state not in (LEADS, JOINS, LEAVES), node, state)
+
+
+class Poll(NamedTuple):
+    """The result of one poll of the cluster. ``voters`` is None if no leader has reported them."""
+
+    conditions: Sequence[Condition]
+    voters: Collection[str] | None = None
+
+
+class Usage(NamedTuple):
+    """A node's processor time since it started, and its resident memory."""
+
+    cpu_s: float
+    memory_bytes: int
+
+
+@dataclass(slots=True)
+class Span:
+    """The time for which a condition held: from the first poll that saw it to the first that did not, or to the last
+    poll."""
+
+    condition: Condition
+    from_s: float
+    to_s: float
+
+    def when(self, zero_s: float) -> str:
+        """The span as text, in seconds since ``zero_s``."""
+        end = f" to {self.to_s - zero_s:.1f}" if self.to_s > self.from_s else ""
+        return f"{self.from_s - zero_s:.1f}{end} s"
+
+
+class Timeline:
+    """Requests, conditions and resource use over time.
+
+    It grows by up to 10 KB per second for each process that generates load, so it is filled only if it will be shown.
+    """
+
+    def __init__(self) -> None:
+        self.shares = Shares()
+        self.resources = Resources()
+        self.users: dict[int, int] = {}
+        self.spans: list[Span] = []
+        self.cores: defaultdict[str, dict[int, float]] = defaultdict(dict)
+        self.memory_bytes: defaultdict[str, dict[int, int]] = defaultdict(dict)
+        self._failed: Counter[int] = Counter()
+        self._packed: defaultdict[int, array[int]] = defaultdict(lambda: array("Q"))
+        """For each finished second, a flat array of pairs: a latency in µs, and the number of requests with it."""
+        self._figures: dict[range, tuple[int, tuple[int, int, dict[float, float | None]]]] = {}
+        self._at_s = 0
+        self._micros: defaultdict[int, int] = defaultdict(int)
+        self._open: dict[Condition, Span] = {}
+        self._voters: Collection[str] | None = None
+        self._used: dict[str, tuple[float, Usage]] = {}
+
+    @property
+    def zero_s(self) -> int:
+        """The time from which the chart, the table and the kept files count."""
+        return next(iter(self.users), 0)
+
+    def begin_at(self, zero_s: int) -> None:
+        """Leave out what was polled before ``zero_s``, which has just passed."""
+        self.users = {zero_s: 0} | {at_s: count for at_s, count in self.users.items() if at_s >= zero_s}
+        self.spans = list(self._open.values())
+        for span in self.spans:
+            span.from_s = max(span.from_s, zero_s)
+            span.to_s = max(span.to_s, zero_s)
+
+    def request(self, now_s: float, took_ms: float, *, failed: bool) -> None:
+        """Count a request that ended at ``now_s``."""
+        if int(now_s) != self._at_s:
+            self._pack()
+            self._at_s = int(now_s)
+        if failed:
+            self._failed[self._at_s] += 1
+        else:
+            self._micros[rounded(int(took_ms * 1_000), BITS)] += 1
+
+    def _pack(self) -> None:
+        for micros, count in self._micros.items():
+            self._packed[self._at_s].extend((max(micros, 0), count))
+        self._micros.clear()
+
+    def during(self, seconds: Iterable[int]) -> Second:
+        """Return the combined counts of the requests that ended in these seconds."""
+        self._pack()
+        failed = 0
+        micros = Counter[int]()
+        for at_s in seconds:
+            failed += self._failed[at_s]
+            packed = self._packed.get(at_s, ())
+            for latency, count in zip(packed[::2], packed[1::2], strict=True):
+                micros[latency] += count
+        return Second(failed, micros)
+
+    def figures(self, seconds: range) -> tuple[int, int, dict[float, float | None]]:
+        """Return these seconds' successes, failures, and latencies in ms by percentile (50, 99 and 100).
+
+        The result is cached until more requests arrive for these seconds, because the web UI keeps asking for the whole
+        chart while this process generates load.
+        """
+        self._pack()
+        version = sum(len(self._packed.get(at_s, ())) + self._failed[at_s] for at_s in seconds)
+        if seconds not in self._figures or self._figures[seconds][0] != version:
+            requests = self.during(seconds)
+            percentiles_ms = {per_cent: requests.percentile_ms(per_cent) for per_cent in (50.0, 99.0, 100.0)}
+            self._figures[seconds] = version, (requests.succeeded, requests.failed, percentiles_ms)
+        return self._figures[seconds][1]
+
+    def take(self) -> list[Sequence[Any]]:
+        """Remove the requests, and return them as plain values for the master's ``add``."""
+        self._pack()
+        times = set(chain(self._failed, self._packed))
+        return [(at_s, self._failed.pop(at_s, 0), list(self._packed.pop(at_s, ()))) for at_s in times]
+
+    def add(self, rows: Iterable[Sequence[Any]]) -> None:
+        """Add the requests that a worker's ``take`` returned."""
+        for at_s, failed, packed in rows:
+            self._failed[at_s] += failed
+            self._packed[at_s].extend(packed)
+
+    def note_poll(
+        self, now_s: float, conditions: Collection[Condition], users: int, voters: Collection[str] | None = None
+    ) -> None:
+        """Record a poll: exactly these conditions hold now. A voter that joins or leaves gets a span of length 0."""
+        for at_s in range(next(reversed(self.users), int(now_s) - 1) + 1, int(now_s)):
+            self.users[at_s] = users  # A poll can take longer than a second.
+        self.users[int(now_s)] = users
+        for span in self._open.values():
+            span.to_s = now_s
+        self._open = {condition: span for condition, span in self._open.items() if condition in conditions}
+        for condition in conditions:
+            if condition not in self._open:
+                self._open[condition] = Span(condition, now_s, now_s)
+                self.spans.append(self._open[condition])
+        if voters is not None:
+            before = voters if self._voters is None else self._voters
+            changes = [Condition.of(name, JOINS) for name in voters if name not in before]
+            changes += [Condition.of(name, LEAVES) for name in before if name not in voters]
+            self.spans += [Span(change, now_s, now_s) for change in changes]
+            self._voters = voters
+
+    def used(self, now_s: float, usage: Mapping[str, Usage]) -> None:
+        """Record some nodes' usage. A node's CPU time since its last record is spread over the seconds in between."""
+        for node, now in usage.items():
+            before_s, before = self._used.get(node, (now_s, now))
+            self._used[node] = now_s, now
+            if now.cpu_s >= before.cpu_s:  # Otherwise the node has restarted.
+                for at_s in range(int(before_s), int(now_s)):
+                    self.cores[node][at_s] = (now.cpu_s - before.cpu_s) / (now_s - before_s)
+                    self.memory_bytes[node][at_s] = now.memory_bytes

@@ -1,0 +1,175 @@
+"""``Window`` holds the measurements of one period of a load test. Pure.
+
+The period is the whole test, the time since a reset, or one step of ``--dkv-find-limit``. "The generator" is the Locust
+process that sends the requests. In an open loop (load at a given rate), each request has a scheduled time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Any
+
+from dkv.notation import counted
+from dkv_harness.load.counters.latency import Latencies, rounded
+from dkv_harness.results import wording
+from dkv_harness.results.causes import GENERATOR_SHARE_MAX
+from dkv_harness.results.percentiles import percentile
+from dkv_harness.results.record import Affects, Caveat
+
+BY_LOCUST = "failures by Locust"
+"""The counter of the failures that Locust's own statistics were given."""
+STREAMS = "streams"
+"""The counter of the reads of streamed answers. Locust never hears of a stream that lasts for the whole test."""
+PAUSE_S_MIN = 1.0
+"""A stream's shorter pause is kept only for a table of events, since any stream may be silent for twice as long."""
+LATE_MS_MAX = 1.0
+"""A request that is sent within this time of its scheduled time is punctual, as in ``bench``."""
+LATE_SHARE_MAX = 0.5
+"""How late the generator may send, as a share of the latency at the same percentile. Beyond that, the latency says more
+about the generator than about the cluster.
+"""
+BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s", "observed_s", "blocked_s")
+"""The fields of ``Window`` that have a time for each process."""
+
+
+class Window:
+    """The measurements of one period. Times are wall-clock times.
+
+    A worker regularly sends its window to the master with ``encode``, and begins a new one.
+    """
+
+    def __init__(self, began_s: float) -> None:
+        self.began_s = self.ended_s = began_s
+        self.latencies = Latencies()
+        self.failed_at: Counter[tuple[float, bool]] = Counter()
+        """The failures without ``Row.has_term``, by their end in tenths of a second and by whether they are writes."""
+        self.last_s: dict[tuple[str, bool, bool], float] = {}
+        """When a request last ended, by its name, by whether it is a write, and by whether it is in ``failed_at``."""
+        self.answered: Counter[tuple[str, bool]] = Counter()
+        """The successes of which ``last_s`` has the last, by their name and by whether they are writes."""
+        self.pauses_s: dict[tuple[str, str, float], float] = {}
+        """The longest wait after which a stream got data: by its name, its method, and when it began."""
+        self.cpu_s: defaultdict[str, float] = defaultdict(float)
+        """The CPU time of each process that generates load."""
+        self.core_wait_s: defaultdict[str, float] = defaultdict(float)
+        """How long each of those processes was ready to run, and had no core."""
+        self.machine_busy_s: defaultdict[str, float] = defaultdict(float)
+        """For each of those processes: the mean time for which the cores that it may use were not idle."""
+        self.observed_s: defaultdict[str, float] = defaultdict(float)
+        """For each of those processes: the elapsed time that the three counters above cover."""
+        self.blocked_s: defaultdict[str, float] = defaultdict(float)
+        """For each of those processes: the time by which a repeating timer was late in all."""
+        self.late_micros: Counter[int] = Counter()
+        """Counts an open loop's requests by how many µs late they were sent. ``queued`` requests are not included."""
+        self.counts: Counter[str] = Counter()
+        """BY_LOCUST and STREAMS; an open loop's ``queued`` and ``unsent`` requests, and its users ``added``."""
+        self.empty: Counter[str] = Counter()
+        """The number of successful reads that found nothing, by kind: ``get`` or ``scan``."""
+        self.due = 0.0
+        """The number of requests that the rate called for. It is counted where the rate is set, not at a worker."""
+        self.user_s = 0.0
+        """The sum of the times for which Locust's users ran. It is not counted at a worker either."""
+
+    @property
+    def seconds(self) -> float:
+        return max(self.ended_s - self.began_s, 1e-9)
+
+    @property
+    def rate_per_s(self) -> float:
+        return self.latencies.rate_per_s(self.seconds)
+
+    @property
+    def generator_share(self) -> float:
+        """The share of a core that the busiest process used."""
+        return max(self.cpu_s.values(), default=0) / self.seconds
+
+    @property
+    def late_s(self) -> float:
+        """The sum of all requests' lateness."""
+        return sum(micros * count for micros, count in self.late_micros.items()) / 1e6
+
+    @property
+    def late_p99_ms(self) -> float:
+        return self._late_ms(99)
+
+    def _late_ms(self, per_cent: float) -> float:
+        return (percentile(per_cent, self.late_micros) or 0) / 1e3
+
+    @property
+    def was_late(self) -> bool:
+        """Whether the generator's own lateness dominates the median or the p99 of the latencies."""
+        return any(
+            self._late_ms(at) > max(LATE_MS_MAX, LATE_SHARE_MAX * (self.latencies.percentile_ms(at) or 0))
+            for at in (50, 99)
+        )
+
+    def begin(self, now_s: float) -> None:
+        """Begin the period anew. The requests so far stay counted, as outside of it."""
+        self.began_s = now_s
+        self.latencies.put_outside()
+        for name in BY_PROCESS:
+            getattr(self, name).clear()
+        self.due = 0.0
+        self.late_micros.clear()
+        del self.counts["queued"], self.counts["unsent"]
+
+    def sent(self, late_s: float) -> None:
+        """Count a request that is sent ``late_s`` after its scheduled time."""
+        self.late_micros[rounded(int(late_s * 1e6))] += 1
+
+    def encode(self) -> dict[str, Any]:
+        """Return the measurements as plain values, for the master's ``add``."""
+        own = {"late": list(self.late_micros.items()), "loop": dict(self.counts)}
+        own |= {name: dict(getattr(self, name)) for name in BY_PROCESS}
+        times = {name: [*getattr(self, name).items()] for name in ("failed_at", "last_s", "answered", "pauses_s")}
+        return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
+
+    def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
+        """Add the measurements that a worker's ``encode`` returned, which may be later than the period."""
+        self.latencies.add(encoded, is_later=is_later)
+        self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
+        self.answered.update({tuple(key): count for key, count in encoded.get("answered", ())})
+        greatest: dict[Any, float]
+        for greatest, pairs in ((self.last_s, encoded["last_s"]), (self.pauses_s, encoded.get("pauses_s", ()))):
+            for key, seconds in pairs:
+                greatest[tuple(key)] = max(seconds, greatest.get(tuple(key), 0))
+        for name in BY_PROCESS:
+            for process, seconds in encoded.get(name, {}).items():
+                getattr(self, name)[process] += seconds
+        self.late_micros.update(dict(encoded["late"]))
+        self.counts.update(encoded["loop"])
+        self.empty.update(encoded.get("empty", {}))
+
+    def empty_lines(self) -> Iterator[str]:
+        """Yield a line for each kind of read that found nothing. Such reads are fast whatever the value size."""
+        for kind, count in sorted(self.empty.items()):
+            reads = max(count, self.latencies.successes(f"kv:{kind}") + self.latencies.successes("kv:rmw"))
+            yield f"{count:,} of {reads:,} {kind}s ({count / reads:.1%}) found no value, and count as successes"
+
+    def generator_line(self) -> str:
+        """Return a line on the generator's CPU use and punctuality."""
+        parts = [f"{self.generator_share:.0%} of a core"]
+        if self.late_micros:
+            parts.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
+        if added := self.counts["added"]:
+            parts.append(f"{counted(added, 'user')} added to keep the rate")
+        return f"load generator: {'; '.join(parts)}"
+
+    def generator_warnings(self) -> Iterator[Caveat]:
+        """Yield how the generator has distorted the results."""
+        latency = (Affects.LATENCY,)
+        both = (Affects.LATENCY, Affects.THROUGHPUT)
+        if self.generator_share > GENERATOR_SHARE_MAX:
+            less = "a lower --dkv-rate" if self.late_micros else "fewer users"
+            text = f"the load generator was too busy: latencies contain its queue. Use {less} or --processes."
+            yield Caveat(text, latency if self.late_micros else both)
+        elif self.was_late:
+            text = "the load generator was late, which the whole test's latencies contain. Give it a core."
+            yield Caveat(text, latency)
+        unsent = self.counts["unsent"]
+        if queued := self.counts["queued"]:
+            text = f"no more users could be added: {queued:,} requests waited for one, which their latencies contain."
+            yield Caveat(f"{text} {unsent:,} were never sent.", both) if unsent else Caveat(text, latency)
+        elif unsent > self.latencies.successes() / 100:
+            yield Caveat(f"the load generator was behind: {unsent:,} requests were never sent.", both)

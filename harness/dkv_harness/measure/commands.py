@@ -1,0 +1,109 @@
+"""Implements ``dkv-harness measure``, whose options are defined in ``cli/measure.py``."""
+
+from __future__ import annotations
+
+import math
+import os
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+import msgspec
+
+import dkv
+from dkv.errors import MeasureExit
+from dkv.notation import counted
+from dkv_harness.cluster.configuration.conditions import inexact
+from dkv_harness.cluster.processes import control_groups
+from dkv_harness.cluster.processes.builds import part
+from dkv_harness.errors import UsageError
+from dkv_harness.load.pages.results import PAGE
+from dkv_harness.measure import cores, results, runs, tables
+from dkv_harness.measure.factors import variants_of
+from dkv_harness.measure.figures import Curve, Row
+from dkv_harness.measure.files import CSV
+from dkv_harness.measure.locust_words import LocustWords
+from dkv_harness.measure.series import Series, say
+from dkv_harness.report import fields
+from dkv_harness.results import wording
+from dkv_harness.runtime import linux, signals
+from dkv_harness.runtime.masking import masked
+from dkv_harness.runtime.terminal import clean
+
+
+def measure(
+    *,
+    vary: str | Sequence[str],
+    fixed: Mapping[str, str],
+    words: Sequence[str],
+    rounds: int,
+    out: Path | None,
+    port_offset: int,
+    as_json: bool,
+    finds_limits: bool = True,
+) -> int:
+    """Measure the curve, keep it in ``out``, and return the exit code. Raises HarnessError."""
+    variants = variants_of([vary] if isinstance(vary, str) else vary, fixed, port_offset)
+    curve = Curve([Row(variant) for variant in variants])
+    out = out or Path("runs", "-".join([time.strftime("%Y%m%d-%H%M%S", time.gmtime()), *curve.factors]))
+    if out.exists() and any(out.iterdir()):
+        raise UsageError(f"{out} is not empty, and two curves would be mixed: choose another --out")
+    specs = [variant.spec for variant in variants]
+    if cpu := max(spec.cpu or 0 for spec in specs):
+        control_groups.find_parent(cpu)  # It refuses now, where every run would fail.
+    locust = LocustWords(words, runs.settings(words), variants)
+    out.mkdir(parents=True, exist_ok=True)
+    facts = _facts(curve, fixed, locust.keys)
+    for notice in locust.notices():
+        say(f"note: {notice}")
+    for warning in sorted({each for spec in specs for each in inexact(link_s=spec.round_trip_s, flush_s=spec.flush_s)}):
+        say(warning)
+        curve.warnings.append(warning.removeprefix("WARNING: "))
+    curve.cpu_to_try = cores.cpu_to_try(specs, _cores())
+    workers = 0 if locust.chooses_processes else cores.workers(specs, _cores())
+    finds_limits = finds_limits and not variants[0].sets_pace
+    try:
+        signals.run(Series(curve, locust, out, rounds=rounds, finds_limits=finds_limits, workers=workers).run())
+    except KeyboardInterrupt:
+        say("interrupted: every process was stopped; what was measured is kept")
+    code = _exit_code(curve)
+    if as_json:
+        document = {"ok": code == MeasureExit.DONE, "run": str(out), "rows": list(tables.records(curve))}
+        print(msgspec.json.encode(document).decode())
+    else:
+        print("", *map(clean, tables.text(curve).splitlines()), sep="\n", flush=True)
+    results.write_csv(out, curve)
+    results.write_page(out, curve, facts)
+    say(f"plots: {out / PAGE}; figures: {out / CSV}")
+    return code
+
+
+def _exit_code(curve: Curve) -> MeasureExit:
+    if not curve.is_complete:
+        return MeasureExit.INTERRUPTED
+    if any(row.failures for row in curve.rows):
+        return MeasureExit.FAILED
+    return MeasureExit.DONE
+
+
+def _cores() -> float:
+    """Return the cores that this process may use. A container's CPU limit can be below the number that it sees."""
+    quota = control_groups.quota_of(os.getpid())
+    return min(linux.processors(), quota.share if quota else math.inf)
+
+
+def _facts(curve: Curve, fixed: Mapping[str, str], keys: int) -> dict[str, str]:
+    manifest = part(["dkv-harness"])
+    host = manifest["host"]
+    facts = {}
+    if "nodes" not in curve.factors:
+        facts["nodes"] = str(curve.rows[0].variant.spec.count)
+    facts |= {name: masked(text) for name, text in fixed.items()}
+    return facts | {
+        "keys": f"{keys:,}",
+        "command": manifest["command"],
+        "testbed": f"dkv {dkv.BUILD}",
+        "host": f"{host['system']}, {counted(host['processors'], 'processor')}, "
+        f"load average before {wording.number(host['load_average_before'])}",
+        "begun": fields.in_words(manifest["began"], "began"),
+    }

@@ -1,0 +1,101 @@
+"""Compares two curves, value by value, by the rules for two load tests. The runs' folders name the values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import msgspec
+
+from dkv_harness.bench import comparison
+from dkv_harness.bench.comparison import ComparedRow, Comparison
+from dkv_harness.errors import Refused
+from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
+from dkv_harness.results import recording
+from dkv_harness.results.recording import MANIFEST, Recording
+
+SAME_RATE = "the rounds had different rates: give both curves the same -- --dkv-rate"
+
+
+def is_curve(path: Path) -> bool:
+    return (path / CSV).is_file()
+
+
+def compare(a: Path, b: Path, rng: Random) -> Comparison:
+    """Compare the limits and the rounds of each value that both curves have. Raises Refused."""
+    if not (is_curve(a) and is_curve(b)):
+        raise Refused("a curve can be compared only with a curve: name one of its runs, such as nodes-3/round-1")
+    values_a = _values(a)
+    values_b = _values(b)
+    common = [value for value in values_a if value in values_b]
+    rows: list[ComparedRow] = []
+    notes: dict[str, list[str]] = {}
+    undecided: dict[str, list[str]] = {}
+    for value in common:
+        for found in _of_value(a / value, b / value, rng):
+            rows += [replace(row, what=f"{value}: {row.what}") for row in found.rows]
+            for warning in found.warnings:
+                notes.setdefault(warning, []).append(value)
+            if found.undecided:
+                undecided.setdefault(found.undecided, []).append(value)
+    warnings = _with_values(notes, common)
+    for name, values in (("A", values_a), ("B", values_b)):
+        if alone := [value for value in values if value not in common]:
+            warnings.append(f"Only {name} has: {', '.join(alone)}.")
+    reasons = _with_values(undecided, common)
+    if not rows:
+        reasons.append("the curves have no value whose runs both have kept")
+    return Comparison(_named(a), _named(b), tuple(rows), tuple(warnings), "; ".join(reasons))
+
+
+def _named(path: Path) -> Recording:
+    return Recording(path.resolve().name, {}, (), ())
+
+
+def _values(curve: Path) -> list[str]:
+    names = {run.parent.name for pattern in (SEARCH, ROUNDS) for run in curve.glob(f"*/{pattern}")}
+    return sorted(names, key=lambda name: (len(name), name))
+
+
+def _with_values(sentences: dict[str, list[str]], common: Sequence[str]) -> list[str]:
+    """Return each sentence after the values that it is about, unless it is about all."""
+    found = []
+    for sentence, values in sentences.items():
+        distinct = dict.fromkeys(values)
+        found.append(sentence if len(distinct) == len(common) else f"{', '.join(distinct)}: {sentence}")
+    return found
+
+
+def _of_value(a: Path, b: Path, rng: Random) -> Iterator[Comparison]:
+    searches = _joined(a, SEARCH), _joined(b, SEARCH)
+    if searches[0] and searches[1]:
+        yield comparison.of_limits(searches[0], searches[1])
+    before = _joined(a, ROUNDS)
+    after = _joined(b, ROUNDS)
+    if before and after:
+        found = comparison.compare(before, after, rng)
+        rates = {sample.cell.offered_per_s for sample in before.samples + after.samples}
+        yield replace(found, undecided=SAME_RATE) if len(rates) > 1 else found
+    has_lost_run = any(not (run / MANIFEST).exists() for run in (*b.glob(SEARCH), *b.glob(ROUNDS)))
+    if has_lost_run or not after:
+        yield Comparison(_named(a), _named(b), (), (), "a run of B has failed or was interrupted")
+
+
+def _joined(value: Path, pattern: str) -> Recording | None:
+    """Return the runs in the folders that match as one run, which has the samples, verdicts and warnings of all."""
+    runs = [recording.read(path.parent) for path in sorted(value.glob(f"{pattern}/{MANIFEST}"))]
+    if not runs:
+        return None
+    manifest = {**runs[0].manifest, "held": all(run.manifest.get("held") for run in runs)}
+    for name in ("missed", "warnings"):
+        manifest[name] = [f"{run.name}: {text}" for run in runs for text in run.manifest.get(name, ())]
+    events = (msgspec.structs.replace(row, round=number) for number, run in enumerate(runs, 1) for row in run.events)
+    return replace(
+        runs[0],
+        manifest=manifest,
+        samples=tuple(sample for run in runs for sample in run.samples),
+        events=tuple(events),
+        results=tuple(result for run in runs for result in run.results),
+    )

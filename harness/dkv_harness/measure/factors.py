@@ -1,0 +1,213 @@
+"""The factors that ``measure`` can vary or fix, and the cluster and load that each value stands for."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import product
+from typing import Any
+
+from dkv.notation import quoted
+from dkv.protocol.levels import Level
+from dkv.runtime.memory import parse_size
+from dkv_harness.cluster import startup
+from dkv_harness.cluster.configuration import layout
+from dkv_harness.cluster.configuration.conditions import parse_cpu, parse_delay
+from dkv_harness.cluster.configuration.roster import NODES_MAX
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.errors import HarnessError, UsageError
+from dkv_harness.load.options import flags
+from dkv_harness.results import wording
+from dkv_harness.runtime import linux
+from dkv_harness.runtime.masking import hide_arguments, masked
+
+VALUES_MAX = 12
+"""The most values of a curve. They take half an hour, and more would not fit a plot's axis."""
+LINES_MAX = len(wording.SERIES_STYLES)
+"""The most values of a second factor. More lines could not be told apart."""
+USERS_MAX = 100_000
+"""One machine has no ports for more connections."""
+RATE_FLAG = "--dkv-rate"
+USERS_FLAG = "--users"
+
+_ANSWERS = {"no": False, "off": False, "false": False, "yes": True, "on": True, "true": True}
+
+
+def _nodes(text: str) -> int:
+    if not text.isdecimal():
+        raise ValueError("expected a number, such as 5")
+    most = min(NODES_MAX, startup.room(linux.processors(), linux.free_memory_bytes()))
+    if not 1 <= int(text) <= most:
+        raise ValueError(f"this machine can be expected to hold 1 to {most} nodes")
+    return int(text)
+
+
+def _groups(text: str) -> int | str | None:
+    return layout.parse(text, None, None).groups
+
+
+def _value_size(text: str) -> int:
+    size_bytes = parse_size(text)
+    if size_bytes is None or size_bytes > flags.VALUE_BYTES_MAX:
+        raise ValueError(f"expected a size of up to {flags.VALUE_BYTES_MAX >> 20}MiB, such as 100 or 10KB")
+    return size_bytes
+
+
+def _read_share(text: str) -> float:
+    try:
+        return flags.parse_read_share(text)
+    except ValueError:
+        raise ValueError("expected a fraction from 0 to 1, such as 0.9 or 90%") from None
+
+
+def _level(text: str) -> str:
+    if text not in list(Level):
+        raise ValueError(f"expected one of {', '.join(Level)}")
+    return text
+
+
+def _rate(text: str) -> float:
+    rate_per_s, ramp = flags.parse_rate(text)
+    if rate_per_s is None or ramp:
+        raise ValueError("expected a number of requests per second, such as 500")
+    return rate_per_s
+
+
+def _users(text: str) -> int:
+    if not text.isdecimal() or not 1 <= int(text) <= USERS_MAX:
+        raise ValueError(f"expected a number from 1 to {USERS_MAX}")
+    return int(text)
+
+
+def _production(text: str) -> bool:
+    if text.lower() not in _ANSWERS:
+        raise ValueError("expected no or yes")
+    return _ANSWERS[text.lower()]
+
+
+def _node_command(text: str) -> str:
+    words = startup.words_of(text)
+    hide_arguments(words)
+    if shutil.which(words[0]) is None:
+        raise ValueError(f"the program {words[0]!r} was not found")
+    return text
+
+
+@dataclass(frozen=True, slots=True)
+class Factor:
+    """Something that can be varied. ``option`` is a field of ``ClusterSpec``, or a flag of the load test."""
+
+    option: str
+    parse: Callable[[str], Any]
+    axis: str = ""
+    """The label of its axis, if its name does not say enough."""
+
+
+FACTORS = {
+    "nodes": Factor("nodes", _nodes),
+    "groups": Factor("groups", _groups),
+    "value-size": Factor("--dkv-value-size", _value_size),
+    "read-share": Factor("--dkv-read-share", _read_share),
+    "level": Factor("--dkv-level", _level),
+    "round-trip": Factor("round_trip_s", parse_delay),
+    "flush": Factor("flush_s", parse_delay),
+    "cpu": Factor("cpu", parse_cpu, "CPU limit of each node, in cores"),
+    "rate": Factor(RATE_FLAG, _rate, "offered requests per second"),
+    "users": Factor(USERS_FLAG, _users),
+    "production": Factor("production", _production),
+    "node-command": Factor("node_command", _node_command),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Value:
+    """One value of a varied factor. ``text`` is as it was typed, and ``label`` fits a table and an axis."""
+
+    factor: str
+    text: str
+    label: str
+    number: float | None
+    """Its place on a numeric axis, if it has one."""
+
+    @property
+    def title(self) -> str:
+        return f"{self.factor} {self.label}"
+
+
+@dataclass(frozen=True, slots=True)
+class Variant:
+    """A value of each varied factor, with the cluster and the load test's flags that they stand for."""
+
+    values: tuple[Value, ...]
+    spec: ClusterSpec
+    load_flags: Mapping[str, Any]
+
+    @property
+    def title(self) -> str:
+        return " ".join(value.title for value in self.values)
+
+    @property
+    def sets_pace(self) -> bool:
+        """Whether a factor decides how much load there is, so that no limit is needed to choose a rate."""
+        return RATE_FLAG in self.load_flags or USERS_FLAG in self.load_flags
+
+    def folder(self, run: str) -> str:
+        """Return the path of one of its runs within the curve's directory, such as ``nodes-3/round-1``."""
+        return re.sub(r"[^\w./]", "-", f"{self.title}/{run}".replace("%", " per cent"))
+
+
+def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: int = 0) -> list[Variant]:
+    """Return a variant for each combination of the values of one or two ``--vary``, line by line. Raises UsageError.
+
+    ``fixed`` has the text of each factor that an option has fixed.
+    """
+    factors: dict[str, dict[str, Value]] = {}
+    for vary, count_max in zip(varied, (VALUES_MAX, LINES_MAX), strict=False):
+        name, _, listed = vary.partition("=")
+        if name not in FACTORS:
+            raise UsageError(f"--vary: {quoted(name)} cannot be varied; there are {', '.join(FACTORS)}")
+        if name in fixed:
+            raise UsageError(f"--{name} fixes what --vary varies: leave out one of the two")
+        if name in factors:
+            raise UsageError(f"both --vary name {name}: list all its values in one")
+        factors[name] = _values(name, listed, count_max)
+    variants = []
+    for texts in product(*reversed(factors.values())):
+        chosen = dict(zip(factors, reversed(texts), strict=True))
+        options = _options({**fixed, **chosen})
+        spec = ClusterSpec.of({**options, "port_offset": port_offset})
+        load_flags = {option: value for option, value in options.items() if option.startswith("--")}
+        variants.append(Variant(tuple(factors[name][text] for name, text in chosen.items()), spec, load_flags))
+    return variants
+
+
+def _values(name: str, listed: str, count_max: int) -> dict[str, Value]:
+    """Return the values of one ``--vary`` by their unmasked texts."""
+    texts = [text.strip() for text in listed.split(",")]
+    if not all(texts) or len(texts) > count_max:
+        raise UsageError(f"--vary takes a name and 1 to {count_max} values, as in nodes=3,5,7")
+    values = {}
+    seen = []
+    for place, text in enumerate(texts, 1):
+        (parsed,) = _options({name: text}).values()
+        if parsed in seen:
+            raise UsageError(f"--vary has the value {quoted(masked(text))} twice; --rounds repeats the measurements")
+        seen.append(parsed)
+        label = f"build {place}" if name == "node-command" else text
+        is_unlimited = name == "cpu" and parsed == 0
+        is_number = type(parsed) in (int, float) and not is_unlimited
+        values[text] = Value(name, masked(text), label, parsed if is_number else None)
+    return values
+
+
+def _options(texts: Mapping[str, str]) -> dict[str, Any]:
+    options = {}
+    for name, text in texts.items():
+        factor = FACTORS[name]
+        try:
+            options[factor.option] = factor.parse(text)
+        except (ValueError, HarnessError) as error:
+            raise UsageError(f"{name} cannot be {quoted(masked(text))}: {error}") from None
+    return options

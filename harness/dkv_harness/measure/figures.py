@@ -1,0 +1,142 @@
+"""A curve: the result records of its runs, and the quantities that it takes from them. Pure."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from dkv_harness.measure.factors import Variant
+from dkv_harness.measure.files import SEARCH
+from dkv_harness.results import record, statistics
+from dkv_harness.results.causes import Diagnosis
+from dkv_harness.results.record import Affects, Limit, Result
+from dkv_harness.results.statistics import Spread
+
+COMMON_SHARE = 0.5
+"""The common rate is this share of the lowest limit. Nearer to a limit, latency is mostly the length of a queue."""
+CLUSTER = "the cluster"
+
+
+class Column(NamedTuple):
+    """A quantity of a round: its heading, the warnings that affect it, and how a record gives it."""
+
+    heading: str
+    kind: Affects | None
+    of: Callable[[Result], float | None]
+
+
+OVERALL = {
+    "rate_per_s": Column("per s", Affects.THROUGHPUT, lambda run: run.all.rate_per_s),
+    "p50_ms": Column("p50 ms", Affects.LATENCY, lambda run: run.all.percentile_ms(50)),
+    "p99_ms": Column("p99 ms", Affects.LATENCY, lambda run: run.all.percentile_ms(99)),
+    "stall_ms": Column("stall ms", Affects.EVENTS, lambda run: math.inf if run.is_stall_endless else run.stall_ms),
+    "failed": Column("failed", None, lambda run: run.all.failed),
+}
+LATENCY_BY_KIND = {
+    "read_p50_ms": Column("read p50 ms", Affects.LATENCY, lambda run: run.reads.percentile_ms(50)),
+    "read_p99_ms": Column("read p99 ms", Affects.LATENCY, lambda run: run.reads.percentile_ms(99)),
+    "write_p50_ms": Column("write p50 ms", Affects.LATENCY, lambda run: run.writes.percentile_ms(50)),
+    "write_p99_ms": Column("write p99 ms", Affects.LATENCY, lambda run: run.writes.percentile_ms(99)),
+}
+COUNTS_BY_KIND = {
+    "read_rate_per_s": Column("reads per s", Affects.THROUGHPUT, lambda run: run.reads.rate_per_s),
+    "write_rate_per_s": Column("writes per s", Affects.THROUGHPUT, lambda run: run.writes.rate_per_s),
+    "read_failed": Column("failed reads", None, lambda run: run.reads.failed),
+    "write_failed": Column("failed writes", None, lambda run: run.writes.failed),
+}
+COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND
+"""The quantities by their names in the CSV file."""
+
+
+@dataclass
+class Row:
+    """What has been measured of one variant. ``runs`` has each record by its run's name, such as "round 2"."""
+
+    variant: Variant
+    runs: dict[str, Result] = field(default_factory=dict)
+    failures: list[str] = field(default_factory=list)
+
+    def add(self, name: str, result: Result) -> None:
+        self.runs[name] = result
+        if not result.held:
+            self.failures.append(f"{name}: {'; '.join(result.missed)}")
+        elif not result.limit and result.duration_s < 1:
+            self.failures.append(f"{name}: the test ended before it had measured a whole second")
+
+    @property
+    def rounds(self) -> list[Result]:
+        return [result for name, result in self.runs.items() if name != SEARCH]
+
+    @property
+    def limit(self) -> Limit | None:
+        return self.runs[SEARCH].limit if SEARCH in self.runs else None
+
+    @property
+    def limit_per_s(self) -> float | None:
+        return self.limit.rate_per_s if self.limit else None
+
+    @property
+    def bottleneck(self) -> str:
+        """The subject of the limit's ``limited_by``, such as "the machine"."""
+        return self.limit.limited_by.partition(":")[0].partition(",")[0] if self.limit else ""
+
+    @property
+    def is_limit_affected(self) -> bool:
+        return self.limit is not None and record.is_affected(Affects.LIMIT, [self.runs[SEARCH]])
+
+    def spread(self, column: str) -> Spread | None:
+        """Return a quantity of COLUMNS over the rounds, or None if no round has it."""
+        values = [value for value in map(COLUMNS[column].of, self.rounds) if value is not None]
+        return statistics.spread(values) if values else None
+
+    def is_affected(self, column: str) -> bool:
+        kind = COLUMNS[column].kind
+        return kind is not None and self.spread(column) is not None and record.is_affected(kind, self.rounds)
+
+    @property
+    def diagnosis(self) -> Diagnosis | None:
+        """The cause that most rounds name, with the first such round's sentence; None without rounds."""
+        found = [result.diagnosis for result in self.rounds]
+        if not found:
+            return None
+        counts = Counter(diagnosis.cause for diagnosis in found)
+        disagreement = Diagnosis(sentence=f"the rounds name {' and '.join(counts)}")
+        return next((each for each in found if counts[each.cause] > len(found) / 2), disagreement)
+
+    @property
+    def warnings(self) -> list[str]:
+        """Each warning once, after the names of the runs that gave it."""
+        names: dict[str, list[str]] = {}
+        for name, result in self.runs.items():
+            for warning in result.warnings:
+                names.setdefault(warning.text, []).append(name)
+        return [f"{', '.join(those)}: {text}" for text, those in names.items()]
+
+
+@dataclass
+class Curve:
+    """A row for each variant. ``rate_per_s`` is the rate that ``measure`` gives to all rounds, if it gives one."""
+
+    rows: list[Row]
+    rate_per_s: float | None = None
+    warnings: list[str] = field(default_factory=list)
+    """Those that belong to no single run."""
+    cpu_to_try: float | None = None
+    """A ``--cpu`` that would leave enough of this machine to Locust."""
+    is_complete: bool = False
+
+    @property
+    def factors(self) -> list[str]:
+        """The factor on the x axis, and the one that has a line for each value, if there is one."""
+        return [value.factor for value in self.rows[0].variant.values]
+
+
+def common_rate(rows: Iterable[Row]) -> float | None:
+    """Return a round rate that all variants with a limit hold easily, or None if none has a limit."""
+    limits = [row.limit_per_s for row in rows if row.limit_per_s]
+    if not limits:
+        return None
+    return float(f"{COMMON_SHARE * min(limits):.2g}")

@@ -1,0 +1,175 @@
+"""Turns what the user asks of Locust into its arguments for the two kinds of run: a search for the limit, and a round.
+
+The words after ``--`` go to every run as they are. After them come the options that ``measure`` decides, which win.
+A search chooses its own rates and length, and has no events.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import msgspec
+
+from dkv.notation import seconds_in
+from dkv_harness import load
+from dkv_harness.errors import UsageError
+from dkv_harness.load.clients import records
+from dkv_harness.load.counters.requirement import RATE
+from dkv_harness.load.options import flags
+from dkv_harness.measure.factors import RATE_FLAG, USERS_FLAG, Variant
+
+USERS_FILE = Path(load.__file__).with_name("dkv_users.py")
+FLAGS_FILE = Path(load.__file__).with_name("dkv_measure.py")
+ROUND_S = 10
+"""The default length of a round. At 500 requests per second, 50 of them lie beyond its p99."""
+SEARCH_STEPS = 8
+"""About how many steps a search takes."""
+RESERVED = ("dkv_out", "dkv_run_dir", "dkv_find_limit", "dkv_nodes", "dkv_system", "master", "worker", "headful")
+"""The options that would take the cluster, the kind of run or its files out of the hands of ``measure``."""
+ONLY_TYPED = ("locustfile", "host", "run_time", "dkv_rate")
+"""The options that count only after ``--``. In ``locust.conf`` they describe a project's usual test, and no curve."""
+PER_RUN = ("run_time", "dkv_rate", "dkv_require")
+"""The options that differ between a search and a round."""
+OUTPUT_FILES = {"csv_prefix": "--csv", "html_file": "--html", "json_file": "--json-file", "logfile": "--logfile"}
+OUTPUT_FOLDER = "locust"
+"""A run's folder for Locust's own files. Beside dkv's, ``--html report.html`` would overwrite one."""
+
+
+class Settings(msgspec.Struct, frozen=True):
+    """Locust's options by name: those ``typed`` after ``--``, and those ``configured`` in its files and variables."""
+
+    typed: dict[str, Any] = {}
+    configured: dict[str, Any] = {}
+    unknown: list[str] = []
+
+
+def locustfiles(words: Sequence[str]) -> str:
+    """Return the value for ``-f``. As in Locust, it is found before the other flags are known."""
+    parser = argparse.ArgumentParser(add_help=False)
+    parser.add_argument("-f", "--locustfile", nargs="?")
+    return f"{parser.parse_known_args(words)[0].locustfile or USERS_FILE},{FLAGS_FILE}"
+
+
+class LocustWords:
+    """The arguments of every run. Raises UsageError for settings that the load test of any variant would refuse."""
+
+    def __init__(self, words: Sequence[str], settings: Settings, variants: Sequence[Variant]) -> None:
+        typed = settings.typed
+        decided = [*RESERVED, *_options_of(variants[0])]
+        if taken := [name for name in decided if name in typed]:
+            raise UsageError(f"{_flag_of(taken[0])} is decided by `measure` and its options: leave it out after --")
+        if typed.get("host") and "locustfile" not in typed:
+            raise UsageError("`measure` loads clusters of its own: --host is only for the application of your -f file")
+        self._words = list(words)
+        self._overridden = [name for name in settings.configured if name in (*decided, *ONLY_TYPED)]
+        self._given = {name: value for name, value in settings.configured.items() if name not in self._overridden}
+        self._given |= typed
+
+        value_bytes = 0
+        for variant in variants:
+            options, self._plan = _planned(self._given | _options_of(variant))
+            value_bytes = max(value_bytes, self._plan.value_bytes)
+        self.keys: int = options.dkv_keys
+        """The number of keys. By default it is the same for all variants, and small enough for a fast fill."""
+        if "dkv_keys" not in self._given and records.fillable_keys(value_bytes) < self.keys:
+            self.keys = max(1, records.fillable_keys(value_bytes))
+            self._words.append(f"--dkv-keys={self.keys}")
+
+        self.rate_per_s, ramp = flags.parse_rate(typed.get("dkv_rate", ""))
+        if ramp:
+            raise UsageError("`measure` compares latencies at one rate: give --dkv-rate a number, and no ramp")
+        if USERS_FLAG in variants[0].load_flags:
+            self._check_closed_loop(options)
+        self.step_s: float = options.dkv_step_time + 1
+        self.round_s = self._round_s(options.dkv_event_time)
+        """``step_s`` and ``round_s`` are about how long a step of a search and a round make load."""
+
+    def _check_closed_loop(self, options: argparse.Namespace) -> None:
+        if options.dkv_rate or options.dkv_ramp:
+            raise UsageError("a number of users makes a closed loop, which has no rate and no ramp: leave out one")
+        if self._plan.events and "locustfile" not in self._given:
+            raise UsageError("dkv's users measure events at a rate: vary `rate` in place of `users`")
+
+    def _round_s(self, event_s: float) -> float:
+        events = self._plan.events
+        events_s = flags.planned_s(events, event_s) if events else 0
+        if "run_time" not in self._given:
+            return event_s + events_s if events else ROUND_S
+        round_s = seconds_in(str(self._given["run_time"]))
+        if not round_s >= 2:  # The chart and the samples have only whole seconds of the clock.
+            raise UsageError(f"after --: -t takes a time of 2s or more, not {self._given['run_time']!r}")
+        if round_s <= events_s:
+            raise UsageError(f"after --: -t {round_s:g}s is too short for the events; without -t they end a round")
+        return round_s
+
+    @property
+    def chooses_processes(self) -> bool:
+        return "processes" in self._given
+
+    def notices(self) -> Iterator[str]:
+        """Yield a sentence for each setting that is not applied as it stands."""
+        for name in self._overridden:
+            advice = "give it after -- to use it" if name in ONLY_TYPED else "`measure` decides it"
+            yield f"{_flag_of(name)} from Locust's configuration (locust.conf, LOCUST_*) is overridden: {advice}"
+        if outputs := [flag for name, flag in OUTPUT_FILES.items() if self._given.get(name)]:
+            yield f"each run keeps its files of {' and '.join(outputs)} in its own folder, under {OUTPUT_FOLDER}/"
+
+    def for_search(self, variant: Variant, folder: Path) -> list[str]:
+        words = [*self._common(variant, folder, "dkv_events"), "--dkv-find-limit"]
+        return words + [f"--dkv-require={term.text}" for term in self._plan.terms if term.event is None]
+
+    def for_round(self, variant: Variant, folder: Path, rate_per_s: float | None, *, has_limit: bool) -> list[str]:
+        """``rate_per_s`` is the rate of all variants, if they share one. ``has_limit`` says that there was a search."""
+        words = self._common(variant, folder, *(["dkv_step_time"] if has_limit else []))
+        if "run_time" in self._given or not self._plan.events:
+            words.append(f"--run-time={self.round_s:.0f}s")
+        if rate_per_s:
+            words.append(f"{RATE_FLAG}={rate_per_s:g}")
+        if users := variant.load_flags.get(USERS_FLAG):
+            words += self._for_closed_loop(users)
+        for term in self._plan.terms:
+            is_about_limit = has_limit and term.measure == RATE and term.event is None
+            if not is_about_limit:
+                words.append(f"--dkv-require={term.text}")
+        return words
+
+    def _for_closed_loop(self, users: int) -> Iterator[str]:
+        """Start all users at once, and let dkv's own send without pauses, so that their number is the concurrency."""
+        if "spawn_rate" not in self._given:
+            yield f"--spawn-rate={users}"
+        if "dkv_think_time" not in self._given and "locustfile" not in self._given:
+            yield "--dkv-think-time=0"
+
+    def _common(self, variant: Variant, folder: Path, *also_unset: str) -> list[str]:
+        words = [*self._words]
+        if unset := [*self._overridden, *(name for name in (*PER_RUN, *also_unset) if name in self._given)]:
+            words.append(f"--dkv-unset={','.join(unset)}")
+        words += ["-f", locustfiles(self._words)]
+        words += [f"{flag}={value}" for flag, value in variant.load_flags.items()]
+        for name, flag in OUTPUT_FILES.items():
+            if path := self._given.get(name):
+                words.append(f"{flag}={folder / OUTPUT_FOLDER / Path(path).name}")
+        return words
+
+
+def _planned(given: Mapping[str, Any]) -> tuple[argparse.Namespace, flags.Plan]:
+    options = flags.completed(argparse.Namespace(**given))
+    try:
+        return options, flags.plan_of(options)
+    except ValueError as error:
+        raise UsageError(f"in Locust's options: {error}") from None
+
+
+def _options_of(variant: Variant) -> dict[str, Any]:
+    return {_name_of(flag): value for flag, value in variant.load_flags.items()}
+
+
+def _name_of(flag: str) -> str:
+    return "num_users" if flag == USERS_FLAG else flag.removeprefix("--").replace("-", "_")
+
+
+def _flag_of(name: str) -> str:
+    return USERS_FLAG if name == "num_users" else f"--{name.replace('_', '-')}"

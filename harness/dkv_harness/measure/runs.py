@@ -1,0 +1,165 @@
+"""One run of a curve: a new cluster, and a headless Locust that keeps its result record.
+
+Each run has a new cluster, so that no run inherits the backlog of a search, or the nodes that an event has killed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import tempfile
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.cluster.processes.process import die_with_parent, module_command, without_settings
+from dkv_harness.errors import HarnessError, Undecided, UsageError, describe_exit
+from dkv_harness.load.options.flags import NEEDS_KV_USER, NeedsKvUser
+from dkv_harness.measure.locust_words import OUTPUT_FOLDER, Settings, locustfiles
+from dkv_harness.results import recording
+from dkv_harness.results.record import Result, SearchStep
+from dkv_harness.runtime import linux, signals
+from dkv_harness.runtime.masking import hide_arguments, masked
+from dkv_harness.systems.supervised.dkv import DkvSystem
+
+LOG = "locust.log"
+CLUSTER = "cluster"
+"""The folder of a run's nodes. Their logs stay only if the run has failed."""
+LOOPBACK = "127.0.0.1"
+POLL_S = 0.1
+SLACK_S = 300.0
+SLACK_FACTOR = 5
+"""Locust is given SLACK_FACTOR times its expected time, and SLACK_S more. After that it is taken to hang."""
+
+
+class Unpaced(HarnessError):
+    """The locustfile's users keep their own pace, so they can neither search for a limit nor hold a rate."""
+
+
+def settings(words: Sequence[str]) -> Settings:
+    """Ask Locust what these words and its configuration set. Raises UsageError if it refuses them.
+
+    An exception in a locustfile is no refusal, since the file may need the cluster as soon as it is imported. Locust
+    is then asked without that file, whose own flags it cannot know.
+    """
+    hide_arguments(words)
+    with tempfile.TemporaryDirectory(prefix="dkv-") as folder:
+        log = Path(folder, LOG)
+        answer = Path(folder, "settings.json")
+        asking = [*words, "--dkv-describe", str(answer), "-f"]
+        signals.run(_locust([*asking, locustfiles(words)], {}, log, 0))
+        has_raised = not answer.exists() and "Traceback" in _text_of(log)
+        if has_raised:
+            signals.run(_locust([*asking, locustfiles([])], {}, log, 0))
+        if not answer.exists():
+            raise UsageError(masked(f"Locust refuses the words after --, or its configuration: {_last_line(log)}"))
+        found = msgspec.convert(json.loads(answer.read_text()), Settings)
+    if found.unknown and not has_raised:
+        raise UsageError(masked(f"Locust refuses its options: unrecognized arguments: {' '.join(found.unknown)}"))
+    return found
+
+
+def for_workers(count: int) -> list[str]:
+    """Return the words that start so many workers. By default, Locust's master has a fixed port on all addresses."""
+    if not count:
+        return []
+    with socket.create_server((LOOPBACK, 0)) as probe:
+        port = probe.getsockname()[1]
+    master = [f"--master-bind-host={LOOPBACK}", f"--master-bind-port={port}"]
+    return [f"--processes={count}", *master, f"--master-host={LOOPBACK}", f"--master-port={port}"]
+
+
+async def run(
+    spec: ClusterSpec, words: Sequence[str], folder: Path, expected_s: float, on_step: Callable[[SearchStep], None]
+) -> Result:
+    """Return the record that Locust has kept in ``folder``, passed or not. Raises HarnessError if it has kept none."""
+    run_dir = RunDir(folder / CLUSTER)
+    system = DkvSystem(run_dir, spec)
+    words = [*words, "--headless", "--only-summary", "--dkv-run-dir", str(run_dir.path), "--dkv-out", str(folder)]
+    try:
+        await system.start()
+        (folder / OUTPUT_FOLDER).mkdir()
+        code = await _locust(words, _variables_of(system), folder / LOG, expected_s, on_step)
+    finally:
+        with suppress(OSError):  # It stays if Locust has written to it.
+            (folder / OUTPUT_FOLDER).rmdir()
+        await system.stop()
+        run_dir.mask_commands()
+        for private in (run_dir.secrets, *run_dir.path.glob("nodes/*/data")):
+            shutil.rmtree(private, ignore_errors=True)
+    if not (folder / recording.RESULT).exists():
+        if code == NeedsKvUser.EXIT_CODE:
+            shutil.rmtree(folder)
+            raise Unpaced(NEEDS_KV_USER)
+        raise HarnessError(f"Locust kept no figures ({describe_exit(code)}): {_last_line(folder / LOG)}")
+    kept = recording.read(folder)
+    if kept.manifest["conditions"] is None:  # They are known of every cluster of the testbed.
+        raise HarnessError("the load went to another cluster: give a KvUser no host, neither in its class nor by -H")
+    if code == 0:
+        shutil.rmtree(run_dir.path, ignore_errors=True)
+    return kept.results[0]
+
+
+def _variables_of(system: DkvSystem) -> dict[str, str]:
+    """Return the variables by which ``Client.from_env`` in a user's locustfile finds the cluster."""
+    variables = {"DKV_NODES": ",".join(node.rest for node in system.roster.nodes)}
+    if system.spec.production:
+        variables["DKV_TLS_CA"] = str(system.run_dir.authority)
+        variables["DKV_TOKEN_FILE"] = str(system.run_dir.root_token)
+    return variables
+
+
+async def _locust(
+    words: Sequence[str],
+    variables: Mapping[str, str],
+    log: Path,
+    expected_s: float,
+    on_step: Callable[[SearchStep], None] = lambda _: None,
+) -> int:
+    """Run Locust, and return its exit code. None of its processes outlives the call."""
+    timeout_s = SLACK_FACTOR * expected_s + SLACK_S
+    process = _spawn(words, variables, log)
+    steps = recording.NewSteps(log.parent)
+    try:
+        async with asyncio.timeout(timeout_s):
+            while not linux.has_ended(process.pid):  # Unreaped, it keeps its group's id in use.
+                await asyncio.sleep(POLL_S)
+                for step in steps.take():
+                    on_step(step)
+    except TimeoutError:
+        raise Undecided(f"Locust did not end within {timeout_s:.0f} s") from None
+    finally:
+        with suppress(ProcessLookupError, PermissionError):
+            os.killpg(process.pid, signal.SIGKILL)
+        process.wait()
+    return process.returncode
+
+
+def _spawn(words: Sequence[str], variables: Mapping[str, str], log: Path) -> subprocess.Popen[bytes]:
+    with log.open("wb") as output:
+        return subprocess.Popen(
+            [*module_command("locust"), *words],
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            env={**without_settings(os.environ), **variables},
+            start_new_session=True,
+            preexec_fn=die_with_parent(os.getpid()),
+        )
+
+
+def _text_of(log: Path) -> str:
+    return log.read_text(errors="replace")
+
+
+def _last_line(log: Path) -> str:
+    return _text_of(log).strip().rpartition("\n")[2]

@@ -1,0 +1,174 @@
+"""A curve as text: its tables, the remarks below them, and the records of its CSV file. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from dkv_harness.measure.factors import RATE_FLAG
+from dkv_harness.measure.figures import CLUSTER, COLUMNS, COUNTS_BY_KIND, LATENCY_BY_KIND, OVERALL, Curve, Row
+from dkv_harness.measure.files import SEARCH
+from dkv_harness.results import wording
+from dkv_harness.results.causes import Limiter
+from dkv_harness.results.record import MARK, MARK_LEGEND
+from dkv_harness.runtime.terminal import table
+
+SHORT_OF_CPU = ("the machine", "the load generator")
+"""The limits that a lower ``--cpu`` gets around."""
+
+
+def overall(curve: Curve) -> list[list[str]]:
+    """Return the headings and the rows of the table of limits and of all requests together."""
+    has_failures = any(row.failures for row in curve.rows)
+    rows = []
+    for row in curve.rows:
+        cells = {"limit per s": "", "limited by": row.bottleneck} | _cells(curve, row, OVERALL)
+        if row.limit:
+            cells["limit per s"] = f"{row.limit.rate_per_s:,.0f}{MARK if row.is_limit_affected else ''}"
+        if has_failures:
+            cells["verdict"] = "FAILED" if row.failures else "passed"
+        rows.append(cells)
+    return _grid(curve, rows)
+
+
+def by_kind(curve: Curve) -> list[list[str]]:
+    """Return the table of reads and writes, with the cause of their latency. It is empty without rounds."""
+    if not any(row.rounds for row in curve.rows):
+        return []
+    return _grid(curve, [_cells(curve, row, LATENCY_BY_KIND) | {"cause": _cause(row)} for row in curve.rows])
+
+
+def _cause(row: Row) -> str:
+    return row.diagnosis.cause.value if row.diagnosis else ""
+
+
+def _grid(curve: Curve, rows: Sequence[dict[str, str]]) -> list[list[str]]:
+    """Put each variant's values before its cells. An empty column is left out."""
+    headings = [heading for heading in rows[0] if any(cells[heading] for cells in rows)]
+    lines = [[*curve.factors, *headings]]
+    for row, cells in zip(curve.rows, rows, strict=True):
+        labels = [value.label for value in row.variant.values]
+        lines.append(labels + [cells[heading] or wording.NOTHING for heading in headings])
+    return lines
+
+
+def _cells(curve: Curve, row: Row, columns: Iterable[str]) -> dict[str, str]:
+    cells = {}
+    for column in columns:
+        values = row.spread(column)
+        if values is None:
+            text = ""
+        elif column == "failed":
+            text = f"{sum(values.values):,.0f}"
+        elif values.count == 1 or (column == "rate_per_s" and _offered_per_s(curve, row)):
+            text = wording.number(values.median)
+        else:
+            text = wording.spread(values)
+        cells[COLUMNS[column].heading] = text + (MARK if row.is_affected(column) else "")
+    return cells
+
+
+def _offered_per_s(curve: Curve, row: Row) -> float | None:
+    return curve.rate_per_s or row.variant.load_flags.get(RATE_FLAG)
+
+
+def text(curve: Curve) -> str:
+    """Return the tables with aligned columns, and all that is to be said about them."""
+    lines = []
+    for cells in filter(None, (overall(curve), by_kind(curve))):
+        lines += [*table(cells, 0), ""]
+    lines += remarks(curve)
+    lines += [f"WARNING: {warning}" for warning in warnings(curve)]
+    lines += [f"FAILED: {failure}" for failure in failures(curve)]
+    return "\n".join(lines)
+
+
+def remarks(curve: Curve) -> Iterator[str]:
+    for value in dict.fromkeys(value for row in curve.rows for value in row.variant.values):
+        if value.label != value.text:
+            yield f"{value.label} is {value.text}"
+    if any(row.rounds for row in curve.rows):
+        yield f"{pace(curve)}: the median of the rounds (least–greatest), and the sum of their failed requests."
+    if required := requirement(curve):
+        yield f"The limit is the highest throughput that met {required}."
+    yield from _other_limits(curve)
+    for row in curve.rows:
+        if row.diagnosis and row.diagnosis.cause not in (Limiter.UNCLEAR, Limiter.OTHER_PROGRAMS):  # That one warns.
+            yield f"With {row.variant.title}, {row.diagnosis.sentence}."
+    if any(map(_affected, curve.rows)):
+        yield MARK_LEGEND
+    if not curve.is_complete:
+        yield "The curve is not complete: it has the runs that had ended."
+
+
+def _other_limits(curve: Curve) -> Iterator[str]:
+    """Yield what was a limit in place of the cluster, and what would help."""
+    groups: dict[str, list[Row]] = {}
+    for row in curve.rows:
+        if row.bottleneck not in ("", CLUSTER):
+            groups.setdefault(row.bottleneck, []).append(row)
+    for bottleneck, rows in groups.items():
+        labels = ", ".join("/".join(value.label for value in row.variant.values) for row in rows)
+        yield f"The limit was {bottleneck}, and not the cluster, with {'/'.join(curve.factors)} {labels}."
+        for row in rows:
+            if row.limit and bottleneck not in SHORT_OF_CPU:
+                yield f"With {row.variant.title}, {row.limit.limited_by.partition(': ')[2]}"
+    if groups.keys() & SHORT_OF_CPU:
+        less = f"give the nodes less CPU (--cpu {curve.cpu_to_try:g}), or " if curve.cpu_to_try else ""
+        yield f"To find the cluster's own limit, {less}give Locust free cores (-- --processes N)."
+
+
+def requirement(curve: Curve) -> str:
+    """Return what the searches required, or "" if there was none."""
+    return next((row.limit.requirement for row in curve.rows if row.limit), "")
+
+
+def pace(curve: Curve) -> str:
+    if "rate" in curve.factors:
+        return "At each offered rate"
+    if rate_per_s := _offered_per_s(curve, curve.rows[0]):
+        return f"At {rate_per_s:,g} requests per second"
+    return "At the users' own pace"
+
+
+def warnings(curve: Curve) -> list[str]:
+    return curve.warnings + [f"{row.variant.title}, {warning}" for row in curve.rows for warning in row.warnings]
+
+
+def failures(curve: Curve) -> list[str]:
+    return [f"{row.variant.title}, {failure}" for row in curve.rows for failure in row.failures]
+
+
+def _affected(row: Row) -> list[str]:
+    columns = [column for column in COLUMNS if row.is_affected(column)]
+    return ["limit_per_s", *columns] if row.is_limit_affected else columns
+
+
+def records(curve: Curve) -> Iterator[dict[str, Any]]:
+    """Yield each row as the CSV file and ``-o json`` have it. What is unknown is None, and new columns go last."""
+    for row in curve.rows:
+        yield {
+            **{value.factor: value.text for value in row.variant.values},
+            "limit_per_s": row.limit_per_s,
+            "limited_by": row.bottleneck,
+            "offered_per_s": _offered_per_s(curve, row),
+            "rounds": len(row.rounds),
+            **_ranges(row, OVERALL),
+            "error": "; ".join(row.failures),
+            **_ranges(row, LATENCY_BY_KIND | COUNTS_BY_KIND),
+            "cause": _cause(row),
+            "limit_cause": row.runs[SEARCH].diagnosis.cause.value if row.limit else "",
+            "requirement": row.limit.requirement if row.limit else "",
+            "warnings": "; ".join([*curve.warnings, *row.warnings]),
+            "affected": " ".join(_affected(row)),
+        }
+
+
+def _ranges(row: Row, columns: Iterable[str]) -> dict[str, Any]:
+    fields = {}
+    for column in columns:
+        values = row.spread(column)
+        fields[column] = values and round(values.median, 3)
+        fields[f"least_{column}"] = values and round(values.low, 3)
+        fields[f"greatest_{column}"] = values and round(values.high, 3)
+    return fields

@@ -1,0 +1,461 @@
+"""Measures how each event of a test affected the requests, and formats the results as a table. Pure.
+
+An event is a command given to a cluster under load, such as ``kill leader``. Each event has a window, the period in
+which its effect is measured. The first window of a test has no event: this quiet window is the baseline.
+
+A request belongs to the window in which it was scheduled to start. Times are wall-clock times, because several
+processes share no other clock.
+"""
+
+from __future__ import annotations
+
+import math
+import textwrap
+from bisect import bisect_left
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
+from operator import attrgetter
+from typing import Any
+
+from dkv.notation import counted
+from dkv_harness.cluster.floods.flood import Tally
+from dkv_harness.results import recovery, stalls, wording
+from dkv_harness.results.measurements import DEFINITIONS, EventList, EventRow
+from dkv_harness.results.percentiles import percentile
+from dkv_harness.results.request_log import UNNAMED, Request, Route, title_of
+from dkv_harness.runtime import node_names
+from dkv_harness.runtime.terminal import clean, table
+
+SLOW_S = 0.05
+"""A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
+DISTURBED_SHARE = 0.1
+"""Latency is normal while at most this share of the requests fail or are late."""
+HELD_SHARE_MAX = 0.5
+"""The greatest share of a window's requests whose delay by the load generator is left out. Beyond it too few are left
+to show a stall, so all latencies count in full.
+"""
+LATE_S = 0.05
+"""A timed event that comes later than this gets a remark."""
+COLUMNS_MAX = 120
+"""The width of a row in a terminal."""
+TITLE_MAX = 32
+"""The width of a row's title. A remark has what is cut off."""
+WARM_UP = "warm-up"
+"""The row of the requests before the quiet window."""
+REST = "rest"
+"""The row of all other requests that are in no window, as after the last."""
+
+
+@dataclass(slots=True)
+class EventWindow:
+    """One event and the period in which its effect is measured: from shortly before its command to the next window."""
+
+    command: str
+    from_s: float = 0
+    at_s: float = 0
+    """When the command's first act began, or ``done_s`` for a command that ends a fault; 0 before it has come."""
+    to_s: float | None = None
+    """None while the window is open."""
+    error: str = ""
+    """Why the command was not carried out; "" if it was."""
+    left_out: str = ""
+    """Why the system under test does not support this event, if so. Unlike ``error``, this does not fail a test."""
+    nodes: tuple[str, ...] = ()
+    """The nodes that the command acted upon."""
+    due_s: float = 0
+    done_s: float = 0
+    """``due_s`` is the time that the list names for the command, if any, and ``done_s`` is when it finished."""
+    warnings: tuple[str, ...] = ()
+    """What the command could not do in full."""
+    floods: tuple[Tally, ...] = ()
+    """What each flood got done in this window."""
+    flood_trouble: str = ""
+    """Why the flood that this event began was none. It fails a test as ``error`` does, but the row has figures."""
+
+    @property
+    def title(self) -> str:
+        """The command, followed by the affected nodes unless it names them all (it may name a role, such as leader)."""
+        is_named = set(self.nodes) <= set(self.command.replace(",", " ").replace("/", " ").split())
+        return self.command if is_named else f"{self.command} ({node_names.listed(self.nodes, ', ')})"
+
+
+@dataclass(frozen=True, slots=True)
+class KindCost:
+    """The results for one kind of request (writes or reads) in one window."""
+
+    requests: int
+    failed: int
+    stall_ms: float
+    """The longest time that a user went without a successful result; see ``stalls``."""
+    slow_per_cent: float
+    p50_ms: float | None
+    p99_ms: float | None
+    end_p50_ms: float | None
+    """The median latency of the last third of the requests. It shows whether the cluster adapted to a lasting fault."""
+    median_recovery_ms: float | None
+    """The time from the event until the median latency stays within twice that of the quiet window."""
+
+
+@dataclass(frozen=True, slots=True)
+class Cost:
+    """One row of the table: the results of one window.
+
+    A value is None if there was nothing to measure. An infinite time means "never".
+    """
+
+    window: EventWindow
+    writes: KindCost | None = None
+    reads: KindCost | None = None
+    slow_per_cent: float | None = None
+    p99_ms: float | None = None
+    rate_per_s: float | None = None
+    recovery_ms: float | None = None
+    disturbed_from_s: float | None = None
+    """The scheduled start of the first request that the event delayed; None if no slice was disturbed."""
+    failures: Counter[str] = field(default_factory=Counter)
+    error: str = ""
+    held: int = 0
+    """The number of requests that the load generator delayed."""
+    outside: Mapping[str, Cost] = field(default_factory=dict)
+    """The rows WARM_UP and REST, if they have requests. The quiet row holds them, since they have no numbers."""
+    waiting_ms: Mapping[bool, float] = field(default_factory=dict)
+    """For writes (True) and reads: this window's longest wait that never ended, or that was a stream's pause."""
+    stalls_ms: Mapping[Route, float] = field(default_factory=dict)
+    """The longest stall of each route."""
+    normal: recovery.Normal | None = None
+    """The normal latency, if this is the quiet window and has successes."""
+
+    @property
+    def stalled(self) -> str:
+        """The name with the longest stall; "" if the requests have no names."""
+        return title_of(max(self.stalls_ms, key=self.stalls_ms.__getitem__, default=UNNAMED), self.stalls_ms)
+
+    @property
+    def command(self) -> str:
+        return self.window.command
+
+    @property
+    def requests(self) -> int:
+        return sum(kind.requests for kind in (self.writes, self.reads) if kind)
+
+    @property
+    def write_stall_ms(self) -> float | None:
+        return _longest(self.writes.stall_ms if self.writes else None, self.waiting_ms.get(True))
+
+    @property
+    def read_stall_ms(self) -> float | None:
+        return _longest(self.reads.stall_ms if self.reads else None, self.waiting_ms.get(False))
+
+    @property
+    def stall_ms(self) -> float | None:
+        """The longer of ``write_stall_ms`` and ``read_stall_ms``."""
+        return _longest(self.write_stall_ms, self.read_stall_ms)
+
+
+def _longest(*times_ms: float | None) -> float | None:
+    return max((ms for ms in times_ms if ms is not None), default=None)
+
+
+def costs(requests: Sequence[Request], windows: Sequence[EventWindow], quiet: Cost | None = None) -> list[Cost]:
+    """Compute a table row for each window. The baseline is the row ``quiet``, or by default the first window's row."""
+    ordered = sorted(requests)
+    stalls_s = stalls.stalls_s(ordered)
+    rows: list[Cost] = []
+    ended_s = sorted(each.ended_s for each in ordered if each.has_succeeded)
+    for window in windows:
+        if window.left_out:
+            rows.append(Cost(window))
+        elif window.error or window.to_s is None:
+            rows.append(Cost(window, error=window.error or "the test ended before its window did"))
+        else:
+            times_s = (window.from_s, window.to_s)
+            own = slice(*(bisect_left(ordered, at_s, key=attrgetter("began_s")) for at_s in times_s))
+            succeeded = bisect_left(ended_s, window.to_s) - bisect_left(ended_s, window.from_s)
+            rate_per_s = succeeded / max(window.to_s - window.from_s, 1e-9)
+            rows.append(_cost(window, ordered[own], stalls_s[own], rate_per_s, quiet))
+        quiet = quiet or rows[0]
+    return rows
+
+
+def with_outside(rows: Sequence[Cost], requests: Sequence[Request]) -> list[Cost]:
+    """Return the table with rows for those of ``requests`` that are in none yet.
+
+    Their stalls end with the test at the latest, since no success can follow a failure at its very end.
+    """
+    if not rows or not (ordered := sorted(requests)):
+        return [*rows]
+    begins_s = [each.began_s for each in ordered]
+    names = [REST] * len(ordered)
+    spans = [("", row.window.from_s, row.window.to_s or 0) for row in rows if row.requests]
+    for name, from_s, to_s in ((WARM_UP, -math.inf, rows[0].window.from_s), *spans):
+        first = bisect_left(begins_s, from_s)
+        end = bisect_left(begins_s, to_s)
+        names[first:end] = [name] * (end - first)
+    stalls_s = stalls.stalls_s(ordered)
+    ended_s = max(each.ended_s for each in ordered)
+    outside = {}
+    for name in (WARM_UP, REST):
+        if own := [index for index, each in enumerate(names) if each == name]:
+            own_s = [min(stalls_s[index], ended_s - begins_s[index]) for index in own]
+            outside[name] = _cost(EventWindow(name), [ordered[index] for index in own], own_s, None, None)
+    return [replace(rows[0], outside=outside), *rows[1:]]
+
+
+def numbered(rows: Sequence[Cost]) -> list[tuple[int, Cost]]:
+    """Return all rows in the order in which they are shown. Those of no event have the number 0."""
+    first, last = ([(0, row.outside[name]) for row in rows if name in row.outside] for name in (WARM_UP, REST))
+    return [*first, *enumerate(rows), *last]
+
+
+def _cost(
+    window: EventWindow, own: Sequence[Request], stalls_s: Sequence[float], rate_per_s: float | None, quiet: Cost | None
+) -> Cost:
+    held = sum(each.held_s > 0 for each in own)
+    if held <= HELD_SHARE_MAX * len(own):
+        stalls_s = [stall_s - each.held_s for each, stall_s in zip(own, stalls_s, strict=True)]
+        own = [each._replace(took_s=each.took_s - each.held_s) if each.held_s else each for each in own]
+
+    def kind(is_write: bool, usual: KindCost | None) -> KindCost | None:
+        stall_s = max((s for each, s in zip(own, stalls_s, strict=True) if each.is_write == is_write), default=None)
+        those = [each for each in own if each.is_write == is_write]
+        return None if stall_s is None else _kind_cost(window, those, stall_s, usual)
+
+    from_s = recovery_ms = None
+    if own and quiet and quiet.normal:
+        from_s, recovery_ms = _recovery(own, window, quiet.normal, DISTURBED_SHARE)
+    stalls_ms: dict[Route, float] = {}
+    for each, stall_s in zip(own, stalls_s, strict=True):
+        stalls_ms[each.route] = max(stall_s * 1e3, stalls_ms.get(each.route, 0))
+    return Cost(
+        window,
+        writes=kind(True, quiet.writes if quiet else None),
+        reads=kind(False, quiet.reads if quiet else None),
+        slow_per_cent=100 * _beyond(own, SLOW_S) / len(own) if own else None,
+        p99_ms=_percentile_ms(own, 99),
+        rate_per_s=rate_per_s,
+        recovery_ms=recovery_ms,
+        disturbed_from_s=from_s,
+        failures=Counter(each.code for each in own if each.code),
+        error=window.flood_trouble,
+        held=held,
+        stalls_ms=stalls_ms,
+        normal=None if quiet else recovery.normal_of(own),
+    )
+
+
+def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usual: KindCost | None) -> KindCost:
+    median = recovery.Normal(usual.p50_ms / 1e3, {}) if usual and usual.p50_ms else None
+    return KindCost(
+        requests=len(own),
+        failed=sum(bool(each.code) for each in own),
+        stall_ms=stall_s * 1e3,
+        slow_per_cent=100 * _beyond(own, SLOW_S) / len(own),
+        p50_ms=_percentile_ms(own, 50),
+        p99_ms=_percentile_ms(own, 99),
+        end_p50_ms=_percentile_ms(own[len(own) * 2 // 3 :], 50),
+        median_recovery_ms=_recovery(own, window, median, 0.5)[1] if median else None,
+    )
+
+
+def _percentile_ms(requests: Sequence[Request], per_cent: float) -> float | None:
+    """Return a percentile. If no request was answered, return the age of the oldest that has failed by hanging."""
+    answers = Counter(each.took_s for each in requests if each.took_s and each.has_succeeded)
+    waits = Counter(each.took_s for each in requests if not each.has_succeeded)
+    if took_s := percentile(per_cent, answers, waits):
+        return took_s * 1e3
+    return max((each.took_s * 1e3 for each in requests if each.is_open and each.code), default=None)
+
+
+def _beyond(requests: Sequence[Request], limit_s: float) -> int:
+    """Count the requests that failed or took longer than ``limit_s``."""
+    return sum(bool(each.code) or each.took_s > limit_s for each in requests)
+
+
+def _recovery(
+    own: Sequence[Request], window: EventWindow, normal: recovery.Normal, share: float
+) -> tuple[float | None, float]:
+    """Return when the window's disturbance began, if it has one, and the ms from the command until its end."""
+    found = recovery.disturbance(own, window.at_s, window.to_s or math.inf, normal, share)
+    return (found.from_s, max(0.0, found.to_s - window.at_s) * 1e3) if found else (None, 0.0)
+
+
+HEAD = (
+    ("", "", "", "stall", "", "slow %", "", "", "", "", "", "longest"),
+    ("", "event", "at", "writes", "reads", "writes", "reads", "p99", "per s", "recovery", "failures", "stall"),
+)
+TITLES = (
+    "",
+    "event",
+    "at",
+    "write stall",
+    "read stall",
+    "slow writes %",
+    "slow reads %",
+    *HEAD[1][-5:-1],
+    "longest stall",
+)
+"""The columns of HEAD with one-line titles, for the HTML table."""
+LEGEND = f"stall: longest wait; slow: failed or over {SLOW_S * 1e3:g} ms; recovery: time until latency is normal again"
+
+
+def progress(windows: Sequence[EventWindow], number: int, zero_s: float) -> str:
+    """Return the line that is printed when the command of event ``number`` has ended."""
+    window = windows[number]
+    took_s = window.done_s - window.at_s
+    what = window.error or window.title + (f", done after {took_s:.1f} s" if took_s >= 0.1 else "")
+    return f"event {number} of {len(windows) - 1} at {window.at_s - zero_s:.1f} s: {what}"
+
+
+def lines(rows: Sequence[Cost], zero_s: float = 0.0) -> Iterator[str]:
+    """Yield the lines of the table, followed by its legend and the ``remarks``. Times count from ``zero_s``."""
+    yield from grid(rows, zero_s)
+    yield LEGEND
+    yield from wrapped([*cut_off(rows), *remarks(rows)])
+
+
+def grid(rows: Sequence[Cost], zero_s: float) -> list[str]:
+    """Return the lines of HEAD, and one for each of the ``numbered`` rows. Only names need the last column."""
+    shown = list[Sequence[str]](HEAD)
+    for number, row in numbered(rows):
+        label, title, *figures, _, stalled = cells(number, row, zero_s)
+        failed = f"{row.failures.total():,}" if row.requests else ""
+        shown.append((label, _shortened(title, TITLE_MAX), *figures, failed, clean(stalled)))
+    if not any(row.stalled for row in rows):
+        shown = [each[:-1] for each in shown]
+    return [_shortened(line, COLUMNS_MAX) for line in table(shown)]
+
+
+def _shortened(text: str, length: int) -> str:
+    return text if len(text) <= length else f"{text[: length - 1]}…"
+
+
+def cut_off(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence for what has no room in the ``grid``: long titles, and the codes of failures."""
+    for number, row in numbered(rows):
+        if len(row.window.title) > TITLE_MAX:
+            yield f"event {number} is {row.window.title}"
+        if row.failures:
+            yield f"failures in {_called(number, row)}: {_codes(row)}"
+
+
+def wrapped(sentences: Iterable[str]) -> Iterator[str]:
+    """Yield the lines of these sentences in a terminal."""
+    for sentence in sentences:
+        yield from textwrap.wrap(clean(sentence), COLUMNS_MAX, subsequent_indent="  ")
+
+
+def _codes(row: Cost) -> str:
+    return ", ".join(f"{count:,} {code}" for code, count in row.failures.most_common())
+
+
+def remarks(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield the sentences below the table."""
+    yield from event_remarks(rows)
+    yield from generator_remarks(rows)
+    yield from (f"WARNING: {warning}" for warning in generator_warnings(rows))
+
+
+def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence for each event that was skipped, late or flooded."""
+    for number, row in numbered(rows):
+        window = row.window
+        if window.left_out:
+            yield f"event {number}, {row.command}, is left out: {window.left_out}"
+        elif window.due_s and window.at_s - window.due_s > LATE_S:
+            yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
+        yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))
+
+
+def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence on the load generator's delays, if it had any and the table leaves them all out."""
+    excused, overloaded = _generator_delays(rows)
+    if excused and not overloaded:
+        requests = counted(excused, "request")
+        yield f"the load generator itself delayed {requests}; only the table of events omits that delay"
+
+
+def generator_warnings(rows: Sequence[Cost]) -> Iterator[str]:
+    """Yield a sentence if some rows contain the load generator's delays."""
+    excused, overloaded = _generator_delays(rows)
+    if overloaded:
+        others = "; the other rows do not" if excused else ""
+        where = ", ".join(overloaded)
+        yield f"the load generator delayed most requests in {where}, whose figures include that delay{others}"
+
+
+def _generator_delays(rows: Sequence[Cost]) -> tuple[int, list[str]]:
+    """Return the number of requests whose delay is left out, and the rows that have too many for that."""
+    excused = 0
+    overloaded = []
+    for number, row in numbered(rows):
+        if row.held > HELD_SHARE_MAX * row.requests:
+            overloaded.append(_called(number, row))
+        else:
+            excused += row.held
+    return excused, overloaded
+
+
+def _called(number: int, row: Cost) -> str:
+    if row.command in (WARM_UP, REST):
+        return f"the {row.command}"
+    return f"event {number}" if number else "the quiet window"
+
+
+def cells(number: int, row: Cost, zero_s: float) -> tuple[str, ...]:
+    """Format a row as one string per column of HEAD."""
+
+    def shown(figure: float | None, as_text: Callable[[float], str]) -> str:
+        return wording.NOTHING if figure is None else as_text(figure)
+
+    recovery = "" if row.recovery_ms is None else wording.duration(row.recovery_ms)
+    failures = _codes(row)
+    if row.requests and not failures:
+        failures = "0"
+    return (
+        str(number or ""),
+        row.window.title,
+        f"{row.window.at_s - zero_s:.1f} s" if row.window.at_s else "",
+        *(shown(ms, wording.duration) for ms in (row.write_stall_ms, row.read_stall_ms)),
+        *(shown(kind.slow_per_cent if kind else None, "{:.1f}".format) for kind in (row.writes, row.reads)),
+        shown(row.p99_ms, wording.duration),
+        shown(row.rate_per_s, wording.number),
+        "never" if row.recovery_ms == math.inf else recovery,
+        failures,
+        row.stalled,
+    )
+
+
+def kept_rows(listed: EventList, system: str, round_: int, rows: Sequence[Cost], zero_s: float) -> list[EventRow]:
+    """Convert the table of a load test, or of one round of ``bench``, to the records that a run's directory stores."""
+    return [EventRow(listed, system, round_, _document(number, row, zero_s)) for number, row in enumerate(rows)]
+
+
+def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
+    """Convert a row to a dict for JSON, with times in seconds since ``zero_s``. Infinity is written as "never"."""
+
+    def plain(figures: dict[str, Any]) -> dict[str, Any]:
+        floats = {name: value for name, value in figures.items() if isinstance(value, float)}
+        return figures | {name: "never" if math.isinf(value) else round(value, 3) for name, value in floats.items()}
+
+    window = row.window
+    times_s = {"from_s": window.from_s, "at_s": window.at_s, "to_s": window.to_s}
+    names = ("requests", "stall_ms", "slow_per_cent", "p99_ms", "rate_per_s", "recovery_ms")
+    return {
+        "number": number,
+        "command": window.command,
+        "nodes": window.nodes,
+        **plain({name: at_s - zero_s if at_s else None for name, at_s in times_s.items()}),
+        **plain({name: getattr(row, name) for name in names}),
+        "stalled": row.stalled,
+        "stalls_ms": plain({f"{method} {name}": ms for (name, method), ms in row.stalls_ms.items() if name}),
+        DEFINITIONS: {"recovery_ms": 3, "p99_ms": 2, "stall_ms": 2 if row.stalled else 1},
+        "delayed_by_generator": row.held,
+        "failures": dict(row.failures),
+        "writes": row.writes and plain(asdict(row.writes)),
+        "reads": row.reads and plain(asdict(row.reads)),
+        "floods": [*map(asdict, window.floods)],
+        "outside": {name: _document(0, each, zero_s) for name, each in row.outside.items()},
+        "error": row.error,
+        "left_out": window.left_out,
+    }

@@ -1,0 +1,389 @@
+"""Draws charts as SVG. This is the only module that imports matplotlib, and it does so only when it draws.
+
+Text is kept as text, so it is sharp, searchable and shown in the viewer's own font. The layout is computed with DejaVu
+Sans, which is wider than those fonts. Each image has its own background and both a light and a dark colour scheme, so
+it is legible even in a viewer that does not report the page's scheme. The output is reproducible: the hash salt is
+fixed, and there is no date.
+"""
+
+from __future__ import annotations
+
+import io
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from dkv_harness.results import wording
+from dkv_harness.results.statistics import Interval, Spread
+from dkv_harness.results.wording import short
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
+
+
+# The chart classes are plain data: ``bench.charts`` builds them from a run, and ``svg`` draws them. In each, ``stem``
+# is the file name without its suffix, ``title`` names what is shown, and ``finding`` is the subtitle.
+
+
+@dataclass(frozen=True, slots=True)
+class Point:
+    """An x value, and the y values that the rounds of a benchmark measured for it."""
+
+    x: float
+    y: Spread
+    is_doubtful: bool = False
+    """Whether a warning affects it. Its marker is then hollow."""
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """One system's points. If there is a ``curve``, it is drawn instead of straight lines between them."""
+
+    system: str
+    points: tuple[Point, ...]
+    curve: tuple[tuple[float, float], ...] = ()
+    style: wording.Style | None = None
+    """Replaces the system's own style."""
+
+
+@dataclass(frozen=True, slots=True)
+class Curves:
+    """A line chart with one line per system. ``ticks`` has the position and the label of each tick on the x axis."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    y_label: str
+    ticks: tuple[tuple[float, str], ...]
+    lines: tuple[Line, ...]
+    log_x: bool = True
+    log_y: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Panels:
+    """Line charts side by side. Each is headed by its ``y_label``, and the last one gives the legend."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    panels: tuple[Curves, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class RatioRow:
+    """One row of a ``Forest``: the ratio of two systems under one workload, with its confidence interval."""
+
+    label: str
+    ratio: Spread
+    interval: Interval
+
+
+@dataclass(frozen=True, slots=True)
+class Forest:
+    """A forest plot of dkv's ratios to one other system, with one row per workload."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    rows: tuple[RatioRow, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Strip:
+    """A box plot of one kind of measurement, with one row per system."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    rows: tuple[tuple[str, Spread], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Dots:
+    """A dot plot with one row per label and a marker per system. Each system has a value, or None, for each label."""
+
+    stem: str
+    title: str
+    finding: str
+    x_label: str
+    labels: tuple[str, ...]
+    systems: tuple[tuple[str, tuple[float | None, ...]], ...]
+    log_x: bool
+
+
+Chart = Curves | Panels | Forest | Strip | Dots
+
+
+WIDTH_IN = 8.6
+HEAD_IN = 0.95
+"""The height of the title, subtitle and legend, in inches."""
+FOOT_IN = 0.62
+LEGEND_COLUMNS = 5
+PANEL_GAP = 0.08
+"""The share of the width between two panels, which holds the numbers of an axis."""
+HEADROOM = 1.05
+"""Matplotlib's margin is a share of the values' range. On an axis from 0, that is too little for the highest mark."""
+FONT_STACK = "Roboto, Helvetica, Arial, sans-serif"
+FINDING_CHARACTERS_MAX = 112
+
+PAPER = "#ffffff"
+INK = "#1f2328"
+MUTED = "#59636e"
+GRID = "#e4e7eb"
+DARK = {PAPER: "#0d1117", INK: "#f0f6fc", MUTED: "#9198a1", GRID: "#2a313c"}
+
+SETTINGS: Any = {
+    "svg.hashsalt": "dkv", "svg.fonttype": "none", "font.family": ["DejaVu Sans"], "font.size": 10.5,
+    "text.color": INK, "axes.labelcolor": MUTED, "axes.edgecolor": GRID, "axes.facecolor": PAPER,
+    "xtick.color": MUTED, "ytick.color": MUTED, "grid.color": GRID, "figure.facecolor": PAPER,
+    "axes.spines.top": False, "axes.spines.right": False, "axes.spines.left": False, "axes.grid": True,
+    "axes.axisbelow": True, "ytick.left": False, "legend.frameon": False, "path.simplify": False,
+}  # fmt: skip
+
+
+def svg(chart: Chart) -> str:
+    """Render a chart as an SVG document. Raises ImportError if matplotlib is not installed."""
+    import matplotlib
+    from matplotlib.backends.backend_svg import FigureCanvasSVG
+
+    with matplotlib.rc_context(SETTINGS):
+        figure = _draw(chart)
+        out = io.StringIO()
+        canvas: Any = FigureCanvasSVG(figure)
+        canvas.print_svg(out, metadata={"Date": None, "Creator": None, "Title": chart.title})
+    return themed(out.getvalue())
+
+
+def themed(image: str) -> str:
+    """Return the SVG with the viewer's system fonts in place of DejaVu Sans, and with CSS rules for dark mode."""
+    image = re.sub(r"'DejaVu Sans'(, [^;\"]*)?", FONT_STACK, image)
+    colours = DARK | {style.light: style.dark for style in (*wording.SYSTEMS.values(), *wording.OTHER_STYLES)}
+    rules = "".join(
+        f'[style*="{what}: {light}"]{{{what}:{dark}!important}}'
+        for light, dark in colours.items()
+        if light in image
+        for what in ("fill", "stroke")
+    )
+    head, tag, rest = image.partition(" <defs>")
+    return f"{head} <style>@media (prefers-color-scheme:dark){{{rules}}}</style>\n{tag}{rest}"
+
+
+def _draw(chart: Chart) -> Figure:
+    match chart:
+        case Curves():
+            return _curves(chart)
+        case Panels():
+            return _panels(chart)
+        case Forest():
+            return _forest(chart)
+        case Strip():
+            return _strip(chart)
+        case Dots():
+            return _dots(chart)
+
+
+def _page(chart: Chart, body_in: float, left_in: float, head_in: float = HEAD_IN) -> tuple[Figure, Axes]:
+    """Create a figure with the chart's title and subtitle, and one set of axes that is ``body_in`` inches high."""
+    from matplotlib.figure import Figure
+
+    height_in = head_in + body_in + FOOT_IN
+    figure = Figure(figsize=(WIDTH_IN, height_in))
+    place = (left_in / WIDTH_IN, FOOT_IN / height_in, (WIDTH_IN - left_in - 0.3) / WIDTH_IN, body_in / height_in)
+    axes: Axes = figure.add_axes(place)
+    finding = chart.finding
+    if len(finding) > FINDING_CHARACTERS_MAX:
+        finding = finding[:FINDING_CHARACTERS_MAX].rpartition(",")[0] + ", …"
+    figure.text(0.2 / WIDTH_IN, 1 - 0.3 / height_in, chart.title, fontsize=13, fontweight="bold")
+    figure.text(0.2 / WIDTH_IN, 1 - 0.54 / height_in, finding, fontsize=10.5, color=MUTED)
+    axes.set_xlabel(chart.x_label, labelpad=6)
+    axes.tick_params(length=0, which="both")
+    return figure, axes
+
+
+def _curves(chart: Curves) -> Figure:
+    rows = math.ceil(len(chart.lines) / LEGEND_COLUMNS)
+    figure, axes = _page(chart, 3.3, 0.85, HEAD_IN + (rows - 1) * 0.24)
+    _lines(axes, chart)
+    axes.set_ylabel(chart.y_label)
+    _legend(figure, axes)
+    return figure
+
+
+def _panels(chart: Panels) -> Figure:
+    figure, whole = _page(chart, 1.9, 0.6, HEAD_IN + 0.3)
+    whole.set_axis_off()
+    step = (1 + PANEL_GAP) / len(chart.panels)
+    for place, panel in enumerate(chart.panels):
+        axes = whole.inset_axes((place * step, 0, step - PANEL_GAP, 1))
+        _lines(axes, panel)
+        axes.set_title(panel.y_label, loc="left", fontsize=10.5)
+        axes.set_xlabel(chart.x_label)
+        axes.tick_params(length=0)
+    _legend(figure, axes)
+    return figure
+
+
+def _lines(axes: Axes, chart: Curves) -> None:
+    for line in chart.lines:
+        _line(axes, line)
+    if chart.log_x:
+        axes.set_xscale("log")
+    if chart.log_y:
+        axes.set_yscale("log")
+    else:
+        axes.set_ylim(0, HEADROOM * axes.get_ylim()[1])
+    axes.set_xticks([place for place, _ in chart.ticks], [name for _, name in chart.ticks])
+    axes.set_xticks([], minor=True)
+    axes.grid(axis="x", visible=chart.log_y)
+    _numbers(axes.yaxis, chart.log_y)
+
+
+def _line(axes: Axes, line: Line) -> None:
+    """Draw medians, with whiskers over their range. dkv's line is the thickest, and lies above the others."""
+    style = line.style or wording.style(line.system)
+    ours = line.system in (wording.OURS, wording.PER_NODE)
+    finite = [point for point in line.points if math.isfinite(point.y.high)]
+    xs = [point.x for point in finite]
+    ys = [point.y.median for point in finite]
+    whiskers = [
+        [y - point.y.low for y, point in zip(ys, finite, strict=True)],
+        [point.y.high - point.y.median for point in finite],
+    ]
+    common: dict[str, Any] = {"color": style.light, "zorder": 4 if ours else 3}
+    path = line.curve or tuple(zip(xs, ys, strict=True))
+    axes.plot([x for x, _ in path], [y for _, y in path], linewidth=2.4 if ours else 1.5, **common)
+    axes.errorbar(
+        xs, ys, yerr=whiskers, fmt=style.marker, markersize=8 if ours else 7.5, markeredgecolor=PAPER,
+        markeredgewidth=0.7, elinewidth=1.2, capsize=2.5, label=style.label, **common,
+    )  # fmt: skip
+    for point in finite:
+        if point.is_doubtful:
+            axes.plot(point.x, point.y.median, style.marker, color=PAPER, markersize=3.5, zorder=5)
+
+
+def _legend(figure: Figure, axes: Axes) -> None:
+    handles: Any
+    handles, labels = axes.get_legend_handles_labels()
+    markers = [handle[0] if isinstance(handle, tuple) else handle for handle in handles]  # without whiskers
+    height_in = float(figure.get_size_inches()[1])
+    figure.legend(
+        markers, labels, loc="upper left", bbox_to_anchor=(0.1 / WIDTH_IN, 1 - 0.58 / height_in), ncols=LEGEND_COLUMNS,
+        handletextpad=0.2, columnspacing=1.4, borderpad=0.4,
+    )  # fmt: skip
+
+
+def _forest(chart: Forest) -> Figure:
+    """Draw a forest plot, with the first row at the top."""
+    figure, axes = _page(chart, 0.25 * len(chart.rows) + 0.25, 3.7)
+    style = wording.style(wording.OURS)
+    rows = chart.rows
+    for place, row in enumerate(rows):
+        clear = row.interval.is_above_one or row.interval.is_below_one
+        axes.plot([row.interval.low, row.interval.high], [place, place], color=style.light, linewidth=2.2, zorder=3)
+        fill = style.light if clear else PAPER
+        axes.plot(
+            [row.ratio.median], [place], style.marker, color=fill, markeredgecolor=style.light, markersize=7, zorder=4,
+            markeredgewidth=1.4,
+        )  # fmt: skip
+    axes.axvline(1, color=MUTED, linewidth=1.2, zorder=2)
+    axes.set_yticks(range(len(rows)), [row.label for row in rows], fontsize=9.5)
+    axes.set_ylim(len(rows) - 0.4, -0.6)
+    _ratio_axis(axes, [1.0, *(end for row in rows for end in (row.interval.low, row.interval.high))])
+    note = "● the interval excludes 1   ○ it does not"
+    height_in = float(figure.get_size_inches()[1])
+    figure.text(0.2 / WIDTH_IN, 1 - 0.78 / height_in, note, fontsize=9.5, color=MUTED)
+    axes.grid(axis="y", visible=False)
+    return figure
+
+
+RATIO_TICKS = (0.01, 0.02, 0.05, 0.1, 0.2, 0.3, 0.5, 0.7, 1, 1.5, 2, 3, 5, 7, 10, 20, 50, 100, 200, 500)
+
+
+TICKS_WIDE = 20
+"""If an axis's maximum is more than TICKS_WIDE times its minimum, it has room only for the labels 1, 2, 5, 10, …"""
+
+
+def _ratio_axis(axes: Axes, ends: Sequence[float]) -> None:
+    """Make the x axis logarithmic, so that twice as fast and half as fast are equally far from 1."""
+    finite = [end for end in ends if 0 < end < math.inf]
+    low, high = min(finite) / 1.15, max(finite) * 1.15
+    ticks = [tick for tick in RATIO_TICKS if low <= tick <= high]
+    if high > TICKS_WIDE * low:
+        ticks = [tick for tick in ticks if f"{tick:g}".strip("0.") in ("1", "2", "5")]
+    axes.set_xscale("log")
+    axes.set_xlim(low, high)
+    axes.set_xticks(ticks, [f"{tick:g}×" for tick in ticks])
+    axes.set_xticks([], minor=True)
+
+
+def _strip(chart: Strip) -> Figure:
+    """Draw a box plot: boxes span the quartiles, whiskers the whole range, and a bar marks the median."""
+    figure, axes = _page(chart, 0.62 * len(chart.rows) + 0.3, 1.9)
+    finite = [[value for value in values.values if 0 < value < math.inf] for _, values in chart.rows]
+    everything = [value for values in finite for value in values]
+    log = bool(everything) and max(everything) > 5 * min(everything)
+    styles = [wording.style(system) for system, _ in chart.rows]
+    boxes = axes.boxplot(
+        finite, orientation="horizontal", whis=(0, 100), widths=0.5, tick_labels=[style.label for style in styles],
+        patch_artist=True, whiskerprops={"color": MUTED}, capprops={"color": MUTED}, medianprops={"color": INK},
+    )  # fmt: skip
+    for box, style in zip(boxes["boxes"], styles, strict=True):
+        box.set(facecolor=style.light, edgecolor=style.light)
+    axes.invert_yaxis()
+    if log:
+        axes.set_xscale("log")
+    else:
+        axes.set_xlim(0, 1.05 * max(everything) or 1.0)
+    axes.grid(axis="y", visible=False)
+    _numbers(axes.xaxis, log)
+    return figure
+
+
+def _dots(chart: Dots) -> Figure:
+    """Draw a dot plot. Infinite values are drawn as arrows.
+
+    Within a row each system has its own vertical offset, so that equal values do not hide each other.
+    """
+    legend_rows = math.ceil(len(chart.systems) / LEGEND_COLUMNS)
+    figure, axes = _page(chart, 0.3 * len(chart.labels) + 0.1, 2.3, HEAD_IN + (legend_rows - 1) * 0.24)
+    for place, (system, values) in enumerate(chart.systems):
+        style = wording.style(system)
+        offset = 0.7 * ((place + 0.5) / len(chart.systems) - 0.5)
+        points = [(value, row + offset) for row, value in enumerate(values) if value is not None]
+        finite = [(x, y) for x, y in points if math.isfinite(x)]
+        axes.plot(
+            [x for x, _ in finite], [y for _, y in finite], style.marker, color=style.light, markersize=6.5,
+            markeredgecolor=PAPER, markeredgewidth=0.5, label=style.label, zorder=3, clip_on=False,
+        )  # fmt: skip
+        for y in (y for x, y in points if math.isinf(x)):
+            axes.text(1, y, "→", color=style.light, va="center", transform=axes.get_yaxis_transform())
+    if chart.log_x:
+        axes.set_xscale("log")
+    else:
+        axes.set_xlim(left=0)
+    _numbers(axes.xaxis, chart.log_x)
+    axes.set_yticks(range(len(chart.labels)), chart.labels, fontsize=9.5, parse_math=False)
+    axes.set_yticks([row + 0.5 for row in range(len(chart.labels) - 1)], minor=True)
+    axes.set_ylim(len(chart.labels) - 0.5, -0.5)
+    axes.tick_params(axis="y", pad=8)
+    axes.grid(axis="y", which="major", visible=False)
+    axes.grid(axis="y", which="minor", visible=True)
+    _legend(figure, axes)
+    return figure
+
+
+def _numbers(axis: Any, log: bool) -> None:
+    """Set an axis's ticks (1, 2, 5, 10, … if ``log``) and label them compactly: 12k for 12000, 0.05 for 5·10⁻²."""
+    from matplotlib.ticker import FuncFormatter, LogLocator, MaxNLocator, NullFormatter
+
+    axis.set_major_locator(LogLocator(subs=(1.0, 2.0, 5.0)) if log else MaxNLocator(6, steps=[1, 2, 5, 10]))
+    axis.set_minor_formatter(NullFormatter())
+    axis.set_major_formatter(FuncFormatter(lambda value, _: short(value)))

@@ -1,0 +1,126 @@
+"""``Result`` is the one record of a load test, which a kept run has as ``result.json``. Pure.
+
+The terminal, the report, ``measure`` and ``compare`` all take their numbers from it. It holds histograms and not
+percentiles, so that each of them can ask for any percentile and gets the same answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from enum import StrEnum
+
+import msgspec
+
+from dkv_harness.results import percentiles, wording
+from dkv_harness.results.causes import Diagnosis, Profile
+
+PERCENTILES = {"p50": 50, "p90": 90, "p99": 99, "p99.9": 99.9, "max": 100}
+MARK = "*"
+MARK_LEGEND = f"{MARK} marks a result that a warning affects."
+
+
+class Requests(msgspec.Struct, frozen=True, kw_only=True):
+    """The counts and latencies of some of a test's requests, over its whole measured time.
+
+    A histogram maps a time in microseconds to a number of requests. ``waits_us`` has the requests that failed or were
+    still open; ``percentiles`` explains how they count.
+    """
+
+    succeeded: int = 0
+    failed: int = 0
+    rate_per_s: float = 0.0
+    answers_us: dict[int, int] = {}
+    waits_us: dict[int, int] = {}
+
+    def percentile_ms(self, per_cent: float) -> float | None:
+        """Return a percentile of the latency; None if no request was answered."""
+        micros = percentiles.percentile(per_cent, self.answers_us, self.waits_us)
+        return None if micros is None else micros / 1e3
+
+
+class Affects(StrEnum):
+    """The kinds of result that a warning can put in doubt."""
+
+    LATENCY = "latency"
+    THROUGHPUT = "throughput"
+    LIMIT = "limit"
+    EVENTS = "events"
+
+
+class Caveat(msgspec.Struct, frozen=True):
+    """A warning: why a test shows less than it seems to. It changes no exit code."""
+
+    text: str
+    affects: tuple[Affects, ...] = ()
+
+
+class SearchStep(msgspec.Struct, frozen=True):
+    """One step of a search for the limit. ``missed`` is empty if the step met the requirement."""
+
+    offered_per_s: int
+    requests: Requests
+    missed: tuple[str, ...] = ()
+
+
+class Limit(msgspec.Struct, frozen=True):
+    """The highest throughput that met ``requirement``, or 0. ``limited_by`` reads like "the machine, whose …"."""
+
+    rate_per_s: float
+    requirement: str
+    limited_by: str
+    steps: tuple[SearchStep, ...] = ()
+
+
+class Result(msgspec.Struct, frozen=True, kw_only=True):
+    """Everything that one load test has found.
+
+    After a search, the requests are those of the highest step that held. The profile and the diagnosis are those of
+    the lowest step that missed, since they explain the limit.
+    """
+
+    duration_s: float
+    all: Requests
+    reads: Requests = Requests()
+    writes: Requests = Requests()
+    names: dict[str, Requests] = {}
+    stretches_us: dict[str, list[dict[int, int]]] = {}
+    """For each name, a histogram of the successes in each stretch of the test. ``compare`` finds the noise in them."""
+    stall_ms: float | None = None
+    is_stall_endless: bool = False
+    """``stall_ms`` is the longest stall of any event, or None. JSON has no infinity, so an endless one has a flag."""
+    limit: Limit | None = None
+    profile: Profile = Profile()
+    diagnosis: Diagnosis = Diagnosis()
+    warnings: tuple[Caveat, ...] = ()
+    held: bool = True
+    missed: tuple[str, ...] = ()
+
+    def at_rate(self, offered_per_s: int) -> Requests:
+        """Return all requests of the last step at this rate, or of the whole test if it was no search."""
+        steps = self.limit.steps if self.limit else ()
+        return next((step.requests for step in reversed(steps) if step.offered_per_s == offered_per_s), self.all)
+
+
+def is_affected(kind: Affects, results: Iterable[Result]) -> bool:
+    """Whether a warning of any of these tests puts this kind of result in doubt."""
+    return any(kind in warning.affects for result in results for warning in result.warnings)
+
+
+def mark(kind: Affects, results: Iterable[Result]) -> str:
+    return MARK if is_affected(kind, results) else ""
+
+
+def latency_table(titled: Iterable[tuple[str, Requests]], marks: Mapping[Affects, str]) -> list[list[str]]:
+    """Return the headings, and a row for each title that has a success. ``marks`` are appended to their results."""
+    rows = [["succeeded", "requests", "per s", *PERCENTILES]]
+    for title, requests in titled:
+        if not requests.succeeded:
+            continue
+        row = [title, str(requests.succeeded), f"{requests.rate_per_s:.1f}{marks.get(Affects.THROUGHPUT, '')}"]
+        for time_ms in map(requests.percentile_ms, PERCENTILES.values()):
+            if time_ms is None:
+                row.append(wording.NOTHING)
+            else:
+                row.append(wording.duration(time_ms) + marks.get(Affects.LATENCY, ""))
+        rows.append(row)
+    return rows

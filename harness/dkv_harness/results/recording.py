@@ -1,0 +1,269 @@
+"""The files of a benchmark run: a manifest, samples, figures, event rows, and a load test's result record.
+
+``RunFiles`` writes them, and ``read`` loads them, even if the run was interrupted. A run has one or more parts: each
+``bench --into`` adds a part to an existing run.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+import msgspec
+
+from dkv_harness.errors import Refused
+from dkv_harness.results.measurements import EventRow, Figure, Sample
+from dkv_harness.results.record import Result, SearchStep
+
+CONTINUED = "continued"
+"""The key in a manifest that lists the manifests of all parts after the first."""
+
+
+def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
+    """Raise Refused unless the manifests ``first`` and ``later`` name the same commit, machine and conditions."""
+    for what, one, other in (
+        ("of another commit", first.get("git"), later["git"]),
+        ("of another machine", _machine(first), _machine(later)),
+        ("under other conditions", first.get("conditions") or "none", later.get("conditions") or "none"),
+    ):
+        if one != other:
+            raise Refused(
+                f"the run there is {what} ({one}; this is {other}): what is added to it would be compared with "
+                "something else. Begin a run of its own by --out"
+            )
+
+
+def _machine(manifest: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in manifest.get("host", {}).items() if name != "load_average_before"}
+
+
+MANIFEST = "manifest.json"
+SAMPLES = "samples.jsonl"
+FIGURES = "figures.jsonl"
+EVENT_ROWS = "event-rows.jsonl"
+RESULT = "result.json"
+STEPS = "steps.jsonl"
+"""The steps of a search, each written when it ends."""
+
+Line = TypeVar("Line")
+
+
+@dataclass(frozen=True, slots=True)
+class Recording:
+    """A run as it was read from its directory, whose name is ``name``."""
+
+    name: str
+    manifest: Mapping[str, Any]
+    samples: tuple[Sample, ...]
+    figures: tuple[Figure, ...]
+    events: tuple[EventRow, ...] = ()
+    results: tuple[Result, ...] = ()
+    """A load test's record, or one for each round of a curve. ``bench`` and versions before 0.13 keep none."""
+
+    @property
+    def parts(self) -> Sequence[Mapping[str, Any]]:
+        """The manifest of each part of the run."""
+        return [self.manifest, *self.manifest.get(CONTINUED, ())]
+
+    @property
+    def processors(self) -> int | None:
+        """The number of the host's processors, if the manifest has it."""
+        host = self.manifest.get("host")
+        count = host.get("processors", host.get("cores")) if isinstance(host, dict) else None
+        return count if isinstance(count, int) else None
+
+    @property
+    def seed(self) -> int:
+        """The random seed for the summary's bootstrap intervals; 0 if the manifest has none."""
+        seed = self.manifest.get("seed")
+        return seed if isinstance(seed, int) else 0
+
+
+def read(run_directory: Path) -> Recording:
+    """Read a benchmark's directory. Raises Refused for any other directory, and for duplicate or invalid lines."""
+    names = (SAMPLES, FIGURES, EVENT_ROWS, RESULT)
+    files = {name: path.read_bytes() for name in names if (path := run_directory / name).is_file()}
+    if not files:
+        raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
+    path = run_directory / MANIFEST
+    try:
+        # Users edit the manifest to add a title or a question. Unlike msgspec, ``json`` accepts what editors may write,
+        # such as a byte order mark.
+        manifest = msgspec.convert(json.loads(path.read_bytes()), dict[str, Any]) if path.is_file() else {}
+        samples = lines(files.get(SAMPLES, b""), Sample)
+        figures = lines(files.get(FIGURES, b""), Figure)
+        events = lines(files.get(EVENT_ROWS, b""), EventRow)
+        results = (msgspec.json.decode(files[RESULT], type=Result),) if RESULT in files else ()
+    except (msgspec.MsgspecError, ValueError) as error:
+        raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
+    _refuse_twice(samples)
+    return Recording(run_directory.resolve().name, manifest, samples, figures, events, results)
+
+
+def add_step(run_directory: Path, step: SearchStep) -> None:
+    """Append a step of a running search. Raises Refused."""
+    with _writing(run_directory):
+        run_directory.mkdir(exist_ok=True)
+        with (run_directory / STEPS).open("ab") as file:
+            file.write(msgspec.json.encode(step) + b"\n")
+
+
+class NewSteps:
+    """Reads the steps of a running search, each once."""
+
+    def __init__(self, run_directory: Path) -> None:
+        self._path = run_directory / STEPS
+        self._read_bytes = 0
+
+    def take(self) -> tuple[SearchStep, ...]:
+        if not self._path.exists():
+            return ()
+        with self._path.open("rb") as file:
+            file.seek(self._read_bytes)
+            data = file.read()
+        self._read_bytes += data.rfind(b"\n") + 1
+        return lines(data, SearchStep)
+
+
+def lines(data: bytes, kind: type[Line]) -> tuple[Line, ...]:
+    """Decode JSON lines. An unfinished last line is left out."""
+    whole = data[: data.rfind(b"\n") + 1]
+    decoder = msgspec.json.Decoder(kind)
+    return tuple(decoder.decode(line) for line in whole.splitlines() if line.strip())
+
+
+def _refuse_twice(samples: tuple[Sample, ...]) -> None:
+    """Raise Refused if a system has two samples for one cell and round, since ratios could not be paired."""
+    seen: set[tuple[object, ...]] = set()
+    for sample in samples:
+        place = (sample.cell, sample.system, sample.round)
+        if place in seen:
+            raise Refused(
+                f"{SAMPLES} has round {sample.round} of {sample.system} twice for {sample.cell}: were two runs written "
+                "into one directory? Give each its own."
+            )
+        seen.add(place)
+
+
+NODES = "nodes"
+"""The subdirectory for the data of the clusters under test. It is deleted after a successful run."""
+
+
+class RunFiles:
+    """Writes a run's files while it is in progress, so that the measurements survive however the run ends.
+
+    ``manifest`` describes this part of the run; ``note`` and ``add`` extend it. ``earlier`` is the run in ``path`` that
+    this part continues. If it is None, ``path`` must not hold a run yet. ``taken`` and ``taken_events`` are the rounds
+    of samples and of events that ``earlier`` already has.
+
+    The round numbers of figures continue after those of ``earlier``, so that figures with the same number, which are
+    compared with each other, come from the same part.
+    """
+
+    def __init__(self, path: Path, manifest: dict[str, Any], earlier: Recording | None = None) -> None:
+        if earlier is None and any((path / name).exists() for name in (MANIFEST, SAMPLES, FIGURES)):
+            raise Refused(
+                f"{path} holds a run already, which would be mixed with this one: choose another --out, or add to it "
+                "by --into"
+            )
+        self.path = path
+        self._part = manifest
+        self._manifest = manifest
+        samples, figures = (earlier.samples, earlier.figures) if earlier else ((), ())
+        if earlier is not None:
+            check_same(earlier.manifest, manifest)
+            self._manifest = {**earlier.manifest, CONTINUED: [*earlier.manifest.get(CONTINUED, ()), manifest]}
+        self._number = 1 + len(self._manifest.get(CONTINUED, ()))
+        self.taken = frozenset((sample.system, sample.cell, sample.round) for sample in samples)
+        self._events = earlier.events if earlier else ()
+        self.taken_events = frozenset((row.events, row.system, row.round) for row in self._events)
+        self._rounds: dict[str, int] = {}
+        for figure in figures:
+            self._rounds[figure.name] = max(figure.round, self._rounds.get(figure.name, 0))
+        with _writing(path):
+            path.mkdir(parents=True, exist_ok=True)
+            for name in (SAMPLES, FIGURES):
+                (path / name).touch()  # so that --into can continue even a run that measured nothing
+                _drop_unfinished_line(path / name)
+        self._save()
+
+    @property
+    def nodes(self) -> Path:
+        """The directory in which each cluster under test has a subdirectory."""
+        return self.path / NODES
+
+    def sample(self, sample: Sample) -> None:
+        """Append a sample."""
+        self._append(SAMPLES, msgspec.structs.replace(sample, part=self._number))
+
+    def figure(self, figure: Figure) -> None:
+        """Append a figure."""
+        number = figure.round + self._rounds.get(figure.name, 0)
+        self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
+
+    def events(self, rows: Sequence[EventRow]) -> None:
+        """Add the event rows of one round atomically, so that ``taken_events`` lists only complete rounds."""
+        self._events = (*self._events, *rows)
+        write_atomically(self.path / EVENT_ROWS, msgspec.json.Encoder().encode_lines(self._events))
+
+    def note(self, name: str, value: Any) -> None:
+        """Set a field in this part's manifest."""
+        self._part[name] = value
+        self._save()
+
+    def describe(self, contender: str, configuration: Mapping[str, Any]) -> None:
+        """Record a cluster's version, durability settings and node commands. A later call for it replaces them."""
+        self._manifest.setdefault("versions", {})[contender.partition(",")[0]] = configuration["version"]
+        self._manifest.setdefault("configurations", {})[contender] = configuration
+        self._save()
+
+    def add(self, name: str, value: Any) -> None:
+        """Append a value to the list ``name`` in the manifest, unless the list already contains it."""
+        known = self._manifest.setdefault(name, [])
+        if value not in known:
+            known.append(value)
+            self._save()
+
+    def _append(self, name: str, value: msgspec.Struct) -> None:
+        with _writing(self.path), (self.path / name).open("ab") as file:
+            file.write(msgspec.json.encode(value) + b"\n")
+
+    def _save(self) -> None:
+        text = msgspec.json.format(msgspec.json.encode(self._manifest), indent=2)
+        write_atomically(self.path / MANIFEST, text + b"\n")
+
+
+def write_atomically(path: Path, content: bytes) -> None:
+    """Replace a file atomically. If that fails, leave the file unchanged and raise Refused."""
+    draft = path.with_name(f"{path.name}.new")
+    with _writing(path):
+        try:
+            draft.write_bytes(content)
+            os.replace(draft, path)
+        except OSError:
+            with suppress(OSError):
+                draft.unlink()
+            raise
+
+
+@contextmanager
+def _writing(path: Path) -> Iterator[None]:
+    """Turn an OSError, such as that of a full disk, into Refused."""
+    try:
+        yield
+    except OSError as error:
+        raise Refused(
+            f"{error.filename or path}: {error.strerror}. No results can be kept there, and what was measured "
+            "before stays: make room, or choose another place by --out"
+        ) from error
+
+
+def _drop_unfinished_line(path: Path) -> None:
+    """Remove an unfinished last line, which would corrupt the next line that is appended."""
+    data = path.read_bytes()
+    os.truncate(path, data.rfind(b"\n") + 1)

@@ -1,0 +1,182 @@
+"""The definition of a disturbance, whose end is an event's recovery. Pure.
+
+A request is *late* if it failed, or took over twice as long as is normal. Some requests are late without any event, so
+latency is normal while at most a given share of them is. An *episode* is an unbroken time in which it is not.
+
+Any program on a shared machine pauses now and then. So once latency has been normal for SETTLED_S, a short episode
+without failures is a *hiccup*, and no part of the disturbance. For example, after a command at 0 s:
+
+    episode         counts
+    0.0 to 0.4 s    yes
+    1.0 to 1.2 s    yes, since only 0.6 s were normal
+    3.5 to 3.8 s    no, so the recovery is 1.2 s. With a failure, or if it lasted until 4.6 s, it would count
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_left, bisect_right
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate, groupby, pairwise
+from statistics import median_high
+from typing import NamedTuple
+
+from dkv_harness.results.percentiles import percentile
+from dkv_harness.results.request_log import Request, Route
+
+LATE_FACTOR = 2.0
+PARTS = 7
+"""The quiet window is judged in so many parts. A pause of a quarter of it touches under half of them."""
+SLICE_S = 0.25
+"""The share of late requests is judged in slices of this length, which are counted back from the last request."""
+END_S = 1.0
+"""Latency never recovered if a window's last slice is disturbed, and so are its last END_S seconds as a whole."""
+SETTLED_S = 2.0
+"""Longer than an election timeout, so that an event's delayed effect still counts."""
+HICCUP_S_MAX = 1.0
+
+
+class Normal(NamedTuple):
+    """The normal latency of all requests, and of each route. A route that is always slow is not always late."""
+
+    all_s: float
+    by_route_s: Mapping[Route, float]
+
+    def limit_s(self, request: Request) -> float:
+        """Return the latency beyond which this request is late."""
+        return LATE_FACTOR * max(self.all_s, self.by_route_s.get(request.route, 0))
+
+
+class Disturbance(NamedTuple):
+    """From when its first late request was due, until the last one had ended, which may be never."""
+
+    from_s: float
+    to_s: float
+    has_failure: bool
+
+
+def normal_of(quiet: Sequence[Request]) -> Normal | None:
+    """Return what is normal, given the quiet window's requests in order. Only successes count, so it needs one."""
+    times_s = []
+    by_route = defaultdict[Route, list[float]](list)
+    for request in quiet:
+        if request.has_succeeded and request.took_s:
+            times_s.append(request.took_s)
+            by_route[request.route].append(request.took_s)
+    if not times_s:
+        return None
+    return Normal(typical_p99_s(times_s), {route: typical_p99_s(own_s) for route, own_s in by_route.items()})
+
+
+def typical_p99_s(times_s: Sequence[float]) -> float:
+    """Return the median of the p99s of PARTS consecutive parts. The p99 of the whole would be its longest pause."""
+    parts = min(PARTS, len(times_s))
+    bounds = [len(times_s) * number // parts for number in range(parts + 1)]
+    return median_high(percentile(99, Counter(times_s[first:end])) or 0.0 for first, end in pairwise(bounds))
+
+
+def disturbance(
+    own: Sequence[Request], command_s: float, window_end_s: float, normal: Normal, share: float
+) -> Disturbance | None:
+    """Return the disturbance among a window's requests, which are in order and not empty; None if all was normal."""
+    lateness = _Lateness(own, normal, share)
+    episodes = lateness.episodes()
+    counted = []
+    normal_from_s = command_s
+    for episode in episodes:
+        has_settled = episode.from_s - normal_from_s >= SETTLED_S
+        is_short = episode.to_s - episode.from_s <= HICCUP_S_MAX
+        if episode.has_failure or not (has_settled and is_short):
+            counted.append(episode)
+            normal_from_s = max(normal_from_s, episode.to_s)
+    if not counted:
+        return None
+    whole = _joined(counted)
+    if counted[-1] is episodes[-1] and lateness.outlasts(window_end_s):
+        return whole._replace(to_s=math.inf)
+    return whole
+
+
+def _joined(parts: Sequence[Disturbance]) -> Disturbance:
+    return Disturbance(parts[0].from_s, max(part.to_s for part in parts), any(part.has_failure for part in parts))
+
+
+class _Lateness:
+    """Which of a window's requests are late. A *place* is a request's index in that window."""
+
+    def __init__(self, own: Sequence[Request], normal: Normal, share: float) -> None:
+        self._own = own
+        self._normal = normal
+        self._share = share
+        self._begins_s = [each.began_s for each in own]
+        self._is_late = [bool(each.code) or each.took_s > normal.limit_s(each) for each in own]
+        self._late_before = [0, *accumulate(self._is_late)]
+        self._in_a_row: set[int] = set()
+        for earlier, later in _neighbours(own):
+            if self._is_late[earlier] and self._is_late[later]:
+                self._in_a_row |= {earlier, later}
+        self._slices = [*_slices(self._begins_s)]
+
+    def episodes(self) -> list[Disturbance]:
+        """Return the episodes in order. One ends at a normal slice, once its own requests have ended."""
+        episodes: list[Disturbance] = []
+        was_disturbed = False
+        for places in self._slices:
+            waits = [Disturbance(each.began_s, each.ended_s, bool(each.code)) for each in self._disturbed(places)]
+            if waits:
+                if episodes and (was_disturbed or waits[0].from_s <= episodes[-1].to_s):
+                    waits.insert(0, episodes.pop())
+                episodes.append(_joined(waits))
+            was_disturbed = bool(waits)
+        return episodes
+
+    def outlasts(self, window_end_s: float) -> bool:
+        """Whether latency is not normal when the window ends."""
+        end = len(self._own)
+        if self._hangs(end - 1) and self._own[-1].ended_s > window_end_s:
+            return True
+        first = bisect_right(self._begins_s, self._begins_s[-1] - END_S)
+        tail = range(max(0, min(first, end - 2)), end)
+        return bool(self._disturbed(self._slices[-1])) and self._are_many(tail) and self._count(tail) > 1
+
+    def _disturbed(self, places: range) -> list[Request]:
+        """Return the requests of a slice that are late, and not by chance.
+
+        One late request is chance, with two exceptions. A sparse route has its second late request in another slice,
+        and a user that hangs sends no second one.
+        """
+        late = [place for place in places if self._is_late[place]]
+        is_disturbed = self._are_many(places) and (len(late) > 1 or late[0] in self._in_a_row)
+        return [self._own[place] for place in late if is_disturbed or self._hangs(place)]
+
+    def _hangs(self, place: int) -> bool:
+        """Whether a request was late for a whole slice, with too few normal ones during its wait."""
+        request = self._own[place]
+        meanwhile = range(place, bisect_left(self._begins_s, request.ended_s))
+        return request.took_s > self._normal.limit_s(request) + SLICE_S and self._are_many(meanwhile)
+
+    def _count(self, places: range) -> int:
+        return self._late_before[places.stop] - self._late_before[places.start]
+
+    def _are_many(self, places: range) -> bool:
+        return self._count(places) > self._share * len(places)
+
+
+def _slices(begins_s: Sequence[float]) -> Iterator[range]:
+    """Yield the places of each slice that has requests."""
+    first = 0
+    for _, those in groupby(begins_s, lambda began_s: int((begins_s[-1] - began_s) / SLICE_S)):
+        end = first + len([*those])
+        yield range(first, end)
+        first = end
+
+
+def _neighbours(own: Sequence[Request]) -> Iterator[tuple[int, int]]:
+    """Yield the places of each two requests that follow each other, among all or within one route."""
+    yield from pairwise(range(len(own)))
+    latest: dict[Route, int] = {}
+    for place, request in enumerate(own):
+        if request.route in latest:
+            yield latest[request.route], place
+        latest[request.route] = place

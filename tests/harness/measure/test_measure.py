@@ -1,0 +1,391 @@
+"""``measure``: what it refuses, which runs it makes in which order, and what it shows of them."""
+
+import csv
+import json
+import signal
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import psutil
+import pytest
+from click.testing import CliRunner
+from dkv_harness.cli.main import verbs
+from dkv_harness.errors import HarnessError, UsageError
+from dkv_harness.measure import charts, commands, cores, runs
+from dkv_harness.measure.factors import variants_of
+from dkv_harness.measure.figures import Curve, Row
+from dkv_harness.measure.locust_words import LocustWords, Settings
+from dkv_harness.measure.series import Estimate
+from dkv_harness.results import plots, recording
+from dkv_harness.results.causes import Diagnosis, Limiter
+from dkv_harness.results.record import Limit, Requests, Result, SearchStep
+
+from tests.benchmarks.known_capacity import serving
+from tests.system.processes import eventually
+
+
+def search(limit_per_s, limited_by):
+    steps = (SearchStep(limit_per_s, Requests(answers_us={2000: 1})),)
+    return Result(duration_s=5, all=Requests(), limit=Limit(limit_per_s, "p99<100ms", limited_by, steps))
+
+
+def round_of(latency_us, **fields):
+    requests = Requests(succeeded=100, rate_per_s=100, answers_us={latency_us: 90, 2 * latency_us: 10})
+    return Result(duration_s=1, all=requests, reads=requests, **fields)
+
+
+class Runs:
+    """Stands for clusters and Locust: gives the prepared outcomes one by one."""
+
+    def __init__(self):
+        self.outcomes = []
+        self.asked = []
+        self.flags = []
+        self.settings = Settings()
+
+    async def run(self, spec, words, folder, expected_s, on_step):
+        self.flags.append(dict(word.split("=", 1) for word in words if "=" in word))
+        self.asked.append((spec.count, folder.name, self.flags[-1].get("--dkv-rate")))
+        outcome = self.outcomes.pop(0)
+        if isinstance(outcome, Exception):
+            raise outcome
+        for step in outcome.limit.steps if outcome.limit else ():
+            on_step(step)
+        return outcome
+
+
+@pytest.fixture
+def prepared(monkeypatch):
+    double = Runs()
+    ask_locust = runs.settings
+    monkeypatch.setattr(runs, "run", double.run)
+    monkeypatch.setattr(runs, "settings", lambda words: ask_locust(words) if words else double.settings)
+    monkeypatch.setattr(commands, "_cores", lambda: 2)
+    return double
+
+
+@pytest.fixture
+def undrawn(prepared, monkeypatch):
+    monkeypatch.setattr(plots, "svg", lambda chart: "")
+    return prepared
+
+
+def measure(out, *words):
+    return CliRunner().invoke(verbs, ["measure", "--out", str(out), *words])
+
+
+def rows_in(out):
+    return list(csv.DictReader((out / "curve.csv").read_text().splitlines()))
+
+
+@pytest.mark.parametrize(
+    ("words", "refusal"),
+    [
+        ("", "one or two --vary"),
+        ("--vary nodes=1 --vary flush=0 --vary users=1", "one or two --vary"),
+        ("--vary nodes=1 --vary nodes=3", "both --vary name nodes"),
+        ("--vary nodes=1 --vary users=1,2,3,4,5,6,7", "1 to 6 values"),
+        ("--vary rate=100 --users 8", "closed loop"),
+        ("--vary rate=5s:100", "requests per second"),
+        ("--vary users=0", "from 1 to"),
+        ("--vary cpu=15", "share of a core"),
+        ("--vary node=3", "'node' cannot be varied; there are nodes, groups"),
+        ("--vary nodes", "a name and 1 to 12 values"),
+        ("--vary nodes=1,,3", "a name and 1 to 12 values"),
+        ("--vary nodes=1,x", "nodes cannot be 'x'"),
+        ("--vary nodes=1,100", "can be expected to hold"),
+        ("--vary nodes=1 --nodes 1", "fixes what --vary varies"),
+        ("--vary groups=1,65", "1 to 64 groups"),
+        ("--vary flush=2", "with its unit"),
+        ("--vary flush=1ms,0.001s", "twice"),
+        ("--vary read-share=90", "from 0 to 1"),
+        ("--vary value-size=1GB", "up to 64MiB"),
+        ("--vary production=maybe", "no or yes"),
+        ("--vary node-command=/no/dkv", "was not found"),
+        ("--vary nodes=1 --level stale", "none, weak, linearizable, strong"),
+        pytest.param("--vary nodes=1 -- --dkv-ou x", "--dkv-out is decided by `measure`", marks=pytest.mark.slow),
+        pytest.param("--vary nodes=1 -- -t soon", "time", marks=pytest.mark.slow),
+        pytest.param("--vary nodes=1 -- --no-such", "unrecognized arguments: --no-such", marks=pytest.mark.slow),
+    ],
+)
+def test_a_wrong_name_or_value_is_refused_before_anything_starts(prepared, tmp_path, words, refusal):
+    done = measure(tmp_path / "out", *words.split())
+    assert done.exit_code == 64, done.output
+    assert refusal in done.output
+    assert not prepared.asked
+    assert not (tmp_path / "out").exists()
+
+
+def test_fixed_factors_reach_every_variant():
+    variants = variants_of(["round-trip=0,0.5ms"], {"production": "yes", "groups": "3", "read-share": "90%"})
+    assert [each.spec.conditions for each in variants] == ["production", "production, round trip 0.5 ms"]
+    assert [each.spec.layout.groups for each in variants] == [3, 3]
+    assert [each.load_flags for each in variants] == 2 * [{"--dkv-read-share": 0.9}]
+
+
+@pytest.mark.parametrize(
+    ("typed", "refusal"),
+    [
+        ({"dkv_level": "weak"}, "--dkv-level is decided by `measure`"),
+        ({"host": "127.0.0.1:1"}, "clusters of its own"),
+        ({"dkv_events": "explode"}, "--dkv-events"),
+        ({"dkv_rate": "5s:100"}, "no ramp"),
+        ({"run_time": 3, "dkv_events": "add"}, "too short for the events"),
+        ({"run_time": 1}, "2s or more"),
+    ],
+)
+def test_impossible_option_of_locust_is_refused(typed, refusal):
+    with pytest.raises(UsageError, match=refusal):
+        LocustWords([], Settings(typed), variants_of(["level=none"], {}))
+
+
+@pytest.mark.parametrize("source", ["typed", "configured"])
+def test_a_search_has_no_events_and_a_round_no_requirement_on_the_limit(source):
+    variants = variants_of(["value-size=100,100KB"], {})
+    given = {"dkv_events": "kill leader", "dkv_require": "p99<1s,stall<2s,rate>900"}
+    words = LocustWords([], Settings(**{source: given}), variants)
+    of_search = words.for_search(variants[0], Path())
+    assert of_search[:2] == ["--dkv-keys=100", "--dkv-unset=dkv_require,dkv_events"]
+    assert of_search[4:] == [
+        "--dkv-value-size=100",
+        "--dkv-find-limit",
+        "--dkv-require=p99<1s",
+        "--dkv-require=rate>900",
+    ]
+    of_round = words.for_round(variants[0], Path(), 450, has_limit=True)
+    assert of_round[1] == "--dkv-unset=dkv_require"
+    assert of_round[5:] == ["--dkv-rate=450", "--dkv-require=p99<1s", "--dkv-require=stall<2s"]
+
+
+@pytest.mark.slow
+def test_locust_tells_abbreviated_configured_and_own_flags_apart(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("LOCUST_HOST", "http://127.0.0.1:1")
+    Path("locust.conf").write_text("dkv-events = kill leader; start all\ndkv-rate = 7\n")
+    Path("mine.py").write_text(
+        "from locust import events\n"
+        "from dkv_harness.load.dkv_users import MixedUser\n"
+        "events.init_command_line_parser.add_listener(lambda parser: parser.add_argument('--run'))\n"
+    )
+    found = runs.settings(["--locustf", "mine.py", "--dkv-rat", "100", "--run", "7"])
+    assert found.typed == {"locustfile": "mine.py", "dkv_rate": "100", "run": "7", "user_classes": []}
+    assert found.configured == {"dkv_events": "kill leader; start all", "host": "http://127.0.0.1:1"}
+
+
+def three_values(prepared, out):
+    prepared.outcomes = [
+        search(4000, "the cluster: Locust was idle"),
+        HarnessError("n2 has <ended>"),
+        search(1375, "the machine, whose cores were 96% busy: Locust took 72% of a core"),
+        *(round_of(100, stall_ms=70), round_of(500), round_of(700), round_of(300, stall_ms=90)),
+    ]
+    done = measure(out, "--vary", "nodes=1,2,3", "--rounds", "2")
+    assert done.exit_code == 1, done.output
+    return done
+
+
+def test_rounds_go_in_turn_at_half_of_the_lowest_limit(undrawn, tmp_path):
+    three_values(undrawn, tmp_path)
+    assert undrawn.asked[3:] == [(n, f"round-{r}", "690") for n, r in ((1, 1), (3, 1), (3, 2), (1, 2))]
+
+
+def test_table_and_csv_have_medians_and_ranges(undrawn, tmp_path):
+    first, failed, last = (" ".join(line.split()) for line in three_values(undrawn, tmp_path).stdout.splitlines()[2:5])
+    assert first == "1 4,000 the cluster 100 0.200 (0.100–0.300) 0.400 (0.200–0.600) 80.0 (70.0–90.0) 0 passed"
+    assert failed == "2 – – – – – – – FAILED"
+    assert last.startswith("3 1,375 the machine 100 0.600 (0.500–0.700)")
+    assert [row["greatest_p99_ms"] for row in rows_in(tmp_path)] == ["0.6", "", "1.4"]
+
+
+def test_limit_comes_with_its_requirement_and_advice(undrawn, tmp_path):
+    text = three_values(undrawn, tmp_path).stdout
+    assert "The limit is the highest throughput that met p99<100ms." in text
+    assert "The limit was the machine, and not the cluster, with nodes 3." in text
+    assert "(--cpu 0.2)" in text
+
+
+def test_progress_shows_each_step(undrawn, tmp_path):
+    assert "step     4,000 per second: p50 2.00 ms, p99 2.00 ms, held" in three_values(undrawn, tmp_path).stderr
+
+
+def test_estimate_follows_the_runs_that_have_ended():
+    estimate = Estimate(3, guess_s=10)
+    assert estimate.left_s == 30
+    estimate.took_s.append(40)
+    assert estimate.left_s == 80
+
+
+def test_curve_is_not_overwritten(undrawn, tmp_path):
+    three_values(undrawn, tmp_path)
+    assert measure(tmp_path, "--vary", "nodes=1").exit_code == 64
+
+
+@pytest.mark.slow
+def test_page_and_plots_show_a_failed_value(prepared, tmp_path):
+    three_values(prepared, tmp_path)
+    assert "n2 has &lt;ended&gt;" in (tmp_path / "report.html").read_text()
+    assert {path.stem for path in (tmp_path / "plots").iterdir()} == {"limit", "p50", "p99", "stall", "overview"}
+    assert (tmp_path / "plots/limit.svg").read_text().count("FAILED") == 1
+    assert (tmp_path / "plots/overview.svg").read_text().count("FAILED") == 3
+
+
+@pytest.mark.parametrize(
+    ("words", "flag", "values"),
+    [
+        ("--vary rate=100,200", "--dkv-rate", ["100.0", "200.0"]),
+        ("--vary users=1,8", "--users", ["1", "8"]),
+        ("--vary users=1,8", "--dkv-rate", [None, None]),
+        ("--vary users=1,8", "--dkv-think-time", ["0", "0"]),
+        ("--vary nodes=1,3 --no-limit", "--dkv-rate", ["500", "500"]),
+    ],
+)
+def test_curves_without_a_search(undrawn, tmp_path, words, flag, values):
+    undrawn.outcomes = [round_of(100), round_of(200)]
+    assert measure(tmp_path, "--rounds", "1", *words.split()).exit_code == 0
+    assert [flags.get(flag) for flags in undrawn.flags] == values
+
+
+@pytest.mark.parametrize(
+    ("count", "configured", "workers"), [(4, {}, None), (8, {}, "5"), (64, {}, "8"), (8, {"processes": 0}, None)]
+)
+def test_free_cores_get_workers(undrawn, tmp_path, monkeypatch, count, configured, workers):
+    monkeypatch.setattr(commands, "_cores", lambda: count)
+    undrawn.settings = Settings(configured=configured)
+    undrawn.outcomes = [round_of(100), round_of(200)]
+    measure(tmp_path, "--rounds", "1", "--no-limit", "--vary", "nodes=1,3")
+    assert [flags.get("--processes") for flags in undrawn.flags] == [workers, workers]
+
+
+def test_cpu_limit_leaves_more_cores_to_workers():
+    assert cores.workers([each.spec for each in variants_of(["nodes=1,3"], {"cpu": "0.15"})], 4) == 3
+
+
+def plotted(*varied):
+    rows = [Row(variant, {"round 1": round_of(100)}) for variant in variants_of(varied, {})]
+    return next(chart for chart in charts.charts(Curve(rows)) if chart.stem == "p50")
+
+
+@pytest.mark.parametrize(
+    ("vary", "places", "is_logarithmic"),
+    [
+        ("flush=20ms,0,5ms", [0, 0.005, 0.02], False),
+        ("users=1,8,64", [1, 8, 64], True),
+        ("production=yes,no", [0, 1], False),
+        ("cpu=0.1,0.2,0", [0, 1, 2], False),
+    ],
+)
+def test_numeric_factor_has_a_numeric_axis(vary, places, is_logarithmic):
+    chart = plotted(vary)
+    assert ([point.x for point in chart.lines[0].points], chart.log_x) == (places, is_logarithmic)
+
+
+def test_second_factor_has_a_line_for_each_value():
+    lines = plotted("rate=100,200,400", "flush=0,5ms").lines
+    assert [(line.style.label, len(line.points)) for line in lines] == [("flush 0", 3), ("flush 5ms", 3)]
+    assert lines[0].style.light != lines[1].style.light
+
+
+@pytest.mark.parametrize(("causes", "cause"), [("disk network disk", "disk"), ("disk network", "unclear")])
+def test_cause_of_a_value_is_that_of_most_rounds(causes, cause):
+    row = Row(*variants_of(["nodes=1"], {}))
+    for number, each in enumerate(causes.split()):
+        row.add(f"round {number}", round_of(100, diagnosis=Diagnosis(Limiter(each))))
+    assert row.diagnosis.cause == cause
+
+
+@pytest.mark.slow
+@pytest.mark.real_starts
+def test_real_workers_beside_a_locust_conf(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(commands, "_cores", lambda: 3)
+    Path("locust.conf").write_text("dkv-find-limit = true\nhost = http://127.0.0.1:1\ncsv = result\ndkv-keys = 10\n")
+    done = measure("out", "--vary", "flush=200ms", "--nodes", "1", "--rate", "20", "--rounds", "1", "--", "-t", "6s")
+    assert done.exit_code == 0, done.output
+    assert "--host from Locust's configuration" in done.stderr
+    assert "Locust gets 2 workers" in done.stderr
+    assert Path("out/flush-200ms/round-1/locust/result_stats.csv").exists()
+    (row,) = rows_in(Path("out"))
+    assert float(row["write_p50_ms"]) >= 199
+    (result,) = recording.read(Path("out/flush-200ms/round-1")).results
+    assert result.profile.nodes["n1"].fsync_ms >= 199
+    assert result.profile.other_programs is not None
+
+
+def command(out, *words):
+    return [sys.executable, "-m", "dkv_harness", "measure", "--out", str(out), "--nodes", "1", "--rounds", "1", *words]
+
+
+@pytest.mark.slow
+def test_a_plain_locustfile_keeps_its_pace_and_finds_the_cluster(tmp_path):
+    (tmp_path / "mine.py").write_text(
+        "from locust import User, constant, task\n"
+        "from dkv.client import Client\n"
+        "class Mine(User):\n"
+        "    wait_time = constant(0.05)\n"
+        "    client = Client.from_env()\n"
+        "    @task\n"
+        "    def write(self):\n"
+        "        with self.environment.events.request.measure('PUT', 'write'):\n"
+        "            self.client.set('colour', 'green')\n"
+    )
+    words = (
+        "--value-size",
+        "1KB",
+        "--production",
+        "--vary",
+        "flush=20ms",
+        "-o",
+        "json",
+        "--",
+        "-f",
+        str(tmp_path / "mine.py"),
+        "-t",
+        "4s",
+    )
+    done = subprocess.run(command(tmp_path / "out", *words), capture_output=True, text=True, timeout=240, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    (row,) = json.loads(done.stdout)["rows"]
+    assert row["limit_per_s"] is None
+    assert row["p50_ms"] >= 19
+    assert "--dkv-value-size has no effect" in row["warnings"]
+
+
+@pytest.mark.slow
+def test_a_user_that_loads_another_cluster_fails_its_value(tmp_path):
+    with serving(SimpleNamespace(answered_s=lambda now_s: now_s)) as url:
+        (tmp_path / "mine.py").write_text(
+            "from dkv_harness.load.dkv_users import KvUser\n"
+            "class Mine(KvUser):\n"
+            f"    host = {url!r}\n"
+            "    tasks = [KvUser.get]\n"
+        )
+        briefly = ("--dkv-step-time", "0.5", "--dkv-require", "max<1us")
+        words = command(tmp_path / "out", "--vary", "flush=0", "--", "-f", str(tmp_path / "mine.py"), *briefly)
+        done = subprocess.run(words, capture_output=True, text=True, timeout=240, check=False)
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "the load went to another cluster" in done.stdout
+
+
+@pytest.mark.slow
+@pytest.mark.real_starts
+def test_an_interrupt_leaves_no_process_and_keeps_the_limit(tmp_path):
+    words = ("--dkv-step-time", "0.5", "--dkv-keys", "10", "--dkv-timeout", "1", "--dkv-rate", "20", "-t", "1h")
+    with subprocess.Popen(command(tmp_path, "--vary", "level=none", "--", *words), stdout=subprocess.PIPE) as process:
+        try:
+            for stage in ("limit/locust.log", "limit/manifest.json", "round-1/locust.log"):
+                eventually((tmp_path / "level-none" / stage).exists, True)
+            children = psutil.Process(process.pid).children(recursive=True)
+        finally:
+            process.send_signal(signal.SIGTERM)
+        output = process.communicate(timeout=60)[0].decode()
+    assert process.returncode == 130
+    assert len(children) >= 2
+    assert not psutil.wait_procs(children, timeout=10)[1]
+    assert "The curve is not complete" in output
+    (limit,) = recording.read(tmp_path / "level-none/limit").figures
+    (row,) = rows_in(tmp_path)
+    assert float(row["limit_per_s"]) == limit.value
+    assert row["limited_by"]
+    assert (tmp_path / "report.html").exists()

@@ -1,0 +1,72 @@
+"""Means of counters over any period, and the reading of the counters."""
+
+import subprocess
+import sys
+from types import SimpleNamespace
+
+import psutil
+import pytest
+from dkv_harness.load.cluster import usage
+from dkv_harness.load.counters.resources import POINTS_MAX, Quantity, Reading, Resources
+
+from dkv.runtime.metrics import Metrics
+
+
+def fsyncs(*readings):
+    resources = Resources()
+    for at_s, total_s, count in readings:
+        resources.note(at_s, [Reading(Quantity.FSYNC, total_s, count)])
+    return lambda from_s, to_s: resources.mean(Quantity.FSYNC, from_s, to_s)
+
+
+@pytest.mark.parametrize(
+    ("from_s", "to_s", "mean"), [(0, 2, 1), (2, 4, 5), (1, 3, 4), (-9, 9, 4), (4, 9, None), (-9, 0, None)]
+)
+def test_mean_weighs_intervals_by_their_counts(from_s, to_s, mean):
+    assert fsyncs((0, 100, 7), (2, 110, 17), (4, 260, 47))(from_s, to_s) == mean
+
+
+def test_restart_leaves_a_gap():
+    mean = fsyncs((0, 50, 50), (1, 60, 60), (2, 3, 1), (3, 33, 11))
+    assert (mean(1, 2), mean(0, 3)) == (None, 2)
+
+
+def test_long_test_keeps_its_overall_mean():
+    end_s = 3 * POINTS_MAX
+    assert fsyncs(*((at_s, at_s**2, at_s) for at_s in range(end_s + 1)))(0, end_s) == end_s
+
+
+def test_profile_from_a_nodes_metrics():
+    metrics = Metrics("0")
+    resources = Resources()
+    for at_s in (0, 1):
+        metrics.fsync_duration.observe(0.006)
+        metrics.commit_duration.observe(0.009)
+        metrics.eventloop_lag.observe(0.00002)
+        for peer, time_s in {"n2": 0.001, "n3": 0.002, "n4": 0.1, "n5": 0.2}.items():
+            metrics.peer_round_trip(peer).observe(time_s)
+        resources.note(at_s, usage.in_metrics("n1", metrics.expose("")[0]).readings)
+    node = resources.of_node("n1", 0, 1)
+    assert (node.fsync_ms, node.commit_ms, node.loop_lag_ms) == (6, 9, 0.02)
+    assert node.round_trip_ms == 2, "a majority of five needs the two nearest peers"
+
+
+@pytest.mark.parametrize("body", [b"", b'{"error":"FORBIDDEN"}', b"\xff\nprocess_cpu_seconds_total NaN\n"])
+def test_other_body_tells_nothing(body):
+    assert usage.in_metrics("n1", body) == usage.Used()
+
+
+def test_own_child_is_no_other_program(monkeypatch):
+    def others_s():
+        core = SimpleNamespace(user=0, nice=0, system=0)
+        monkeypatch.setattr(psutil, "cpu_times", lambda percpu: [core])
+        return usage.Machine(None, knows_all=True).read().readings[0].total_s
+
+    script = "import time\nwhile time.process_time() < 0.3: pass\nprint(flush=True); input()"
+    before_s = others_s()
+    with subprocess.Popen([sys.executable, "-c", script], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        child.stdout.readline()
+        running_s = others_s()
+        child.communicate(b"\n")
+    assert before_s - running_s > 0.25
+    assert before_s - others_s() > 0.25

@@ -1,0 +1,12 @@
+"""The quiet window refuses the pace that the test's end would refuse."""
+
+import pytest
+from dkv_harness.load.counters.shortfall import is_short
+
+
+@pytest.mark.parametrize(
+    ("share", "test_s", "wanted"), [(0.995, 600, False), (0.95, 15, False), (0.95, 60, True), (0.9, 15, True)]
+)
+def test_a_steady_pace_is_judged_alike_before_and_after_the_events(share, test_s, wanted):
+    for seconds in (5, test_s):
+        assert is_short(500 * seconds, round(share * 500 * seconds), seconds, test_s) is wanted
