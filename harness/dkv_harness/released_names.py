@@ -45,6 +45,7 @@ MOVED = {
     "load.latency": "load.counters.latency",
     "load.ledger": "load.counters.ledger",
     "load.limit": "load.pacing.limit",
+    # These three were released in ``load.measurements``, which RENAMED leads here.
     "load.counters.quick_stop": "load.patches.runners",
     "load.counters.raised": "load.patches.raised",
     "load.counters.streams": "load.patches.streams",

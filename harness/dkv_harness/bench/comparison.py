@@ -328,8 +328,10 @@ def _of_name(name: str, system: str, a: Recording, b: Recording, rng: Random) ->
 
 def _verdict_on_name(measure: Measure, a: Side, b: Side, rng: Random) -> tuple[Interval, Change]:
     """A name has changed only if its whole interval lies beyond the factor by which equal tests can differ."""
-    if any(side.failures.ended < whole_runs.NAME_REQUESTS_MIN or len(side.stretches) < ROUNDS_MIN for side in (a, b)):
+    if min(a.failures.ended, b.failures.ended) < whole_runs.NAME_REQUESTS_MIN:
         return NO_INTERVAL, Change.RARE
+    if min(len(a.stretches), len(b.stretches)) < ROUNDS_MIN:
+        return NO_INTERVAL, Change.FEW
     if measure.is_within_margin(measure.value(a), measure.value(b)):
         return NO_INTERVAL, Change.SAME  # Intervals for a hundred names would take half a minute.
     interval = statistics.of_ratio_of_wholes(b.stretches, a.stretches, measure.of, rng)

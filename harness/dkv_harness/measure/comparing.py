@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import csv
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -45,6 +46,8 @@ def compare(a: Path, b: Path, rng: Random) -> Comparison:
         if alone := [value for value in values if value not in common]:
             warnings.append(f"Only {name} has: {', '.join(alone)}.")
     reasons = _with_values(undecided, common)
+    if len(values_b) < _planned_values(b):
+        reasons.append("B was interrupted before it had reached all its values")
     if not rows:
         reasons.append("the curves have no value whose runs both have kept")
     return Comparison(_named(a), _named(b), tuple(rows), tuple(warnings), "; ".join(reasons))
@@ -57,6 +60,11 @@ def _named(path: Path) -> Recording:
 def _values(curve: Path) -> list[str]:
     names = {run.parent.name for pattern in (SEARCH, ROUNDS) for run in curve.glob(f"*/{pattern}")}
     return sorted(names, key=lambda name: (len(name), name))
+
+
+def _planned_values(curve: Path) -> int:
+    with (curve / CSV).open(newline="", errors="replace") as file:
+        return len(list(csv.DictReader(file)))
 
 
 def _with_values(sentences: dict[str, list[str]], common: Sequence[str]) -> list[str]:
@@ -78,9 +86,12 @@ def _of_value(a: Path, b: Path, rng: Random) -> Iterator[Comparison]:
         found = comparison.compare(before, after, rng)
         rates = {sample.cell.offered_per_s for sample in before.samples + after.samples}
         yield replace(found, undecided=SAME_RATE) if len(rates) > 1 else found
-    has_lost_run = any(not (run / MANIFEST).exists() for run in (*b.glob(SEARCH), *b.glob(ROUNDS)))
-    if has_lost_run or not after:
-        yield Comparison(_named(a), _named(b), (), (), "a run of B has failed or was interrupted")
+    if bool(searches[0]) != bool(searches[1]):
+        yield Comparison(_named(a), _named(b), (), ("Only one of the curves has a limit.",))
+    for name, value, rounds in (("A", a, before), ("B", b, after)):
+        has_lost_run = any(not (run / MANIFEST).exists() for run in (*value.glob(SEARCH), *value.glob(ROUNDS)))
+        if has_lost_run or not rounds:
+            yield Comparison(_named(a), _named(b), (), (), f"a run of {name} has failed or was interrupted")
 
 
 def _joined(value: Path, pattern: str) -> Recording | None:

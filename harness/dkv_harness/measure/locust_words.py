@@ -112,7 +112,7 @@ class LocustWords:
     def notices(self) -> Iterator[str]:
         """Yield a sentence for each setting that is not applied as it stands."""
         for name in self._overridden:
-            advice = "give it after -- to use it" if name in ONLY_TYPED else "`measure` decides it"
+            advice = "`measure` reads it only after --" if name in ONLY_TYPED else "`measure` decides it"
             yield f"{_flag_of(name)} from Locust's configuration (locust.conf, LOCUST_*) is overridden: {advice}"
         if outputs := [flag for name, flag in OUTPUT_FILES.items() if self._given.get(name)]:
             yield f"each run keeps its files of {' and '.join(outputs)} in its own folder, under {OUTPUT_FOLDER}/"

@@ -64,7 +64,10 @@ def settings(words: Sequence[str]) -> Settings:
             raise UsageError(masked(f"Locust refuses the words after --, or its configuration: {_last_line(log)}"))
         found = msgspec.convert(json.loads(answer.read_text()), Settings)
     if found.unknown and not has_raised:
-        raise UsageError(masked(f"Locust refuses its options: unrecognized arguments: {' '.join(found.unknown)}"))
+        refusal = f"Locust refuses its options: unrecognized arguments: {' '.join(found.unknown)}"
+        if "locustfile" in found.configured:
+            refusal += f". If your locustfile adds them, name it after --: -f {found.configured['locustfile']}"
+        raise UsageError(masked(refusal))
     return found
 
 

@@ -102,15 +102,31 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
         waits = [(node.core_wait or 0) - (node.throttled or 0) for node in self.nodes.values()]
         return max([self.locust_core_wait, *waits])
 
+    @property
+    def has_waited(self) -> bool:
+        """Under a light load, processes seldom want a core. Their wait is then short, but long for their CPU time."""
+        return self.core_wait >= CORE_WAIT_SHARE_MIN or self.locust_core_wait > self.locust_cpu / 2
+
+    @property
+    def machine_used(self) -> float:
+        return self.machine_busy - (self.stolen or 0)
+
 
 def distortion(profile: Profile) -> str:
     """Return a sentence if other programs took enough CPU to distort the test, or else ""."""
     others = profile.other_programs or 0
-    # Under a light load, processes seldom want a core. Their wait is then short, but long beside their CPU time.
-    has_waited = profile.core_wait >= CORE_WAIT_SHARE_MIN or profile.locust_core_wait > profile.locust_cpu / 2
-    if others >= OTHERS_SHARE_MIN and has_waited:
+    if others >= OTHERS_SHARE_MIN and profile.has_waited:
         waited = f"the test waited for a core {profile.core_wait:.0%} of the time"
         return f"other programs took {others:.0%} of the machine's CPU, and {waited}"
+    return ""
+
+
+def contention(profile: Profile) -> str:
+    """Return a sentence if Locust's machine was full, and it is not known whether other programs filled it."""
+    is_full = profile.machine_used > MACHINE_SHARE_MAX
+    if profile.other_programs is None and is_full and profile.has_waited:
+        waited = f"the test waited for a core {profile.core_wait:.0%} of the time"
+        return f"the test or other programs kept the machine {profile.machine_used:.0%} busy, and {waited}"
     return ""
 
 
@@ -178,8 +194,10 @@ def _saturated_node(profile: Profile) -> Diagnosis | None:
 
 
 def _full_machine(profile: Profile) -> Diagnosis | None:
+    if sentence := contention(profile):
+        return Diagnosis(Limiter.UNCLEAR, sentence)
     name, node = busiest_node(profile)
-    busy = profile.machine_busy - (profile.stolen or 0)
+    busy = profile.machine_used
     if busy <= MACHINE_SHARE_MAX or (node.core_wait or 0) < CORE_WAIT_SHARE_MIN:
         return None
     shared = f"the nodes and Locust share cores that were {busy:.0%} busy"

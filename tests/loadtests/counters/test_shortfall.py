@@ -1,7 +1,9 @@
 """The quiet window refuses the pace that the test's end would refuse."""
 
 import pytest
+from dkv_harness.load.counters import shortfall
 from dkv_harness.load.counters.shortfall import is_short
+from dkv_harness.load.counters.window import Window
 
 
 @pytest.mark.parametrize(
@@ -10,3 +12,10 @@ from dkv_harness.load.counters.shortfall import is_short
 def test_a_steady_pace_is_judged_alike_before_and_after_the_events(share, test_s, wanted):
     for seconds in (5, test_s):
         assert is_short(500 * seconds, round(share * 500 * seconds), seconds, test_s) is wanted
+
+
+def test_users_that_bypass_the_rate_are_told_so():
+    window = Window(0)
+    window.ended_s = 4
+    window.latencies.succeeded("own", 0.001)
+    assert shortfall.of_test(window, 100).endswith(shortfall.ONLY_OURS)

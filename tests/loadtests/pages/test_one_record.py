@@ -164,7 +164,19 @@ def test_two_curves_are_compared_value_by_value(tmp_path):
 
 
 def test_curve_with_a_lost_run_does_not_pass(tmp_path):
+    whole, broken = (kept_curve(tmp_path / name, {"nodes-3": 1}) for name in "ab")
+    assert comparing.compare(whole, broken, Random(0)).exit_code == 0
+    (broken / "nodes-3/round-3").mkdir()
+    assert comparing.compare(whole, broken, Random(0)).exit_code == 2
+    assert comparing.compare(broken, whole, Random(0)).exit_code == 2
+
+
+def test_curve_that_never_reached_a_value_does_not_pass(tmp_path):
     curve = kept_curve(tmp_path, {"nodes-3": 1})
-    assert comparing.compare(curve, curve, Random(0)).exit_code == 0
-    (curve / "nodes-3/round-3").mkdir()
+    (curve / "curve.csv").write_text("nodes\n3\n5\n")
     assert comparing.compare(curve, curve, Random(0)).exit_code == 2
+
+
+def test_name_that_is_not_unicode_is_kept(tmp_path):
+    _, run, _ = keep(tmp_path, 0, {("GET", "bad\udcff"): (1, 0.1)})
+    assert list(run.results[0].names) == ["bad\\udcff"]

@@ -21,7 +21,7 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
         "n2": NodeProfile(**IDLE | nodes),
         "n3": NodeProfile(**IDLE | nodes | (last or {})),
     }
-    profile = Profile(nodes=profiles, **{"locust_cpu": 0.2} | machine)
+    profile = Profile(nodes=profiles, **{"locust_cpu": 0.2, "other_programs": 0} | machine)
     return diagnose(profile, read_ms=read_ms, write_ms=write_ms, mean_ms=write_ms or read_ms)
 
 
@@ -45,6 +45,7 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
         pytest.param(60, AT_QUOTA, BUSY_LOOPS | {"locust_core_wait": 0.3}, "node-cpu", id="the quota was used in full"),
         pytest.param(60, {"cpu": 0.95, "cpu_limit": 2}, {}, "node-cpu", id="a node uses one core"),
         pytest.param(18, STARVED, {"machine_busy": 0.97}, "node-cpu", id="the test fills the machine"),
+        pytest.param(18, STARVED, BUSY_LOOPS | {"other_programs": None}, "unclear", id="unseen programs fill it"),
         pytest.param(18, STARVED, {"machine_busy": 0.9, "stolen": 0.4}, "disk", id="steal is not the nodes' CPU"),
         pytest.param(18, {}, {"stolen": 0.4}, "other-programs", id="only steal stands out"),
     ],

@@ -1,8 +1,9 @@
 """``FaultPorts`` is the client of the nodes' *fault ports*, the HTTP ports through which faults are injected into dkv.
 
 It needs no root. A node drops or delays whole *messages*, so nothing is left half-sent, and a one-way cut is exactly
-one way. A restarted node has forgotten its faults, but a real link would still have its own. So the link faults are
-also recorded in a file, from which ``restore_links`` gives them to the new process.
+one way. A restarted node has forgotten its faults. A cut link stays cut at its other end, but only one end has a delay.
+So delays and other shapes are also recorded in a file, from which ``restore_links`` gives them to the new process. Cuts
+are not recorded, because scripts rely on ``restart all`` to bring a partitioned cluster back.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ class Unreached(Refused):
 class FaultPorts:
     """The fault ports of a cluster, which are also a ``LinkInjector``. ``nodes`` returns the supervisor's facts.
 
-    ``record`` is the file of the link faults, which all commands on this cluster share.
+    ``record`` is the file of the links' shapes, which all commands on this cluster share.
     """
 
     name = "hook"
@@ -78,8 +79,8 @@ class FaultPorts:
     def set_links(self, wanted: Broken) -> list[str]:
         by_node = documents(self._names(), wanted.cuts, wanted.shapes)
         if self.exist():
-            self._keep(by_node)
-        if self._are_all_down():
+            self._keep(documents(self._names(), (), wanted.shapes))
+        if self._are_all_down() and not wanted.cuts:
             return []
         return self.put("links", by_node)
 

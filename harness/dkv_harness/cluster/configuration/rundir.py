@@ -5,7 +5,7 @@
     control.sock        the supervisor's socket
     supervisor.log
     acts.jsonl          what was done to the nodes, and when
-    links.json          the link faults, which a restarted node gets again
+    links.json          the delays of links, which a restarted node gets again
     flood-ID.jsonl      what a running flood has got done
     gossip.key          made by `up --gossip-key`
     cluster.secrets/    made by `up --tls`, `--tokens` and `--production`
@@ -72,7 +72,7 @@ class RunDir:
 
     @property
     def links(self) -> Path:
-        """The record of the link faults. It exists only while there are any."""
+        """The record of the links' delays. It exists only while there are any."""
         return self.path / "links.json"
 
     @property

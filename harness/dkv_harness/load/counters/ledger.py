@@ -95,6 +95,7 @@ class Ledger:
         shown = masked(name) if has_room or any(term.name for term in self._terms) else OTHERS
         if not has_room and not any(term.name in spellings(shown, method) for term in self._terms):
             shown = OTHERS
+        shown = shown.encode(errors="backslashreplace").decode()  # No file can hold a lone surrogate.
         row = Row(shown, is_write(method, name), counts_failures(self._terms, (shown, method)))
         if has_room:
             self._rows[method, name] = row

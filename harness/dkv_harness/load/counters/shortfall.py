@@ -12,6 +12,7 @@ latter allows for the test's start and end, and for moving a dead worker's load 
 """
 UNDER_WAY_S = 0.2
 """The requests of this much time may be missing from any count, because they or a worker's report are under way."""
+ONLY_OURS = "a rate paces only the operations of a KvUser, so set the load of other clients by -u and wait_time"
 
 
 def is_short(due: float, made: int, seconds: float, test_s: float) -> bool:
@@ -31,6 +32,8 @@ def of_test(window: Window, rate_per_s: float) -> str:
     made = window.late_micros.total() + window.counts["queued"]
     if not is_short(due, made, window.seconds, window.seconds):
         return ""
+    if not made and window.rate_per_s:
+        return f"none of the {due:,.0f} requests that the rate asks for were sent: {ONLY_OURS}"
     sentence = f"only {made:,} of the {due:,.0f} requests that the rate asks for were sent{cause(window)}"
     if window.rate_per_s:
         sentence += f"; try --dkv-rate {rate_to_try(window.rate_per_s):g}"

@@ -125,6 +125,8 @@ def _of_other_programs(profile: causes.Profile, plan: Plan) -> Iterator[Caveat]:
     advice = "measure on an idle machine" if plan.has_our_users else "your application is one of them if it runs here"
     if sentence := causes.distortion(profile):
         yield Caveat(f"{sentence}; {advice}", tuple(affects))
+    elif sentence := causes.contention(profile):
+        yield Caveat(f"{sentence}; free some cores", tuple(affects))
     elif sentence := causes.steal(profile):
         yield Caveat(f"{sentence}; measure on dedicated cores", tuple(affects))
 
