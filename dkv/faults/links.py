@@ -124,6 +124,10 @@ close. Each such peer adds at most one every few seconds. Beyond this limit the 
 descriptors.
 """
 
+PART_S = 0.05
+PART_BYTES_MIN = 4096
+"""On a narrowed link a message passes in parts of this duration. The least size bounds the parts of a full queue."""
+
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
 
@@ -180,6 +184,20 @@ class Shaper:
         else:
             self._pipe.put(call, size_bytes, self._clock.now(), kind, name)
             self._deliver_due()
+
+    def put_leading_parts(self, on_part: Callable[[], object], size_bytes: int) -> int:
+        """Put all parts of a message but its last on a narrowed link, and return the size of the last.
+
+        ``on_part`` is called as each has passed. The caller then puts the message itself, with the returned size.
+        """
+        rate_bytes_s = self._pipe.course.rate_bytes_s
+        if rate_bytes_s is None:
+            return size_bytes
+        part_bytes = max(PART_BYTES_MIN, int(rate_bytes_s * PART_S))
+        while size_bytes > part_bytes:
+            self.put(on_part, part_bytes, Kind.SIGN)
+            size_bytes -= part_bytes
+        return size_bytes
 
     def reshape(self, course: Course) -> None:
         self._pipe.reshape(course, self._clock.now())

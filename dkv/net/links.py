@@ -4,8 +4,8 @@ A link is a TCP connection that carries frames one way only, from the dialler to
 on a link arrives in order and without a gap, or the link is closed. A full send queue therefore closes it.
 
 After the handshake the acceptor sends only acknowledgements, each a u64 count of all bytes received. It sends one at
-once when pinged (by an empty frame of ``LINK_GROUP``), and one after every ``ACK_INTERVAL_BYTES``. They show the
-dialler that the peer is alive, and give the round-trip time.
+once when pinged (by an empty frame of ``LINK_GROUP``). A ping may wait behind a long queue, so it also sends one in
+each ping interval in which bytes arrive. They show the dialler that the peer is alive, and give the round-trip time.
 """
 
 from __future__ import annotations
@@ -27,11 +27,6 @@ from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import end_connection
 
 OnFrame = Callable[[str, int, bytes], None]
-
-ACK_INTERVAL_BYTES = 256 * 1024
-"""How many received bytes trigger an acknowledgement (one full read of asyncio). Without these, a ping that waits
-behind a long queue would make the peer seem silent.
-"""
 
 RTT_WEIGHT = 0.125
 """The weight of a new sample in the estimate of the round-trip time (RFC 6298 §2), for each ping interval since the
@@ -270,8 +265,7 @@ class Outbound(Link):
         if not self._acked_bytes <= acked <= self.sent_bytes:
             self.abort(f"it acknowledges {acked} bytes, {self.sent_bytes} were sent")
             return
-        if acked > self._acked_bytes:
-            self._silent_pings = 0
+        self._silent_pings = 0
         self._acked_bytes = acked
         if self._pinged_at is not None and acked >= self._ping_end_bytes:
             self._sample(self._clock.now() - self._pinged_at)
@@ -294,7 +288,8 @@ class Inbound(Link):
         self._on_frame = on_frame
         self._acceptor = handshake
         self._decoder = FrameDecoder()
-        self._acked_bytes = 0
+        self._now = asyncio.get_running_loop().time
+        self._acked_at = self._now()
 
     @property
     def wanted(self) -> str:
@@ -316,7 +311,7 @@ class Inbound(Link):
         self.take(frames)
 
     def take(self, frames: Sequence[Frame]) -> None:
-        """Deliver decoded frames, and acknowledge them if that is due."""
+        """Deliver the frames that some bytes have completed, if any, and acknowledge the bytes if that is due."""
         assert self.peer is not None, "frames were delivered before the handshake was complete"
         pinged = False
         for group, body in frames:
@@ -325,14 +320,15 @@ class Inbound(Link):
             else:
                 self.received_frames += 1
                 self._on_frame(self.peer, group, body)
-        if pinged or self.received_bytes - self._acked_bytes >= ACK_INTERVAL_BYTES:
+        now = self._now()
+        if pinged or now - self._acked_at >= self._options.ping_interval_s:
+            self._acked_at = now
             self._acknowledge()
 
     def _acknowledge(self) -> None:
         # Skip this acknowledgement if the kernel's buffer is full, so that the send queue stays bounded. The counts are
         # cumulative, so nothing is lost.
         if not self._transport.is_closing() and not self._transport.get_write_buffer_size():
-            self._acked_bytes = self.received_bytes
             self._write(ACK.pack(self.received_bytes))
 
 

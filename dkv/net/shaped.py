@@ -5,6 +5,7 @@ Everything sent or received passes through a *shaper*: a queue for one direction
 
 Messages pass a shaper one by one, so each can be lost, duplicated or reordered. Pings and acknowledgements can be lost,
 so a ping is repeated. Handshakes are only delayed. The links do not know message types; ``LinkFaults.name_of`` does.
+While a large message waits for bandwidth, its link shows signs of life, as the arriving bytes of a real link would.
 
 The data waiting on a cut link are bounded as on any link: by the send queue's limit, and by unanswered pings. So a cut
 of less than ``silent_pings_max`` ping intervals loses nothing, and a longer one closes the link. While the sending
@@ -202,7 +203,8 @@ class ShapedOutbound(_Shaped, Outbound):
             return False
         for frame in frames:
             name = self._faults.name_of(frame[1])
-            self._shapers.send.put(partial(self._write_frame, frame), len(frame[1]) + _FRAME_BYTES, Kind.MESSAGE, name)
+            rest_bytes = self._shapers.send.put_leading_parts(self._write_sign, len(frame[1]) + _FRAME_BYTES)
+            self._shapers.send.put(partial(self._write_frame, frame), rest_bytes, Kind.MESSAGE, name)
         return True
 
     def _write_frame(self, frame: Frame) -> None:
@@ -223,9 +225,13 @@ class ShapedOutbound(_Shaped, Outbound):
         assert self._shapers is not None, "a ping on a link that has ended"
         self._shapers.send.put(self._write_ping, len(PING), Kind.SIGN)
 
-    def _write_ping(self) -> None:
+    def _write_sign(self) -> None:
+        """Ask for an acknowledgement that measures no round trip."""
         self._wire(PING)
         self.sent_bytes += len(PING)
+
+    def _write_ping(self) -> None:
+        self._write_sign()
         self._ping_end_bytes = min(self._ping_end_bytes, self.sent_bytes)
 
     def data_received(self, data: bytes) -> None:
@@ -268,7 +274,6 @@ class ShapedInbound(_Shaped, Inbound):
         if self._shapers is None or self._shapers.send.is_straight:
             super()._acknowledge()
         else:
-            self._acked_bytes = self.received_bytes
             self._shapers.send.put(partial(self._wire, ACK.pack(self.received_bytes)), ACK.size, Kind.SIGN)
 
     def data_received(self, data: bytes) -> None:
@@ -284,6 +289,11 @@ class ShapedInbound(_Shaped, Inbound):
         if self._shapers is None or self._shapers.receive.is_straight:
             super().take(frames)
             return
+        shaper = self._shapers.receive
+        take_part = partial(super().take, ())
+        if not frames:
+            self._arrive(take_part, 0, Kind.SIGN)
         for frame in frames:
             name = self._faults.name_of(frame[1])
-            self._arrive(partial(super().take, [frame]), len(frame[1]) + _FRAME_BYTES, Kind.MESSAGE, name)
+            rest_bytes = shaper.put_leading_parts(take_part, len(frame[1]) + _FRAME_BYTES)
+            self._arrive(partial(super().take, [frame]), rest_bytes, Kind.MESSAGE, name)

@@ -8,10 +8,13 @@ import pytest
 import uvloop
 
 from dkv.faults.links import LinkFaults
+from dkv.net.frames import encode
+from dkv.net.links import ACK
 from dkv.net.options import Options
 from dkv.net.peers import Peers
 from dkv.net.shaped import ShapedOutbound
 from dkv.runtime.clock import MonotonicClock
+from tests.dkv.net.conftest import PATIENCE_S, Caller
 
 N1, N2 = "n1.00000001", "n2.00000002"
 
@@ -386,3 +389,28 @@ def test_what_the_end_of_a_link_overtook_is_not_written_after_it() -> None:
     link._finished = True
     link._wire(b"after")
     assert written == [b"before"]
+
+
+@pytest.mark.slow
+@pytest.mark.asyncio
+async def test_a_narrowed_link_stays_up_while_one_frame_outlasts_the_allowed_silence(pair) -> None:
+    pair = await pair(Options(ping_interval_s=0.1, silent_pings_max=15))
+    await pair.up()
+    for direction, sender, receiver in (("send", pair.one, pair.other), ("receive", pair.other, pair.one)):
+        pair.faults.set({"n2": {direction: {"rate_bytes_s": 100_000}}})
+        sender.peers.send(receiver.me, [(1, bytes(220_000))])
+        await pair.net.until(lambda receiver=receiver: receiver.frames)
+        assert sender.events == [("up", receiver.me)]
+
+
+@pytest.mark.parametrize("delay_s", [None, 0.001], ids=["plain", "with a base delay"])
+@pytest.mark.asyncio
+async def test_the_first_bytes_of_a_frame_are_acknowledged(net, delay_s) -> None:
+    faults = None if delay_s is None else LinkFaults(random.Random(1), base_delay_s=delay_s)
+    node = await net.node(N1, options=Options(ping_interval_s=0.02), faults=faults)
+    caller = await Caller.connect(node)
+    await caller.shake_hands(N2, node)
+    await asyncio.sleep(0.05)
+    caller.writer.write(encode([(1, bytes(1000))])[:100])
+    assert await asyncio.wait_for(caller.reader.readexactly(ACK.size), PATIENCE_S) == ACK.pack(100)
+    await caller.close()
