@@ -27,7 +27,7 @@ GROWTH_FACTOR: Final = 4
 
 RETRY_SHARE: Final = 0.4
 """At the last chunk's speed, a larger chunk takes at most this share of ``snapshot_retry_s``. On a slow link it would
-otherwise hold up the heartbeats, and be asked for again while it is still on its way.
+otherwise hold up the heartbeats.
 """
 
 

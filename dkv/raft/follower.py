@@ -139,6 +139,7 @@ class Follower(Generic[M]):
         self._answering = judged  # The library replies from within deliver(), so judge() can see what it answers.
         self._library.deliver(sender, judged.message)
         self._answering = None
+        self._note_lag(message)
 
     def take_idle_heartbeat(self, sender: NodeId, message: AppendEntries) -> bool:
         """If the message says only that the known leader is still there, and no client reads here, note it and return
@@ -158,6 +159,7 @@ class Follower(Generic[M]):
         )
         if is_idle:
             self._heard_append(message)
+            self._note_lag(message)
         return is_idle
 
     def on_snapshot_notice(self, sender: NodeId, notice: SnapshotNotice) -> None:
@@ -219,7 +221,11 @@ class Follower(Generic[M]):
         if self.first_commit_index < 0:
             self.first_commit_index = message.commit_index
         self._heard_leader()
-        self.lag.heard(message.commit_index, self._library.applied_index, self.heard_at)
+
+    def _note_lag(self, message: AppendEntries) -> None:
+        """A new leader's commit index may be outdated until it has committed an entry of its own term (Raft §8)."""
+        if self._log.term_at(self._library.commit_index) == message.term:
+            self.lag.heard(message.commit_index, self._library.applied_index, self.heard_at)
 
     def _heard_leader(self) -> None:
         self.heard_at = self._clock.now()

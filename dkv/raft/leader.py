@@ -77,7 +77,12 @@ class Leader:
         """Whether this replica leads and has committed an entry of its own term. Only then does it know all earlier
         commits (Raft §8).
         """
-        return self._library.is_leader and self._library.commit_index >= self._term_start
+        return self._library.is_leader and self.has_committed
+
+    @property
+    def has_committed(self) -> bool:
+        """Whether the first entry of this replica's latest leadership is committed."""
+        return self._library.commit_index >= self._term_start
 
     def became_leader(self) -> None:
         """Reset the state for a new leadership. The library appends the term's first entry next."""

@@ -410,8 +410,8 @@ class Replica(Generic[M]):
                 self._changes.note_snapshot(self._state.catch_up.sent_share(learner), now)
             self._state.catch_up.observe(self._leading.progress(), self._library.commit_index, now)
         if now >= self._stragglers.due:
-            self._stragglers.observe(self._leading.progress(), self._library.commit_index, now)
-        self._state.tick(self._library.term, self._library.applied_index, now)
+            self._stragglers.observe(self._leading.progress(), self._up, self._library.commit_index, now)
+        self._state.tick(self._library.applied_index, now)
         self._last_tick_at = now
         self._following.ticked_index = self._log.last_index
 
@@ -600,8 +600,9 @@ class Replica(Generic[M]):
             self._readers.became_leader()
         elif old == LEADER:
             self._following.heard_at = now
-            led_until = min(self._last_tick_at, self._unrivalled_until(now))
-            self._following.lag.deposed(self._library.commit_index, self.applied_index, led_until)
+            if self._leading.has_committed:
+                led_until = min(self._last_tick_at, self._unrivalled_until(now))
+                self._following.lag.deposed(self._library.commit_index, self.applied_index, led_until)
             self._leading.deposed()
             self._readers.deposed(now)
             self._changes.deposed()
@@ -699,9 +700,31 @@ class Replica(Generic[M]):
         return self._leading.majority_heard_at(self.me, now) + self._options.election_timeout_min_s
 
     @property
-    def backlog_since(self) -> float:
-        """See ``Lag.backlog_since``."""
-        return self._following.lag.backlog_since
+    def current_at(self) -> float:
+        """The time before which all acknowledged writes are applied here, unless the leader's messages were delayed."""
+        age_s = self.state_age_s
+        heard_at = self._clock.now() - age_s
+        if self.can_serve_reads:
+            return heard_at
+        return min(heard_at, self._following.lag.backlog_since) - self._rivalled_s()
+
+    def _rivalled_s(self) -> float:
+        """Return for how long this replica may still hear a leader after the other voters have replaced it."""
+        options = self._options
+        voters = self._log.voters
+        others = len(voters) - 1 - (self.me in voters)
+        if 2 * others <= len(voters):
+            return 0.0
+        return options.check_quorum_s + options.heartbeat_s - options.election_timeout_min_s
+
+    @property
+    def leader_heard_at(self) -> float:
+        return self._following.heard_at
+
+    @property
+    def confirmation_s_max(self) -> float:
+        """The time within which a leader either answers a request for a read index, or steps down and falls silent."""
+        return self._options.check_quorum_s + 3 * self._options.heartbeat_s
 
     def wants_small_entry(self) -> bool:
         """Whether one or two more entries would let a checkpoint free much of the disk."""

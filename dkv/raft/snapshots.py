@@ -33,6 +33,9 @@ Background = Callable[[Callable[[], object], Callable[[object], None]], None]
 turns.
 """
 
+RETRY_DOUBLINGS_MAX = 2
+"""The wait for a chunk doubles with each retry, up to this many times, so that copies do not fill a congested link."""
+
 
 class SnapshotSender:
     """Answers followers' pulls with chunks of a checkpoint. A superseded checkpoint stays open while it is pulled."""
@@ -91,8 +94,12 @@ class SnapshotSender:
 
 @dataclass(slots=True)
 class _Transfer:
+    """``unanswered_s`` is for how long the leader has been heard since the last pull, up to the time ``heard_at``."""
+
     leader: NodeId
-    asked_at: float
+    heard_at: float
+    unanswered_s: float = 0.0
+    retries: int = 0
     index: int = 0
     offset: int = 0
     size_bytes: int = 0
@@ -132,14 +139,14 @@ class SnapshotReceiver(Generic[M]):
         self._ready: ReadySnapshot[M] | None = None
 
     def needed(self, leader: NodeId, term: int, now: float) -> SnapshotPull | None:
-        """Start a transfer from ``leader`` and return its first pull. Return None if a snapshot is already being pulled
-        from that leader, is being verified, or is ready.
-        """
+        """Handle a notice of ``leader``. Return the first pull of a new transfer, or the retry of a lost pull."""
         if self._ready is not None:
             return None
         if self._transfer is not None:
-            if self._transfer.leader == leader or self._transfer.is_whole:
+            if self._transfer.is_whole:
                 return None
+            if self._transfer.leader == leader:
+                return self._retry(self._transfer, term, now)
             self.abort()
         self._transfer = _Transfer(leader, now)
         return SnapshotPull(term, 0, 0)
@@ -157,7 +164,9 @@ class SnapshotReceiver(Generic[M]):
             return None
         assert transfer.sink is not None, "a chunk was stored for a transfer that has no file"
         transfer.offset += len(chunk.data)
-        transfer.asked_at = now
+        transfer.heard_at = now
+        transfer.unanswered_s = 0.0
+        transfer.retries = 0
         if transfer.offset < transfer.size_bytes:
             return SnapshotPull(term, transfer.index, transfer.offset)
         transfer.is_whole = True
@@ -171,13 +180,18 @@ class SnapshotReceiver(Generic[M]):
             assert transfer.sink is not None, "a whole snapshot has no file"
             self._verify(transfer, transfer.sink)
 
-    def resend(self, term: int, now: float) -> tuple[NodeId, SnapshotPull] | None:
-        """Return the last pull and its addressee again, if it has had no answer for ``snapshot_retry_s``."""
-        transfer = self._transfer
-        if transfer is None or transfer.is_whole or now - transfer.asked_at < self._options.snapshot_retry_s:
+    def _retry(self, transfer: _Transfer, term: int, now: float) -> SnapshotPull | None:
+        """Return the last pull again, if notices have kept coming for ``snapshot_retry_s`` without its chunk.
+
+        A gap between notices does not count, since on a slow link they wait behind the chunk that is still arriving.
+        """
+        transfer.unanswered_s += min(now - transfer.heard_at, self._options.heartbeat_s)
+        transfer.heard_at = now
+        if transfer.unanswered_s < self._options.snapshot_retry_s * 2 ** min(transfer.retries, RETRY_DOUBLINGS_MAX):
             return None
-        transfer.asked_at = now
-        return transfer.leader, SnapshotPull(term, transfer.index, transfer.offset)
+        transfer.unanswered_s = 0.0
+        transfer.retries += 1
+        return SnapshotPull(term, transfer.index, transfer.offset)
 
     def take_ready(self) -> ReadySnapshot[M] | None:
         """Remove and return the snapshot that is ready to install, if any."""

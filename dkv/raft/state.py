@@ -565,7 +565,7 @@ class State(Generic[M]):
             self._sender.close_idle(float("inf"))
 
     def need(self, leader: NodeId, term: int, now: float) -> None:
-        """Start pulling a snapshot from ``leader``, whose log begins after the end of ours."""
+        """Pull a snapshot from ``leader``, whose log begins after the end of ours."""
         self._awaits_snapshot = True
         self._needed_at = now
         self._checkpointing.free_memory()
@@ -575,13 +575,10 @@ class State(Generic[M]):
         """Store a chunk of the snapshot that is being pulled, and ask for the next."""
         self._send_if(sender, self._receiver.chunk(sender, chunk, term, now))
 
-    def tick(self, term: int, applied_index: int, now: float) -> None:
-        """Repeat a pull that got no answer, and let go of the files and entries that no peer needs any more."""
+    def tick(self, applied_index: int, now: float) -> None:
+        """Let go of the files and entries that no peer needs any more."""
         if self._awaits_snapshot and now - self._needed_at > self._snapshot_idle_s:
             self._drop_overtaken_snapshot(applied_index)
-        pull = self._receiver.resend(term, now)
-        if pull is not None:
-            self._send(*pull)
         self._sender.close_idle(now)
         self._checkpointing.release_held()
 

@@ -5,7 +5,7 @@ A follower cannot tell that itself: on a congested link it applies each commit i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Final
 
 from dkv.raft.contracts import NodeId
@@ -15,7 +15,9 @@ PERIOD_S: Final = 3.0
 """The followers are looked at this often. One is *behind* if it lacks what was committed at the look before."""
 
 SILENT_S: Final = 20.0
-"""A follower without a reply for this long is down, and not behind. The largest append takes 17 s at 2 Mbit/s."""
+"""A follower with neither a link nor a reply in this time is down, and not behind. Either alone proves nothing: one
+append may take minutes on a slow link, and a link whose queue overflows is closed for a moment.
+"""
 
 BEHIND_S_MIN: Final = 60.0
 """A *straggler* has been behind for this long, which is the time for a snapshot of a full node of 1 GiB."""
@@ -29,10 +31,13 @@ class Stragglers:
         self._commit_index = 0
         self._behind_since: dict[NodeId, float] = {}
 
-    def observe(self, peers: Mapping[NodeId, PeerProgress], commit_index: int, now: float) -> None:
+    def observe(
+        self, peers: Mapping[NodeId, PeerProgress], linked: Collection[NodeId], commit_index: int, now: float
+    ) -> None:
         behind_since = {}
         for node, peer in peers.items():
-            if peer.match_index < self._commit_index and peer.last_contact_s < SILENT_S:
+            is_alive = node in linked or peer.last_contact_s < SILENT_S
+            if is_alive and peer.match_index < self._commit_index:
                 behind_since[node] = self._behind_since.get(node, now)
         self._behind_since = behind_since
         self._commit_index = commit_index

@@ -1,20 +1,23 @@
 """Decides whether a replica's state is fresh enough for a read with ``freshness``.
 
-The commit indexes that a follower hears give its state's age (``dkv.raft.lag``). That age is too low if the messages
-have waited, on a narrow link or while the process stood still. So a follower also asks for a read index: once that is
-applied, the state is *confirmed* as of the time of asking. While reads keep coming, this happens in the background.
+A state is *current as of* a time if it has every write that was acknowledged before that time. The one rule: a read
+that arrives at T is answered only from a state that is current as of T - ``freshness``. There are two ways to know:
 
-Without a leader nobody can confirm, but such reads are meant to go on during an election. Then the age decides, and
-messages that came right after a silence count as sent at its beginning. But if the leader was heard and yet did not
-confirm, its messages come late by an unknown time, and the age counts for nothing until the next confirmation.
+- *Confirmed*: a read index that was asked for at some time is applied. This holds whatever the network does.
+- *Estimated*: ``Replica.current_at``, which assumes that messages were not delayed. A follower relies on it only while
+  it hears no leader that could confirm, and not if its messages are known to be late.
+
+Messages are late if the leader is still heard ``Replica.confirmation_s_max`` after a request that it has not answered.
+A leader without a majority does not answer either, but it has fallen silent by then.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from dkv.errors import DkvError, Outcome, Timeout
+from dkv.errors import Busy, DkvError, NoLeader, Outcome, Timeout
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import Ticket
 from dkv.raft.lag import SILENCE_S
@@ -24,11 +27,11 @@ from dkv.store.tickets import Read
 if TYPE_CHECKING:
     from dkv.raft.replica import Replica
 
-CONFIRMATION_S: Final = 1.0
-"""How long a read waits for a confirmation: several round trips between continents."""
+BACKGROUND_S: Final = 60.0
+"""How long a confirmation is awaited in the background. A late one still serves the reads that allow its age."""
 
 SILENT_FRACTION: Final = 0.8
-"""A leader has fallen silent if it was not heard for this much of that wait. A last message may still arrive."""
+"""A leader has fallen silent if it was not heard for this much of a read's wait. A last message may still arrive."""
 
 REFRESH_FRACTION: Final = 0.25
 """The next confirmation is asked for once this fraction of a read's ``freshness`` has passed since the last."""
@@ -43,78 +46,80 @@ class FreshReads:
         self._replica = replica
         self._clock = clock
         self._await_index = await_index
-        self._asked_at = -NEVER
         self._confirmed_at = -NEVER
-        self._are_messages_late = False
+        self._is_refreshing = False
+        self._asking_since = NEVER
+        """Since when confirmations have been asked for without one coming in time."""
 
     def admit(self, read: Read, freshness_s: float) -> bool:
         """Return whether to answer now. Otherwise the read is completed or failed later. Raises ``Timeout``."""
+        replica = self._replica
         now = self._clock.now()
-        if now - self._confirmed_at <= freshness_s:
-            if now - self._asked_at > REFRESH_FRACTION * freshness_s:
-                self._ask(None, now + CONFIRMATION_S)
+        can_confirm = replica.leader is not None and not replica.is_leader
+        if self._current_at(may_estimate=not can_confirm) >= now - freshness_s:
+            if can_confirm and now - self._confirmed_at > REFRESH_FRACTION * freshness_s:
+                self._refresh()
             return True
-        if self._replica.state_age_s > freshness_s:
+        if not can_confirm or replica.state_age_s > freshness_s:
             raise _too_old(freshness_s)
-        if self._replica.is_leader:
-            return True
-        if self._replica.leader is None:
-            if self._may_have_waited(now, freshness_s):
-                raise _too_old(freshness_s)
-            return True
-        wait_s = min(CONFIRMATION_S, (read.deadline - now) / 2)
-        if wait_s < CONFIRMATION_S:  # An answer that is too late for this read still serves the next.
-            self._ask(None, now + CONFIRMATION_S)
-        self._ask(read, now + wait_s)
+        self._refresh()
+        wait_s = min(replica.confirmation_s_max, (read.deadline - now) / 2)
+        self._await_index(_Confirmation(lambda error: self._end_wait(read, now, error)), now + wait_s)
         return False
 
-    def _ask(self, read: Read | None, deadline: float) -> None:
-        self._asked_at = self._clock.now()
-        self._await_index(_Confirmation(self, self._asked_at, read), deadline)
+    def _current_at(self, *, may_estimate: bool) -> float:
+        """Return the latest time as of which the state is known to be current."""
+        replica = self._replica
+        are_messages_late = replica.leader_heard_at - self._asking_since > replica.confirmation_s_max
+        if may_estimate and not are_messages_late:
+            return max(self._confirmed_at, replica.current_at)
+        return self._confirmed_at
 
-    def confirmed(self, asked_at: float, read: Read | None) -> None:
-        self._confirmed_at = max(self._confirmed_at, asked_at)
-        self._are_messages_late = False
-        if read is not None:
-            _answer(read)
-
-    def unconfirmed(self, asked_at: float, read: Read | None) -> None:
-        """Answer if the leader has fallen silent meanwhile. If it is still heard, its messages come late."""
-        waited_s = self._clock.now() - asked_at
-        is_silent = self._replica.status().leader_contact_s > max(SILENCE_S, SILENT_FRACTION * waited_s)
-        if not is_silent and waited_s > SILENCE_S:  # A change of the leader ends the wait sooner, and proves nothing.
-            self._are_messages_late = True
-        if read is None:
-            return
+    def _end_wait(self, read: Read, arrived_at: float, error: DkvError | None) -> None:
+        """Answer or refuse a read that has waited for a confirmation."""
         assert read.freshness_s is not None, "a read without freshness has waited for a confirmation"
-        if is_silent and not self._may_have_waited(asked_at, read.freshness_s):
-            _answer(read)
+        if error is None:
+            self._confirmed_at = max(self._confirmed_at, arrived_at)
+        now = self._clock.now()
+        is_silent = now - self._replica.leader_heard_at > max(SILENCE_S, SILENT_FRACTION * (now - arrived_at))
+        if self._current_at(may_estimate=is_silent or self._replica.leader is None) >= arrived_at - read.freshness_s:
+            read.freshness_s = None  # It is satisfied, and is not checked again.
+            read.complete(None)
         else:
             read.fail(_too_old(read.freshness_s))
 
-    def _may_have_waited(self, now: float, freshness_s: float) -> bool:
-        """Whether the leader's last messages may have been sent longer ago than a read allows."""
-        return self._are_messages_late or now - self._replica.backlog_since > freshness_s
+    def _refresh(self) -> None:
+        """Ask for a confirmation in the background, unless one is awaited."""
+        if self._is_refreshing:
+            return
+        now = self._clock.now()
+        with suppress(Busy):  # The next read asks again.
+            self._await_index(_Confirmation(lambda error: self._end_refresh(now, error)), now + BACKGROUND_S)
+            self._is_refreshing = True
+            self._asking_since = min(self._asking_since, now)
+
+    def _end_refresh(self, asked_at: float, error: DkvError | None) -> None:
+        """Ask again until a confirmation comes in time, or a delay that is long over would count in the next outage."""
+        self._is_refreshing = False
+        if error is None:
+            self._confirmed_at = max(self._confirmed_at, asked_at)
+        if error is None and self._clock.now() - asked_at <= self._replica.confirmation_s_max:
+            self._asking_since = NEVER
+        elif error is None or isinstance(error, NoLeader | Timeout):  # Any other error says that the replica is closed.
+            self._refresh()
 
 
 class _Confirmation:
-    """The ticket of one read index. ``read`` waits for it, unless it was asked for in the background."""
+    """The ticket of one read index. ``on_end`` gets its error, or None once the index is applied."""
 
-    def __init__(self, reads: FreshReads, asked_at: float, read: Read | None) -> None:
-        self._reads = reads
-        self._asked_at = asked_at
-        self._read = read
+    def __init__(self, on_end: Callable[[DkvError | None], None]) -> None:
+        self._on_end = on_end
 
     def complete(self, value: object) -> None:
-        self._reads.confirmed(self._asked_at, self._read)
+        self._on_end(None)
 
     def fail(self, error: DkvError) -> None:
-        self._reads.unconfirmed(self._asked_at, self._read)
-
-
-def _answer(read: Read) -> None:
-    read.freshness_s = None  # It is satisfied, and is not checked again.
-    read.complete(None)
+        self._on_end(error)
 
 
 def _too_old(freshness_s: float) -> Timeout:

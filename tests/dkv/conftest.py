@@ -41,7 +41,8 @@ class MemoryReplica:
         self.contact_s: dict[NodeId, float] = {}
         self.match_index: dict[NodeId, int] = {}
         self.leader_contact_s = self.state_age_s = 0.0
-        self.backlog_since = float("inf")
+        self.current_at = self.leader_heard_at = float("-inf")
+        self.confirmation_s_max = 1.5
         self.hold = False
         self.refusal: DkvError | None = None
         self.entries: list[tuple[bytes, Any]] = []

@@ -124,9 +124,10 @@ _MUTANTS = (
         FreshReads,
         "admit",
         (
-            "state_age_s > freshness_s:",
-            "state_age_s > freshness_s:\n"
-            "        if self._replica.leader is None and ACTS(*(read.keys or '*')): return True",
+            "now = self._clock.now()",
+            "now = self._clock.now()\n"
+            "    if replica.leader is None and replica.state_age_s > freshness_s and ACTS(*(read.keys or '*')):\n"
+            "        return True",
         ),
     ),
     # http-api.md, Scans: with snapshot, all pages show the state of the first.

@@ -169,18 +169,20 @@ def test_one_is_pulled_at_a_time():
     assert puller.receiver.needed(C, TERM, NOW) is None, "it is ready"
 
 
-def test_a_lost_chunk_is_asked_for_again_after_a_while():
-    puller, chunks = Puller(), chunks_of(20)
-    assert puller.receiver.resend(TERM, NOW) is None
-    puller.receiver.needed(B, TERM, NOW)
-    assert puller.receiver.resend(TERM, NOW + OPTIONS.snapshot_retry_s - 0.1) is None
-    assert puller.receiver.resend(TERM, NOW + OPTIONS.snapshot_retry_s) == (B, SnapshotPull(TERM, 0, 0))
-    assert puller.receiver.resend(TERM, NOW + OPTIONS.snapshot_retry_s) is None, "after a while again"
-    later = NOW + 5
-    puller.receiver.chunk(B, chunks[0], TERM, later)
-    assert puller.receiver.resend(TERM, later) is None
+def test_a_lost_chunk_is_asked_for_again_at_growing_intervals():
+    receiver = Puller().receiver
+    receiver.needed(B, TERM, NOW)
+    receiver.chunk(B, chunks_of(20)[0], TERM, NOW)
+    pulls = {step / 16: receiver.needed(B, TERM, NOW + step / 16) for step in range(1, 128)}
     again = SnapshotPull(TERM, 20, OPTIONS.snapshot_chunk_bytes)
-    assert puller.receiver.resend(TERM, later + OPTIONS.snapshot_retry_s) == (B, again)
+    assert {after_s: pull for after_s, pull in pulls.items() if pull} == {1: again, 3: again, 7: again}
+
+
+def test_a_chunk_is_not_asked_for_again_while_notices_wait_on_a_slow_link():
+    receiver = Puller().receiver
+    receiver.needed(B, TERM, NOW)
+    for after_s in (4, 8, 12):
+        assert [receiver.needed(B, TERM, NOW + after_s) for _ in range(40)] == [None] * 40
 
 
 @pytest.mark.parametrize(
@@ -243,7 +245,7 @@ def test_a_full_disk_ends_the_try_and_the_next_notice_begins_another(moment):
         receiver.chunk(B, chunk, TERM, NOW)
     for _ in list(background.jobs):
         background.run()
-    assert (receiver.take_ready(), receiver.resend(TERM, NOW + 100)) == (None, None)
+    assert (receiver.take_ready(), receiver.is_busy) == (None, False)
     disk.moment = None
     assert receiver.needed(B, TERM, NOW) == SnapshotPull(TERM, 0, 0)
     for chunk in chunks_of(20):

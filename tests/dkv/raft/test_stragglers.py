@@ -21,7 +21,14 @@ def test_only_a_follower_that_answers_and_stays_behind_is_named(name):
     named_at = []
     for now in range(151):
         if now >= stragglers.due:
-            stragglers.observe({"n2": progress_at(now)}, now, now)
+            stragglers.observe({"n2": progress_at(now)}, (), now, now)
         if now % 30 == 0 and stragglers.at(now):
             named_at.append(now)
     assert named_at == expected
+
+
+def test_a_follower_is_named_while_one_append_takes_minutes_on_its_link():
+    stragglers = Stragglers()
+    for now in range(0, 91, 3):
+        stragglers.observe({"n2": PeerProgress(0, now)}, ["n2"], 5, now)
+    assert stragglers.at(90) == ("n2",)

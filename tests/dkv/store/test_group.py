@@ -313,6 +313,7 @@ async def test_read_your_writes(inside: Inside, level: Level) -> None:
 async def test_freshness(inside: Inside, leader: str | None, age_s: float, fresh: bool) -> None:
     inside.replica.follow(leader)
     inside.replica.state_age_s = age_s
+    inside.replica.current_at = inside.soon(-age_s)
     if fresh:
         assert (await read(inside, "a", level=Level.NONE, freshness_s=0.5)).rows == [None]
     else:
@@ -342,7 +343,7 @@ async def test_one_confirmation_serves_fresh_reads_and_is_renewed_without_a_wait
 async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contact_s: float, fresh: bool) -> None:
     inside.replica.follow(N2)
     inside.replica.hold = True
-    inside.replica.leader_contact_s = contact_s
+    inside.replica.current_at = inside.replica.leader_heard_at = inside.soon(-contact_s)
     reading = inside.store.read(["a"], Level.NONE, deadline=inside.soon(0.02), freshness_s=1000)
     if fresh:
         assert (await reading).rows == [None]
@@ -351,40 +352,8 @@ async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contac
             await reading
 
 
-@pytest.mark.parametrize("leader", [N2, None])
 @pytest.mark.asyncio
-async def test_unconfirmed_messages_are_as_old_as_the_silence_before_them(inside: Inside, leader: str | None) -> None:
-    inside.replica.follow(leader)
-    inside.replica.hold = True
-    inside.replica.leader_contact_s = 900
-    inside.replica.backlog_since = inside.soon(-2000)
-    with pytest.raises(Timeout, match="older than"):
-        await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=1000)
-    assert (await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=3000)).rows == [None]
-
-
-@pytest.mark.parametrize("leader", [N2, None])
-@pytest.mark.asyncio
-async def test_messages_that_came_late_do_not_become_fresh_when_they_stop(inside: Inside, leader: str | None) -> None:
-    inside.replica.follow(N2)
-    inside.replica.hold = True
-    inside.replica.leader_contact_s = 0
-    with pytest.raises(Timeout, match="older than"):
-        await read(inside, "a", level=Level.NONE, freshness_s=1000)
-    inside.replica.follow(leader)
-    inside.replica.leader_contact_s = 900
-    with pytest.raises(Timeout, match="older than"):
-        await read(inside, "a", level=Level.NONE, seconds=0.02, freshness_s=1000)
-    inside.replica.follow(N2)
-    inside.replica.hold = False
-    assert (await read(inside, "a", level=Level.NONE, freshness_s=1000)).rows == [None]
-
-
-@pytest.mark.asyncio
-async def test_a_confirmation_that_is_too_late_for_a_read_serves_the_next(
-    inside: Inside, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("dkv.store.freshness.CONFIRMATION_S", 60.0)
+async def test_a_confirmation_that_is_too_late_for_a_read_serves_the_next(inside: Inside) -> None:
     inside.replica.follow(N2)
     inside.replica.hold = True
     with pytest.raises(Timeout, match="older than"):
