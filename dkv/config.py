@@ -47,6 +47,7 @@ from dkv.placement.table import AUTO, GROUPS_MAX, PER_NODE, REPLICAS_MAX, Groups
 from dkv.protocol.addresses import (
     Address,
     parse_host,
+    parse_network,
     parse_origin,
 )
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
@@ -375,6 +376,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "value_bytes_max": _value_bytes_max,
     "cors_origin": _each(parse_origin),
     "allowed_hosts": _each(parse_host),
+    "trusted_proxies": _each(parse_network),
     "tls_cert": _path,
     "tls_key": _path,
     "tls_ca": _path,

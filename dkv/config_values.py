@@ -132,6 +132,7 @@ class Config:
     cors_origin: tuple[str, ...] = ()
     """The origins whose web pages may use this node from a browser. ``*`` allows all."""
     allowed_hosts: tuple[str, ...] = ()
+    trusted_proxies: tuple[str, ...] = ()
     """The names allowed in a request's ``Host``, besides the advertised one and IP addresses. Empty allows all."""
     tls_cert: Path | None = None
     tls_key: Path | None = None
@@ -305,6 +306,7 @@ class Config:
             "value_bytes_max": self.value_bytes_max,
             "cors_origin": list(self.cors_origin),
             "allowed_hosts": list(self.allowed_hosts),
+            "trusted_proxies": list(self.trusted_proxies),
             "tls_cert": _shown(self.tls_cert),
             "tls_ca": _shown(self.tls_ca),
             "plain_http": self.plain_http,

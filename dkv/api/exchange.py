@@ -26,6 +26,7 @@ from dkv.api.parameters import (
     parse_query,
     parse_timeout,
 )
+from dkv.api.proxies import NO_PROXIES, TrustedProxies
 from dkv.api.stamps import Stamp
 from dkv.errors import BadRequest, SlowRequest
 from dkv.kv.commands import BeyondCeiling
@@ -43,6 +44,7 @@ IDEMPOTENCY_KEY: Final = istr("Idempotency-Key")
 MARK: Final = istr(marks.HEADER)
 REQUEST_ID: Final = istr("X-Request-Id")
 FORWARDED_BY: Final = istr("X-DKV-Forwarded-By")
+FORWARDED_FOR: Final = istr("X-Forwarded-For")
 STAMP: Final = istr("X-DKV-Stamp")
 CONTENT_TYPE: Final = istr("Content-Type")
 AUTHORIZATION: Final = istr("Authorization")
@@ -80,6 +82,9 @@ SMALL_BODY_BYTES: Final = 64 * 1024
 """Bodies up to this size are not counted against ``in_flight_body_bytes_max``. Even the default maximum of 1024
 requests in flight then holds only 64 MiB of uncounted bodies.
 """
+
+BODY_PART_BYTES: Final = 64 * 1024
+"""A body gets ``body_timeout_s`` for each part of this size. By default, 19 uploads can share a link of 1 Mbit/s."""
 
 SLOW_BODY_S: Final = 0.25
 """A body that has not arrived after this time gives its place in the queue for memory to the next one."""
@@ -129,8 +134,10 @@ class Exchange:
     - ``may_wait_s``: how long the request asks to wait for a key or a lock.
     - ``waited_s``: only for metrics and the log, where that wait does not count as this node's latency.
     - ``upload_s``: how long the body took to arrive. ``is_slow``: it is counted among the slow ones.
+    - ``queued_s``: how long it has waited in queues, which is no time without a leader.
     - ``extra_s``: what is added to the default timeout, for the upload and after a wait in a queue.
     - ``grant``: what the request's access token allows.
+    - ``proxies``: the peers whose ``X-Forwarded-For`` is believed.
     - ``memory``, ``work``: the jobs of a large request in the two queues of ``dkv.api.admission.bulk``.
     """
 
@@ -149,7 +156,9 @@ class Exchange:
         "meter",
         "method",
         "parameters",
+        "proxies",
         "query",
+        "queued_s",
         "request_id",
         "reserved_bytes",
         "scheme",
@@ -177,11 +186,12 @@ class Exchange:
         self.content: bytes | None = None
         self.reserved_bytes = 0
         self.is_slow = False
-        self.upload_s = self.extra_s = 0.0
+        self.upload_s = self.queued_s = self.extra_s = 0.0
         self.waited_s = 0.0
         self.may_wait_s = 0.0
         self.scheme = "http"
         self.grant = auth.NOBODY
+        self.proxies: TrustedProxies = NO_PROXIES
         self.implied_cas: int | None = None
         self.memory: Job | None = None
         self.work: Job | None = None
@@ -240,14 +250,24 @@ class Exchange:
         return 0 if text is None else parse_integer("X-DKV-Min-Index", text)
 
     def client(self) -> str:
-        """The client's address, for the log."""
+        """The address of the connection's peer, for the log."""
         return ""
+
+    def forwarded_for(self) -> str:
+        """The client's address according to a trusted proxy, or ""."""
+        header = self.headers.get(FORWARDED_FOR)
+        if header is None:
+            return ""
+        return self.proxies.client_behind(self.client(), header, is_forwarded=FORWARDED_BY in self.headers)
 
     def caller(self) -> str:
         """Describe the client to an operator, by all that is known of it."""
         token = "" if self.grant is auth.ANYBODY else f" with token {self.grant.name}"
         node = f" (forwarded by {self.headers[FORWARDED_BY][:64]!r})" if FORWARDED_BY in self.headers else ""
-        return f"{self.client()}{token}{node}"
+        address = self.client()
+        if behind := self.forwarded_for():
+            address = f"{behind} via {address}"
+        return f"{address}{token}{node}"
 
     async def wait_for_share(self, bulk: Bulk, job: Job | None, timeout_s: float) -> None:
         """Wait until the request's work may begin, unless it is cheap or has its share of the work already.
@@ -265,10 +285,15 @@ class Exchange:
         holds_much = len(self.content or b"") > SMALL_BODY_BYTES and not self.reserved_bytes
         arrived_at = min(deadline, self.started + self.upload_s)
         await bulk.wait(queue, job, arrived_at, deadline, self.caller(), holds_much=holds_much)
-        if job.queued_at < NEVER:
-            self.extra_s = self.upload_s + AFTER_QUEUE_S
+        self._note_wait(job)
         if self.is_disconnected:
             raise ConnectionResetError("the client has stopped waiting")
+
+    def _note_wait(self, job: Job) -> None:
+        """Account for the time that a job which has just started has spent in its queue."""
+        if job.queued_at < NEVER:
+            self.queued_s += job.started_at - job.queued_at
+            self.extra_s = self.upload_s + AFTER_QUEUE_S
 
     def reached_at(self) -> str:
         """``host:port`` of this node, as the client wrote it."""
@@ -431,22 +456,32 @@ class StreamedExchange(Exchange):
             self._time_body(self.memory)
         body = bytearray()
         try:
-            async with asyncio.timeout(self._limits.body_timeout_s):
-                while chunk := await self.request.content.readany():
-                    body += chunk
-                    self._check_size(len(body))
+            await self._read_into(body)
         except TimeoutError:
             raise SlowRequest(
-                f"The body did not arrive within {self._limits.body_timeout_s:g} s "
-                f"({len(body)} bytes did). Nothing was done."
+                f"The body's next {BODY_PART_BYTES // 1024} KiB, or its end, did not arrive within "
+                f"{self._limits.body_timeout_s:g} s ({len(body)} bytes did in all). Nothing was done."
             ) from None
         except web.RequestPayloadError as error:
             raise BadRequest(f"The body is not well-formed HTTP: {str(error).rstrip('.')}. Nothing was done.") from None
         finally:
             if self._slow_timer is not None:
                 self._slow_timer.cancel()
-        self.upload_s = self.extra_s = self._clock.now() - began_at
+        self.upload_s = self._clock.now() - began_at
+        self.extra_s += self.upload_s
         return bytes(body)
+
+    async def _read_into(self, body: bytearray) -> None:
+        """Read the body to its end. Raises ``TimeoutError`` if it stops making progress."""
+        timeout_s = self._limits.body_timeout_s
+        part_end = BODY_PART_BYTES
+        async with asyncio.timeout(timeout_s) as timeout:
+            while chunk := await self.request.content.readany():
+                body.extend(chunk)
+                self._check_size(len(body))
+                if len(body) >= part_end:
+                    part_end = len(body) + BODY_PART_BYTES
+                    timeout.reschedule(asyncio.get_running_loop().time() + timeout_s)
 
     def _time_body(self, memory: Job) -> None:
         self._slow_timer = asyncio.get_running_loop().call_later(SLOW_BODY_S, self._make_way, memory)
@@ -468,6 +503,7 @@ class StreamedExchange(Exchange):
         deadline = self.deadline(self._limits.request_timeout_s)
         self.memory = costs.of_length(size_bytes)
         await bulk.wait(bulk.memory, self.memory, self.started, deadline, self.caller(), holds_much=True)
+        self._note_wait(self.memory)
 
     def _check_size(self, size_bytes: int) -> None:
         limit = self._limits.body_bytes_max

@@ -13,13 +13,14 @@ import re
 import secrets
 from collections.abc import Callable
 from enum import StrEnum
-from typing import Final
+from typing import Any, Final
 
 from dkv.api.admission.bulk import Bulk
 from dkv.api.admission.limits import REQUEST_ID_CHARS_MAX, Admission, Limits
 from dkv.api.cors import Cors
 from dkv.api.envelope import Envelope
 from dkv.api.exchange import Exchange
+from dkv.api.proxies import TrustedProxies
 from dkv.api.response import Response
 from dkv.errors import (
     BadRequest,
@@ -65,11 +66,13 @@ class Handling:
         on_fatal: Callable[[BaseException], None],
         metrics: Metrics,
         cors: Cors,
+        proxies: TrustedProxies,
         value_bytes_max: Callable[[], int],
     ) -> None:
         bulk = Bulk(limits.queued_body_bytes(), clock, metrics.queue, limits.waiting_fraction)
         self.admission = Admission(limits, bulk)
         self.drained = asyncio.Event()
+        self.proxies = proxies
         self._envelope = envelope
         self._slow_request_s = limits.slow_request_s
         self._clock = clock
@@ -152,9 +155,9 @@ class Handling:
             logging.WARNING,
             f"request refused: {error.message}",
             code=error.code,
-            client=exchange.client(),
             route=exchange.meter.template,
             request_id=exchange.request_id,
+            **_client_fields(exchange),
         )
 
     def _bug(self, exchange: Exchange, error: Exception) -> Response:
@@ -174,4 +177,13 @@ class Handling:
             status=response.status,
             duration_s=round(now - exchange.started - exchange.waited_s, 4),
             request_id=exchange.request_id,
+            **_client_fields(exchange),
         )
+
+
+def _client_fields(exchange: Exchange) -> dict[str, Any]:
+    """The fields of a log line that say who has sent the request."""
+    fields = {"client": exchange.client()}
+    if address := exchange.forwarded_for():
+        fields["forwarded_for"] = address
+    return fields

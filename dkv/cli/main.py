@@ -148,6 +148,12 @@ def program() -> None:
     multiple=True,
     help="Refuse requests that call this node by another name, as pages can after DNS rebinding. [any name]",
 )
+@click.option(
+    "--trusted-proxies",
+    metavar="ADDRESS,...",
+    multiple=True,
+    help="IP addresses or networks of load balancers whose X-Forwarded-For is logged. It grants nothing. [none]",
+)
 @click.option("--tls-cert", metavar="FILE", help="This node's certificate, in PEM: HTTPS, and TLS between nodes.")
 @click.option("--tls-key", metavar="FILE", help="The certificate's key.")
 @click.option("--tls-ca", metavar="FILE", help="The authorities that sign the nodes' certificates.")

@@ -162,6 +162,11 @@ class NodeOperations:
         components = self._require_components()
         return components.directory.hint(components.replica.leader)
 
+    def node_addresses(self) -> list[str]:
+        """Return the IP addresses at which gossip knows dkv's nodes."""
+        views = [] if self._gossip_agent is None else self._gossip_agent.members()
+        return [view.address[0] for view in views if sighting(view) is not None]
+
     def hashkv(self) -> dict[str, Any]:
         """Return each local replica's applied index and digest (state hash). At equal indexes, all digests match."""
         components = self._require_components()

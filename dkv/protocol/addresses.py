@@ -87,6 +87,16 @@ def parse_host(text: str) -> str:
     return host
 
 
+def parse_network(text: str) -> str:
+    """Validate an IP address or a network, and return it as a network. Raises ``ValueError``."""
+    try:
+        return str(ipaddress.ip_network(text))
+    except ValueError:
+        raise ValueError(
+            f"{quoted(text)} is neither an IP address nor a network: write 10.0.0.5 or 10.0.0.0/24, without a port"
+        ) from None
+
+
 _ORIGIN: Final = re.compile(r"([a-z][a-z0-9+.-]*)://([a-z0-9._-]+|\[[0-9a-f:.]+\])(:[0-9]{1,5})?/?", re.ASCII)
 _USUAL_PORTS: Final = {"http": ":80", "https": ":443"}
 

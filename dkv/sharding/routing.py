@@ -219,7 +219,8 @@ class Routing:
                 is_late = isinstance(error, Timeout)
                 if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and until == deadline):
                     raise
-                if is_late:
+                # Time in the queues of a leader is no time without one.
+                if is_late or (attempt == 0 and not isinstance(error, NoLeader)):
                     give_up = self._leader_deadline(deadline)
                 elif self.clock.now() >= give_up:
                     raise _no_leader(group) from None

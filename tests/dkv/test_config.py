@@ -192,6 +192,7 @@ def test_bad_addresses_are_refused(text: str) -> None:
         ({"cors_origin": ["app.example"]}, "is not an origin"),
         ({"cors_origin": ["null"]}, "is not an origin"),
         ({"allowed_hosts": ["dkv.example:443"]}, "--allowed-hosts 'dkv.example:443' is not a host name"),
+        ({"trusted_proxies": ["lb.example"]}, "--trusted-proxies 'lb.example' is neither an IP address nor a network"),
         ({"allowed_hosts": ["*.example"]}, "without a scheme, a port or a wildcard"),
         ({"log_level": "loud"}, "debug, info"),
         ({"fault_port": "0.0.0.0:7"}, "--fault-port '0.0.0.0:7': a port, and no host"),

@@ -72,7 +72,7 @@ class Limits:
     already could not send a thousand changes per second to each.
     """
     body_timeout_s: float = 10.0
-    """The time for a whole body to arrive, so that a slow sender cannot count against ``in_flight_max`` for long."""
+    """The time for each part of a body to arrive, so that a stalled sender does not count against ``in_flight_max``."""
     write_timeout_s: float = 30.0
     """The time for a client to read more of its reply, so that one that never reads cannot keep a connection."""
     keepalive_timeout_s: float = 75.0

@@ -12,7 +12,7 @@ from collections.abc import AsyncGenerator
 from contextlib import ExitStack, closing
 from typing import Final
 
-from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, Exchange
+from dkv.api.exchange import AUTHORIZATION, CLUSTER, CLUSTER_STRICT, FORWARDED_BY, FORWARDED_FOR, Exchange
 from dkv.api.forwarding.peer_calls import Egress
 from dkv.client.requests.protocol import Request
 from dkv.client.transport.dialling import not_connected
@@ -45,6 +45,8 @@ class Relay:
             if (text := exchange.header(name))
         }
         self._headers[FORWARDED_BY] = me
+        if client := exchange.forwarded_for():
+            self._headers[FORWARDED_FOR] = client
 
     async def blocks(self) -> AsyncGenerator[bytes]:
         """Yield the other node's stream in pieces of whole events. Raises ``NotReady`` when the stream ends."""

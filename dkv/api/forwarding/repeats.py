@@ -7,6 +7,7 @@ Invariant: after an attempt that may have taken effect, a write is sent again on
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Final
 
@@ -22,8 +23,9 @@ leader, so a node without a majority does not wait twice.
 """
 
 ELECTION_S: Final = 3.0
-"""Until this age a read or a forwarded write is served again while the node expects a leader: two elections with the
-longest timeout. A write in doubt is sent until its deadline, since only an answer ends the doubt.
+"""For this long after its first failure, a read or a forwarded write is served again while the node expects a leader:
+two elections with the longest timeout. The time before does not count, since it may have passed in the old leader's
+queues. A write in doubt is sent until its deadline, since only an answer ends the doubt.
 """
 
 PAUSE_S: Final = 0.02
@@ -101,11 +103,15 @@ class Repeats:
         self._forwarding = forwarding
         self._mark = mark
         self.is_in_doubt = False
+        self._age_at_failure_s = math.inf
 
     def next_attempt(
         self, exchange: Exchange, error: DkvError, *, age_s: float, left_s: float, expects_leader: bool
     ) -> Attempt | None:
-        """Return the attempt that is to follow an error that ``may_repeat``, if any. Raises ``Timeout``."""
+        """Return the attempt that is to follow an error that ``may_repeat``, if any. Raises ``Timeout``.
+
+        ``age_s`` is the request's age without its upload and its waits in this node's queues.
+        """
         stamp = exchange.attempt.stamp
         is_write = exchange.attempt.is_submitted
         if stamp is not None and self._may_renew_mark(error, is_waiter=exchange.may_wait_s > 0):
@@ -119,7 +125,9 @@ class Repeats:
             return None
         is_in_doubt = self.is_in_doubt or may_have_run
         awaits_leader = expects_leader and (not is_write or self._forwarding.is_forwardable(exchange))
-        if age_s >= HANDOVER_S and not (awaits_leader and (is_in_doubt or age_s < ELECTION_S)):
+        self._age_at_failure_s = min(self._age_at_failure_s, age_s)
+        failing_s = age_s - self._age_at_failure_s
+        if age_s >= HANDOVER_S and not (awaits_leader and (is_in_doubt or failing_s < ELECTION_S)):
             return None
         self.is_in_doubt = is_in_doubt
         return Attempt(stamp)

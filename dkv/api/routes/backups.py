@@ -106,7 +106,7 @@ class BackupRoutes:
         finally:
             self._preparing -= 1
         download = Download(self._limits.write_timeout_s)
-        task = asyncio.create_task(_send(download, backup, exchange.client()))
+        task = asyncio.create_task(_send(download, backup, exchange.caller()))
         self._sending.add(task)
         task.add_done_callback(self._sending.discard)
         name = f'Content-Disposition: attachment; filename="dkv-{backup.index}.backup"\r\n'

@@ -68,7 +68,7 @@ def test_a_caller_that_repeats_by_itself_gets_a_quick_refusal(exchange, error, i
         (None, NoLeader(""), 0.1, False, True),
         (None, NoLeader(""), 1.0, False, False),
         (None, NoLeader(""), 1.0, True, True),
-        (None, NoLeader(""), 4.0, True, False),
+        (None, NoLeader(""), 4.0, True, True),
         (None, LeadershipLost(""), 0.1, True, False),
         (STAMP, LeadershipLost(""), 4.0, True, True),
         (STAMP, LeadershipLost(""), 4.99, True, False),
@@ -81,6 +81,13 @@ def test_a_write_in_doubt_is_sent_again_only_under_its_stamp(stamp, error, age_s
     assert (attempt is not None) is is_repeated
     assert attempt is None or attempt.stamp is stamp
     assert repeats.is_in_doubt is (is_repeated and isinstance(error, LeadershipLost))
+
+
+def test_the_wait_for_a_leader_counts_from_the_first_failure():
+    repeats = Repeats(FORWARDS, lambda floor: 9)
+    for age_s, is_retried in [(20.0, True), (22.9, True), (23.1, False)]:
+        attempt = repeats.next_attempt(request(), NoLeader(""), age_s=age_s, left_s=30.0, expects_leader=True)
+        assert (attempt is not None) is is_retried
 
 
 def test_a_mark_is_renewed_only_while_nothing_is_in_doubt():

@@ -58,9 +58,12 @@ async def test_a_follower_forwards_few_uploads_at_once_and_refuses_the_late_ones
         assert len(leader.store.writes) == 7 + 2
 
 
-async def test_uploads_that_wait_at_a_follower_are_not_sent_to_a_former_leader(start_edge):
-    async with two_nodes(start_edge, standing_clock()) as (leader, follower):
+@pytest.mark.parametrize("queued_s", [0, 10])
+async def test_uploads_that_wait_at_a_follower_go_to_the_next_leader(start_edge, queued_s):
+    clock = standing_clock()
+    async with two_nodes(start_edge, clock) as (leader, follower):
         gate, answers = await flood(leader, follower)
+        clock.now = lambda: 1000.0 + queued_s
         follower.store.leader = LeaderHint("n1", follower.rest)
         follower.store.fail = None
         gate.set()
@@ -122,6 +125,18 @@ async def test_only_the_usual_timeout_begins_after_the_upload(start_edge, target
             assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
         assert follower.store.deadlines == [deadline]
         assert leader.store.deadlines == [pytest.approx(deadline - 20, abs=0.1)]
+
+
+@pytest.mark.slow
+async def test_an_upload_that_makes_progress_outlasts_the_timeout_for_bodies(start_edge):
+    data = request("PUT", "/v1/kv/k?raw", b"x" * 1_000_000)
+    async with start_edge(limits=Limits(body_timeout_s=2)) as edge:
+        with ExitStack() as stack:
+            reader, writer = await begin_upload(edge, stack, b"")
+            for offset in range(0, len(data), 70_000):
+                writer.write(data[offset : offset + 70_000])
+                await asyncio.sleep(0.2)
+            assert await reader.readline() == b"HTTP/1.1 200 OK\r\n"
 
 
 @pytest.mark.slow
