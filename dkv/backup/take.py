@@ -53,7 +53,7 @@ PIN_TIMEOUT_S: Final = 1.5
 """The timeout for pinning one group, which takes two round trips. It is short because writes are blocked meanwhile."""
 FETCH_TIMEOUTS_S: Final = (1.0, 2.0, 4.0, 8.0)
 """The timeouts of successive attempts to fetch a chunk from another node. They start short so that a lost message is
-soon requested again, and grow so that a slow link still gets enough time.
+soon requested again, and grow so that a slow disk still gets enough time.
 """
 RENEW_S: Final = LEASE_S / 6
 
@@ -189,9 +189,9 @@ class Backups:
     async def _fetch(self, node: NodeId, request: FetchExcerpt) -> bytes:
         for timeout_s in FETCH_TIMEOUTS_S[:-1]:
             with suppress(Timeout, LeadershipLost, NoLeader):
-                return await self._rpc.ask(node, request, bytes, self._clock.now() + timeout_s)
+                return await self._rpc.ask_for_bulk(node, request, bytes, timeout_s)
             await asyncio.sleep(timeout_s / 4)  # Leave time for a broken link to be dialled again.
-        return await self._rpc.ask(node, request, bytes, self._clock.now() + FETCH_TIMEOUTS_S[-1])
+        return await self._rpc.ask_for_bulk(node, request, bytes, FETCH_TIMEOUTS_S[-1])
 
     async def _renew(self, backup: BackupId, nodes: Collection[NodeId]) -> None:
         while True:

@@ -18,6 +18,7 @@ from typing import Any, BinaryIO, Final
 import click
 
 from dkv.cli.commands import (
+    TIMEOUT_S,
     Options,
     client_command,
     json_line,
@@ -27,13 +28,24 @@ from dkv.cli.commands import (
 )
 from dkv.cli.importer import Importer
 from dkv.client.requests.arguments import ReadLevel
-from dkv.client.requests.scans import PAGE_KEYS_MAX, Item
+from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging
+from dkv.client.requests.steps import Done
+from dkv.client.sync import Client
 from dkv.errors import ClientExit, DkvError, Outcome, UnknownOutcome
+from dkv.runtime.transfer_window import TransferWindow
 
 WRITTEN_BYTES: Final = 64 * 1024
 """Lines are buffered, and written once they have reached this size."""
 
 PROGRESS_S: Final = 0.2
+
+EXPORT_KEYS_MIN: Final = 8
+"""An export's first page, and its smallest. On a fast link, the eighth page has the full size."""
+
+TIMEOUT_HELP: Final = (
+    "The timeout of each page or batch, with all retries. By default the command waits for a slow link, and gives up "
+    f"after {TIMEOUT_S:g}s of silence."
+)
 
 
 def bulk_commands() -> list[click.Command]:
@@ -57,7 +69,7 @@ class Progress:
             click.echo(f"\r{count:,} keys {self._verb}", err=True, nl=last)
 
 
-@client_command("scan")
+@client_command("scan", timeout_help=TIMEOUT_HELP)
 @click.argument("prefix", default="")
 @click.option("--keys", is_flag=True, help="Without the values.")
 @click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="The most keys to list.")
@@ -79,7 +91,7 @@ def _scan(
       dkv scan app/ -o json | jq -r .val
     """
     size = min(limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
-    with options.client(level) as client:
+    with options.bulk_client(level) as client:
         lines: Iterator[bytes]
         if keys:
             names = client.keys(prefix, after=after, snapshot=snapshot, page_size=size)
@@ -108,7 +120,7 @@ def _document(item: Item) -> dict[str, Any]:
     return document
 
 
-@client_command("ls")
+@client_command("ls", timeout_help=TIMEOUT_HELP)
 @click.argument("prefix", default="")
 @click.option("--delimiter", default="/", metavar="TEXT", help="What separates the levels of a key. [/]")
 @level_option
@@ -126,7 +138,7 @@ def _ls(options: Options, prefix: str, delimiter: str, level: ReadLevel) -> None
         is_folder = bool(delimiter) and delimiter in name.removeprefix(prefix)
         return _shown({"key": name, "folder": is_folder}, options, name)
 
-    with options.client(level) as client:
+    with options.bulk_client(level) as client:
         _write_lines(map(line, client.keys(prefix, delimiter=delimiter)), Progress("listed"))
 
 
@@ -145,7 +157,7 @@ def _count(options: Options, prefix: str, level: ReadLevel) -> None:
     options.say(str(count), {"prefix": prefix, "count": count})
 
 
-@client_command("export")
+@client_command("export", timeout_help=TIMEOUT_HELP)
 @click.argument("prefix", default="")
 def _export(options: Options, prefix: str) -> None:
     """Write all keys that begin with PREFIX to standard output, as they were at one moment.
@@ -158,13 +170,30 @@ def _export(options: Options, prefix: str) -> None:
       dkv export > all.jsonl
       dkv export app/ | gzip > app.jsonl.gz
     """
-    with options.client() as client:
-        items = client.scan(prefix, snapshot=True)
+    with options.bulk_client() as client:
+        items = _scan_by_throughput(client, prefix)
         try:
             _write_lines((_exported(item) for item in items), Progress("exported"))
         except DkvError as error:
             error.message = f"{error.message} The export is incomplete."
             raise
+
+
+def _scan_by_throughput(client: Client, prefix: str) -> Iterator[Item]:
+    """Scan a snapshot in pages whose size follows the throughput.
+
+    A node of a sharded cluster may fetch a page from other nodes. If their link is slow, the client sees no progress.
+    """
+    window = TransferWindow(EXPORT_KEYS_MIN, PAGE_KEYS_MAX)
+
+    def fetch(paging: Paging[Any]) -> Done[Page]:
+        asked_at = time.monotonic()
+        done = client._page(paging)
+        window.record(len(done.value.items), time.monotonic() - asked_at)
+        paging.resize(window.size)
+        return done
+
+    return client._scan(Paging(prefix, "", None, window.size, snapshot=True, convert=Item.of), fetch)
 
 
 def _exported(item: Item) -> bytes:
@@ -219,7 +248,7 @@ def _interrupted_between_writes() -> Iterator[list[int]]:
             signal.signal(number, handler)
 
 
-@client_command("import")
+@client_command("import", timeout_help=TIMEOUT_HELP)
 @click.argument("file", type=click.File("rb"), default="-")
 @click.option("--keep", is_flag=True, help="Do not overwrite keys that exist.")
 @click.option(
@@ -237,7 +266,7 @@ def _import(options: Options, file: BinaryIO, keep: bool, first: int) -> None:
     """
     progress = Progress("imported")
     with options.client() as client:
-        importer = Importer(client, keep=keep, first=first)
+        importer = Importer(client, keep=keep, first=first, allows_slow_link=options.timeout is None)
         try:
             for _ in importer.run(file):
                 progress.show(importer.stored)

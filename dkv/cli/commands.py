@@ -299,6 +299,12 @@ class Options:
             self.nodes, timeout=self.timeout or TIMEOUT_S, level=level, retry=retry, token=self.token, ca=self.tls
         )
 
+    def bulk_client(self, level: arguments.ReadLevel = "linearizable") -> Client:
+        """Return a client for large replies. Without ``--timeout``, it waits for as long as one keeps arriving."""
+        client = self.client(level)
+        client._pool.follows_progress = self.timeout is None
+        return client
+
     @property
     def change_timeout(self) -> float:
         return self.timeout or CHANGE_TIMEOUT_S

@@ -2,6 +2,9 @@
 
 Invariant: the batches in flight have no key in common, and are confirmed in the order of their lines. So the last line
 of a key wins, and an interrupted import can be resumed from one line with the same result.
+
+The bytes in flight follow the link's throughput. Buffers and proxies hide whether an upload makes progress. So by
+default a large batch gets a long timeout, and while it is late, small requests check that the cluster still answers.
 """
 
 from __future__ import annotations
@@ -21,15 +24,28 @@ from typing import Annotated, BinaryIO, Final
 
 import msgspec
 
-from dkv.cli.commands import value_limit
+from dkv.cli.commands import TIMEOUT_S, value_limit
 from dkv.cli.import_files import LINE_BYTES_MAX, foreign_format, lines_of
 from dkv.client.requests import arguments, calls
 from dkv.client.requests.calls import Command
 from dkv.client.requests.protocol import Answer
 from dkv.client.sync import Client
-from dkv.errors import BadRequest, Busy, CasMismatch, DkvError, Outcome, RouteNotFound, TooLarge, UpgradePending
+from dkv.errors import (
+    BadRequest,
+    Busy,
+    CasMismatch,
+    DkvError,
+    Outcome,
+    RouteNotFound,
+    Timeout,
+    TooLarge,
+    UnknownOutcome,
+    Unreachable,
+    UpgradePending,
+)
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 from dkv.notation import quoted
+from dkv.runtime.transfer_window import TransferWindow
 
 BATCH_LINES_MAX: Final = 1000
 BATCH_BYTES_MAX: Final = 1024 * 1024
@@ -40,6 +56,16 @@ BUSY_S_MAX: Final = 120.0
 
 IN_FLIGHT_MAX: Final = 4
 """How many batches may be in flight: one being sent, one being replicated, one being applied, and a spare."""
+
+WINDOW_BYTES_MIN: Final = 32 * 1024
+"""The bytes in flight at first, and at least: a quarter of a second at 1 Mbit/s. A longer line is sent alone."""
+
+SLOW_BATCH_S: Final = 120.0
+"""The timeout of a large batch while the cluster answers. An attempt gets half, the most that a node allows."""
+
+CHECK_INTERVAL_S: Final = 1.0
+CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
+"""The checks while a batch is late. They notice a cluster that hangs within a command's usual timeout."""
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):
@@ -75,21 +101,30 @@ class _Batch:
     """Lines that are sent in one request.
 
     ``is_risky`` means that a node might refuse one of them. No other batch is in flight together with such a batch, so
-    that no later line is stored if it is refused.
+    that no later line is stored if it is refused. ``ahead_bytes`` were in flight when the batch was sent.
     """
 
     numbers: list[int] = field(default_factory=list)
     commands: list[Command] = field(default_factory=list)
     keys: set[str] = field(default_factory=set)
     is_risky: bool = False
+    has_long_timeout: bool = False
+    size_bytes: int = 0
+    ahead_bytes: int = 0
+    took_s: float = 0.0
     answers: Future[Answers] = field(default_factory=Future)
 
 
 class Importer:
-    """Imports one file. All lines before ``next_line`` are done."""
+    """Imports one file. All lines before ``next_line`` are done.
 
-    def __init__(self, client: Client, *, keep: bool, first: int) -> None:
+    Without ``allows_slow_link``, each batch has the client's timeout.
+    """
+
+    def __init__(self, client: Client, *, keep: bool, first: int, allows_slow_link: bool = False) -> None:
         self._client = client
+        self._allows_slow_link = allows_slow_link
+        self._window = TransferWindow(WINDOW_BYTES_MIN, IN_FLIGHT_MAX * BATCH_BYTES_MAX)
         self._keep_existing = keep
         self._in_flight: deque[_Batch] = deque()
         self._nodes_take_cheap_calls = True
@@ -100,7 +135,7 @@ class Importer:
 
     def run(self, file: BinaryIO) -> Iterator[None]:
         """Import the file, yielding after each batch. Raises ``DkvError``, which names the line to continue from."""
-        for number, raws in _portions(file, self.next_line):
+        for number, raws in _portions(file, self.next_line, self._window):
             self._send(self._plain_batch(number, raws) or self._batch(number, raws))
             yield
         self._finish()
@@ -117,11 +152,11 @@ class Importer:
         commands: list[Command] = [{"cmd": "set", "key": line.key, "val": line.val} for line in lines]
         if self._keep_existing:
             commands = [{**command, "cas": 0} for command in commands]
-        return _Batch(list(range(first, first + len(raws))), commands, keys)
+        return _Batch(list(range(first, first + len(raws))), commands, keys, size_bytes=sum(map(len, raws)))
 
     def _batch(self, first: int, raws: list[bytes]) -> _Batch:
         """Build a batch from any lines. At an invalid one, store those before it and raise ``BadRequest``."""
-        batch = _Batch()
+        batch = _Batch(size_bytes=sum(map(len, raws)))
         for number, marked in enumerate(raws, first):
             raw = marked.removeprefix(BOM_UTF8)  # On any line, since files may have been concatenated.
             if not raw or raw.isspace():
@@ -179,37 +214,50 @@ class Importer:
             or flying[0].is_risky
             or flying[0].answers.done()
             or len(flying) == IN_FLIGHT_MAX
+            or self._in_flight_bytes() + batch.size_bytes > self._window.size
             or any(not batch.keys.isdisjoint(each.keys) for each in flying)
         ):
             self._confirm_oldest()
+        batch.ahead_bytes = self._in_flight_bytes()
+        batch.has_long_timeout = self._allows_slow_link and batch.ahead_bytes + batch.size_bytes > WINDOW_BYTES_MIN
         flying.append(batch)
         # A daemon, so Ctrl-C exits at once.
         threading.Thread(target=self._send_in_thread, args=(batch,), daemon=True).start()
+
+    def _in_flight_bytes(self) -> int:
+        return sum(batch.size_bytes for batch in self._in_flight)
 
     def _finish(self) -> None:
         while self._in_flight:
             self._confirm_oldest()
 
     def _send_in_thread(self, batch: _Batch) -> None:
+        sent_at = time.monotonic()
         try:
-            batch.answers.set_result(self._ask_cheaply(batch))
+            answers = self._ask_cheaply(batch)
+            batch.took_s = time.monotonic() - sent_at
+            batch.answers.set_result(answers)
         except Exception as error:
             batch.answers.set_exception(error)
 
-    def _run(self, call: calls.Call[Answers]) -> Answers:
-        """Make the call, and again while the cluster is too busy to take it."""
+    def _run(self, batch: _Batch, call: calls.Call[Answers]) -> Answers:
+        """Make a call for the batch, and again while the cluster is too busy to take it."""
         until = time.monotonic() + BUSY_S_MAX
+        timeout_s = None
+        if batch.has_long_timeout:
+            timeout_s = SLOW_BATCH_S
+            call = msgspec.structs.replace(call, backoff_s_max=CHECK_TIMEOUT_S)
         while True:
             try:
-                return self._client._run(call)
+                return self._client._run(call, timeout_s=timeout_s)
             except Busy as refusal:
                 pause_s = refusal.retry_after_s or 1.0
                 if time.monotonic() + pause_s > until:
                     raise
             time.sleep(pause_s)
 
-    def _ask(self, commands: list[Command]) -> Answers:
-        return self._run(calls.sets(commands, _new_id(), atomic=True))
+    def _ask(self, batch: _Batch, commands: list[Command]) -> Answers:
+        return self._run(batch, calls.sets(commands, _new_id(), atomic=True))
 
     def _ask_cheaply(self, batch: _Batch) -> Answers:
         """Send a batch in the way that costs the cluster least. Fall back to an ordinary batch for nodes before 0.7.
@@ -225,24 +273,38 @@ class Importer:
             call = calls.sets_in_txn(batch.commands, _new_id())
         if call is not None and self._nodes_take_cheap_calls:
             try:
-                return self._run(call)
+                return self._run(batch, call)
             except (BadRequest, RouteNotFound, UpgradePending):
                 # Resending is safe: had any attempt been applied, the error would be UnknownOutcome.
                 self._nodes_take_cheap_calls = False
-        return self._ask(batch.commands)
+        return self._ask(batch, batch.commands)
 
     def _confirm_oldest(self) -> None:
         batch = self._in_flight.popleft()
+        self._await(batch)
         try:
             try:
                 self._count(batch.numbers, batch.answers.result())
+                self._window.record(batch.ahead_bytes + batch.size_bytes, batch.took_s)
             except (BadRequest, TooLarge) as error:
                 self._find_refused(batch, error)
         except DkvError as error:
-            wait([each.answers for each in self._in_flight])
+            for each in self._in_flight:
+                self._await(each)
             self._may_have_stored_later_lines |= any(_may_have_stored(each) for each in self._in_flight)
             error.message = f"{error.message} {self.where_it_stands(error.outcome)}"
             raise
+
+    def _await(self, batch: _Batch) -> None:
+        """Wait until the batch has ended. Raises ``UnknownOutcome`` if the cluster stops answering before that."""
+        while wait([batch.answers], CHECK_INTERVAL_S).not_done:
+            if not batch.has_long_timeout:
+                continue
+            try:
+                self._client._run(calls.leader(), timeout_s=CHECK_TIMEOUT_S)
+            except DkvError as error:
+                if isinstance(error, Timeout | Unreachable) and not batch.answers.done():  # A refusal is an answer.
+                    raise UnknownOutcome(f"{error.message} {self.where_it_stands(Outcome.UNKNOWN)}") from None
 
     def _find_refused(self, batch: _Batch, refusal: DkvError) -> None:
         """Find the line for which a batch was refused, by sending its lines one by one."""
@@ -250,7 +312,7 @@ class Importer:
             try:
                 if len(batch.numbers) == 1:
                     raise refusal
-                self._count([number], self._ask([command]))
+                self._count([number], self._ask(batch, [command]))
             except (BadRequest, TooLarge) as error:
                 raise type(error)(f"Line {number} is refused: {error.message}") from error
 
@@ -281,13 +343,13 @@ def _new_id() -> str:
     return secrets.token_urlsafe(12)
 
 
-def _portions(file: BinaryIO, first: int) -> Iterator[tuple[int, list[bytes]]]:
+def _portions(file: BinaryIO, first: int, window: TransferWindow) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the lines from ``first`` on in batches, each with the number of its first line."""
     raws: list[bytes] = []
     size_bytes = 0
     for raw in islice(lines_of(file), min(first - 1, sys.maxsize), None):
         size_bytes += len(raw)
-        if raws and (size_bytes > BATCH_BYTES_MAX or len(raws) == BATCH_LINES_MAX):
+        if raws and (size_bytes * IN_FLIGHT_MAX > window.size or len(raws) == BATCH_LINES_MAX):
             yield first, raws
             first = first + len(raws)
             raws = []

@@ -460,8 +460,8 @@ class Client(Configured):
     def _ask(self, call: Call[T], timeout_s: float) -> T:
         return self._run(call, None, timeout_s)
 
-    def _scan(self, paging: Paging[T]) -> Scan[T]:
-        scan = Scan(paging, self._page)
+    def _scan(self, paging: Paging[T], fetch: Callable[[Paging[Any]], Done[Page]] | None = None) -> Scan[T]:
+        scan = Scan(paging, fetch or self._page)
         session = self._session
         if paging.snapshot:
             with self._lock:

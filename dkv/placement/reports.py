@@ -29,6 +29,7 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     ``heirs``: the voters that could take the leadership over at once.
     ``version``: the version of the placement table at the leader's node.
     ``epoch``: the number of the last move of slots that the group has finished.
+    ``stragglers``: the followers that stay behind (``dkv.raft.stragglers``).
     """
 
     leader: str
@@ -39,6 +40,7 @@ class GroupReport(msgspec.Struct, frozen=True, array_like=True):
     version: int
     epoch: int
     keys: int
+    stragglers: tuple[str, ...] = ()
 
 
 class NodeReport(msgspec.Struct, frozen=True, array_like=True):

@@ -36,7 +36,7 @@ from dkv.kv.sharded.entries import (
     TxnId,
     Verdict,
 )
-from dkv.kv.sharded.migration import Migration
+from dkv.kv.sharded.migration import COPY_BYTES_MAX, Migration
 from dkv.placement.reports import GroupReport, NodeReport
 from dkv.placement.table import Move
 from dkv.protocol.levels import Level
@@ -44,6 +44,7 @@ from dkv.raft.contracts import DiskFull, GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.storage.closed_replicas import ClosedReplicas
 from dkv.raft.storage.space import Room
+from dkv.runtime.transfer_window import TransferWindow
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import GroupRequest, Routing
@@ -232,15 +233,17 @@ class Reconciler:
 
     def _group_report(self, local: LocalGroup) -> GroupReport:
         replica = local.replica
+        status = replica.status()
         return GroupReport(
             leader=replica.me,
             term=replica.term,
             voters=replica.voters,
             is_steady=replica.changing is None and (local.id, "voters") not in self._running,
-            heirs=tuple(filter(self._routing.rpc.reaches, local.replica.status().caught_up)),
+            heirs=tuple(filter(self._routing.rpc.reaches, status.caught_up)),
             version=self._routing.table.version,
             epoch=_ended_epoch(local),
             keys=replica.machine.count,
+            stragglers=status.stragglers,
         )
 
 
@@ -255,6 +258,8 @@ CATCH_UP_COPIES_MAX: Final = 200
 """A move freezes its slots after this many copies of changed keys, which take some seconds, even if the target has not
 caught up with the writers.
 """
+COPY_BYTES_MIN: Final = 8 * 1024
+"""A move's first copy, and its smallest. At 1 Mbit/s it reaches four followers well within an election timeout."""
 _CURSOR: Final = CopyProgress | None
 
 
@@ -322,14 +327,18 @@ class LeaderDuties:
         await self._step(move.source, Leave(epoch, slots, move.target))
         cursor = await self._step(move.target, Arrive(epoch, slots, move.source))
         catch_up_copies = 0
+        clock = self._routing.clock
+        window = TransferWindow(COPY_BYTES_MIN, COPY_BYTES_MAX)
         while cursor is not None:
             if local.replica.machine.revision < cursor.revision:
                 await local.store.read((), Level.LINEARIZABLE, deadline=self._deadline())
             if (migration := self._migration(move)) is None:
                 return
             machine = local.replica.machine
-            copy, is_caught_up = migration.next_copy(cursor, machine.revision, machine.clock_ms)
+            copy, is_caught_up = migration.next_copy(cursor, machine.revision, machine.clock_ms, window.size)
+            sent_at = clock.now()
             cursor = await self._step(move.target, copy)
+            window.record(window.size, clock.now() - sent_at)
             catch_up_copies += copy.since.after is None
             if (is_caught_up or catch_up_copies >= CATCH_UP_COPIES_MAX) and local.ownership.phase is Phase.LEAVING:
                 await self._step(move.source, Freeze(epoch, slots))

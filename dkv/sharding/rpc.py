@@ -54,6 +54,8 @@ processes. A request that has been overtaken by ``NUMBERS_KEPT`` later ones is d
 """
 MARGIN_S: Final = 0.05
 """The serving node times out this much earlier, so that its more exact error arrives before our own timeout."""
+BULK_S_MAX: Final = 120.0
+"""How long a large answer may take to arrive. At 1 Mbit/s that is enough to wait behind a full window of appends."""
 
 log = logging.getLogger(__name__)
 
@@ -173,6 +175,32 @@ class Rpc:
         if node not in self._lives:
             raise _out_of_reach(node)
         return await self._exchange(node, self._lives[node], request, answer, deadline)
+
+    async def ask_for_bulk(self, node: NodeId, request: Request, answer: type[T], timeout_s: float) -> T:
+        """Like ``ask``, but wait beyond ``timeout_s`` while the answer may still be arriving on a slow link.
+
+        A link keeps its order, so the answer is missing only if that to a later request has come. If the node is dead,
+        the link ends, and with it the request.
+        """
+        asking = self._tasks.spawn(self.ask(node, request, answer, self._clock.now() + BULK_S_MAX))
+        try:
+            await asyncio.wait([asking], timeout=timeout_s)
+            while not asking.done():
+                if await self._answers_within(node, timeout_s):
+                    await asyncio.wait([asking], timeout=MARGIN_S)  # The two answers may have come together.
+                    break
+            if not asking.done():
+                raise Timeout(f"{name_in(node)} did not answer in time.")
+            return asking.result()
+        finally:
+            asking.cancel()
+
+    async def _answers_within(self, node: NodeId, timeout_s: float) -> bool:
+        try:
+            await self.ask(node, Hello(), type(None), self._clock.now() + timeout_s)
+        except Timeout:
+            return False
+        return True
 
     async def _greet(self, node: NodeId, deadline: float) -> None:
         try:

@@ -9,16 +9,19 @@ from typing import Any
 import msgspec
 
 from dkv.errors import SlotMoved
-from dkv.kv.commands import Command, Result
+from dkv.kv.commands import Command, Result, utf8_bytes
 from dkv.kv.sharded import entries
-from dkv.kv.sharded.entries import Prepare, Step
+from dkv.kv.sharded.entries import Copy, Prepare, Step
 from dkv.kv.sharded.key_sets import key_set_of
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import GroupId
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
-from dkv.sharding.routing import GroupRequest, Routing
+from dkv.sharding.routing import ATTEMPT_S, GroupRequest, Routing
 from dkv.store.contract import elsewhere
+
+SLOW_LINK_BYTES_PER_S = 100_000
+"""A copy of a move is not sent again while it could still be crossing a link of 1 Mbit/s."""
 
 
 class Write(GroupRequest, frozen=True):
@@ -39,6 +42,13 @@ class TakeStep(GroupRequest, frozen=True):
     @property
     def may_be_abandoned(self) -> bool:
         return True
+
+    @property
+    def attempt_s(self) -> float:
+        if not isinstance(self.step, Copy):
+            return ATTEMPT_S
+        size_bytes = sum(utf8_bytes(row.value) for _, row in self.step.rows if row is not None)
+        return ATTEMPT_S + size_bytes / SLOW_LINK_BYTES_PER_S
 
 
 class Writes:

@@ -66,6 +66,7 @@ class Attempts:
         self._call = call
         self.retry = retry
         self.deadline = deadline
+        self._pauses_until = deadline
         self.open: list[Attempt] = []
         self.newest: Attempt | None = None
         self.count = 0
@@ -83,6 +84,11 @@ class Attempts:
 
     def allow_another(self, now: float) -> bool:
         return self.deadline - now > (self.least_s if self.count else 0.0) and self.retry.allows(self.count)
+
+    def time_for_pause_s(self, now: float) -> float:
+        """Note that the call is about to pause, and return the longest pause that leaves time for a last attempt."""
+        self._pauses_until = min(self._pauses_until, self.deadline, now + self._call.backoff_s_max)
+        return self._pauses_until - now - 2 * self.least_s  # Twice, since a busy machine may oversleep.
 
     def begin(self, attempt: Attempt) -> None:
         self.count += 1

@@ -612,7 +612,7 @@ class Operation(Generic[T]):
             return self._wait(now)
         attempts = self._attempts
         pauses = self._pause.number
-        most_s = attempts.deadline - now - 2 * attempts.least_s  # Twice, since a busy machine may oversleep.
+        most_s = attempts.time_for_pause_s(now)
         seconds = max(min(attempts.retry.pause_s(pauses, self._rng), most_s), retry_after_s or 0.0)
         if awaits_leader and seconds <= EXCLUSION_S and most_s > 0:
             seconds = min(seconds, most_s)

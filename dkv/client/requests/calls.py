@@ -6,6 +6,7 @@ idempotency id, so a batch may be sent again as freely as a single command.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Any, Generic, TypeVar
@@ -114,6 +115,10 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     token: str | None = None
     """The only access token under which it may be sent. A caller that repeats a write by itself must set this, since an
     idempotency id counts only under one token's name.
+    """
+    backoff_s_max: float = math.inf
+    """For how long after its first pause the call may pause again. So a long timeout can allow for a slow transfer,
+    and yet the call ends soon if the cluster only refuses it.
     """
 
 

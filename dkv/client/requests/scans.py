@@ -177,6 +177,10 @@ class Paging(Generic[T]):
         """Whether a node keeps a snapshot for the pages that are still to come."""
         return self.has_more and self.node is not None
 
+    def resize(self, page_size: int) -> None:
+        """Set the number of keys of the pages that follow."""
+        self._query["limit"] = page_size
+
     def closing(self) -> Call[Page]:
         """Build the smallest request that makes the node drop the scan's snapshot."""
         path = f"/v1/kv?{_query(token=self._query['token'], limit=1, keys=1, last=1)}"

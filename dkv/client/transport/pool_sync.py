@@ -3,7 +3,7 @@
 An *exchange* is a request together with its outcome. Invariants:
 
 - ``NOT_SENT`` is reported only if the request certainly was not sent completely. A partial request has no effect.
-- The timeout bounds the whole exchange, even if a node sends its reply byte by byte.
+- The timeout bounds the whole exchange, even if its reply comes byte by byte, unless ``follows_progress`` is set.
 - A socket is used only by the process that opened it.
 - No lock is held while waiting, so the pool works under gevent and eventlet.
 
@@ -68,6 +68,7 @@ class Connection:
         self._sock = dial(send.node, send.connect_timeout_s, tls, send.timeout_s)
         self._stream = ReplyStream()
         self.made_at = time.monotonic()
+        self.received_bytes = 0
         self.reusable = True
         self.was_long = False
         """Whether its last request was a long one."""
@@ -92,7 +93,9 @@ class Connection:
         """Read from the socket once. Returns None if the reply is not complete yet."""
         try:
             self._sock.settimeout(min(timeout_s, SOCKET_S_MAX))
-            replies = self._stream.feed(self._sock.recv(READ_BYTES), 1)
+            data = self._sock.recv(READ_BYTES)
+            self.received_bytes += len(data)
+            replies = self._stream.feed(data, 1)
         except (TimeoutError, BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError) as error:
             raise_if_interruption(error)
             return Failed(Failure.LOST, str(error)) if error.errno == errno.ETIMEDOUT else None
@@ -177,6 +180,8 @@ class Pool:
         """
         self._closed = False
         self.tls: ssl.SSLContext | None = None
+        self.follows_progress = False
+        """Whether an exchange's timeout begins again whenever a part of its reply arrives."""
 
     def reset_after_fork(self) -> None:
         """In a forked child, drop the parent's connections, and the lock that a thread of the parent may hold.
@@ -256,7 +261,7 @@ class Pool:
             if (sending := exchange.sending) is not None:
                 sending.acquire(timeout=min(max(timeout_s, THREAD_POLL_S), SOCKET_S_MAX))
             elif exchange.outcome is None and exchange.connection is not None:
-                exchange.outcome = exchange.connection.receive(timeout_s)
+                self._receive(exchange, exchange.connection, timeout_s)
             return
         sent = [(each, each.connection) for each in exchanges if each.sending is None and each.outcome is None]
         connections = [connection for _, connection in sent if connection is not None]
@@ -266,7 +271,13 @@ class Pool:
         wait_readable([connection.fileno() for connection in connections], timeout_s)
         for exchange, connection in sent:
             if connection is not None:
-                exchange.outcome = connection.receive(0.0)
+                self._receive(exchange, connection, 0.0)
+
+    def _receive(self, exchange: Exchange, connection: Connection, timeout_s: float) -> None:
+        before_bytes = connection.received_bytes
+        exchange.outcome = connection.receive(timeout_s)
+        if self.follows_progress and connection.received_bytes > before_bytes:
+            exchange.deadline = time.monotonic() + exchange.send.timeout_s
 
     def _send(self, exchange: Exchange) -> None:
         connection = exchange.connection

@@ -198,20 +198,22 @@ class Migration:
 
     # ---- what the source's leader reads
 
-    def next_copy(self, since: CopyProgress, revision: int, clock_ms: int) -> tuple[Copy, bool]:
+    def next_copy(
+        self, since: CopyProgress, revision: int, clock_ms: int, bytes_max: int = COPY_BYTES_MAX
+    ) -> tuple[Copy, bool]:
         """Make the next copy for a target whose progress is ``since``. Also return whether that copy brings the target
-        up to date.
+        up to date. Its rows end with the one that crosses ``bytes_max``.
         """
         assert revision >= since.revision, f"a copy at {revision} would undo one at {since.revision}"
         if since.after is not None:
             keys, after = self.leaving_keys(since.after)
-            rows = self._packed(keys, clock_ms)
+            rows = self._packed(keys, clock_ms, bytes_max)
             until = replace(since, after=after if len(rows) == len(keys) else rows[-1][0], revision=revision)
             return Copy(self.ownership.epoch, since, until, rows, [], False), False
         answers, runs, ids_index, has_all_ids = self._leaving_answers(since.ids_index)
         newer = list(takewhile(lambda key: self.journal[key] > since.change, reversed(self.journal)))
         # Rows wait until all ids are sent: one entry's ids and the largest value would not fit into one copy.
-        rows = self._packed(newer[: -COPY_ROWS_MAX - 1 : -1], clock_ms) if has_all_ids else []
+        rows = self._packed(newer[: -COPY_ROWS_MAX - 1 : -1], clock_ms, bytes_max) if has_all_ids else []
         until = CopyProgress(None, ids_index, self.journal[rows[-1][0]] if rows else since.change, revision)
         is_caught_up = has_all_ids and len(rows) == len(newer)
         is_last = is_caught_up and self.ownership.phase is Phase.FROZEN
@@ -237,14 +239,14 @@ class Migration:
                 return keys, name
         return keys, None
 
-    def _packed(self, keys: list[str], clock_ms: int) -> list[tuple[str, Row | None]]:
+    def _packed(self, keys: list[str], clock_ms: int, bytes_max: int) -> list[tuple[str, Row | None]]:
         rows: list[tuple[str, Row | None]] = []
         size_bytes = 0
         for key in keys:
             row = self._rows.get(key)
             rows.append((key, row and with_time_left(row, clock_ms)))
             size_bytes += utf8_bytes(key) + (0 if row is None else utf8_bytes(row.value))
-            if size_bytes > COPY_BYTES_MAX:
+            if size_bytes > bytes_max:
                 break
         return rows
 

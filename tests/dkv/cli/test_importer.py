@@ -28,7 +28,7 @@ class Cluster:
         self._session = SimpleNamespace(nodes=SimpleNamespace(routes=SimpleNamespace(is_sharded=is_sharded)))
         self.rng, self.refused, self.refusal, self.state, self.paths = random.Random(seed), refused, refusal, {}, []
 
-    def _run(self, call):
+    def _run(self, call, timeout_s=None):
         time.sleep(self.rng.choice((0, 0.001, 0.003)))
         self.paths.append(call.request.path)
         commands = commands_of(call)
@@ -80,7 +80,7 @@ def test_the_right_line_of_a_key_wins_also_after_going_on(seed, keep):
 def test_batches_without_a_key_in_common_are_in_flight_together():
     cluster, together = Cluster(0), threading.Barrier(importer.IN_FLIGHT_MAX, timeout=60)
     apply = cluster._run
-    cluster._run = lambda call: (commands_of(call)[0]["key"] == "a" or together.wait(), apply(call))[1]
+    cluster._run = lambda call, timeout_s: (commands_of(call)[0]["key"] == "a" or together.wait(), apply(call))[1]
     assert run(cluster, "abcdefghij").stored == 10
 
 

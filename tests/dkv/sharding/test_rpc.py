@@ -116,3 +116,29 @@ async def test_the_outcome_is_unknown_once_it_has_left():
     with pytest.raises(NoLeader) as unsent:
         await pair.ask(Zeros(1))
     assert [each.value.outcome for each in (late, cut, unsent)] == ["unknown", "unknown", "not_applied"]
+
+
+async def held_bulk_request(pair):
+    """Begin a request, and let the link deliver nothing for several of its timeouts."""
+    await pair.ask(Zeros(0))
+    pair.copies = 0
+    pair.sent.clear()
+    asking = asyncio.create_task(pair.nodes["a"].ask_for_bulk("b", Zeros(3), bytes, 0.02))
+    async with asyncio.timeout(60):
+        while len(pair.sent) < 3:
+            await asyncio.wait([asking], timeout=0.01)
+    pair.copies = 1
+    return asking
+
+
+async def test_a_bulk_request_waits_for_a_congested_link():
+    pair = Pair()
+    asking = await held_bulk_request(pair)
+    for node, frames in list(pair.sent):
+        pair.send(node, frames)
+    assert await asking == bytes(3)
+
+
+async def test_a_bulk_request_is_lost_once_a_later_request_is_answered():
+    with pytest.raises(Timeout, match="did not answer"):
+        await (await held_bulk_request(Pair()))

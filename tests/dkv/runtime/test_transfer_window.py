@@ -1,0 +1,40 @@
+"""The window of a bulk transfer follows the link's throughput, whatever its latency."""
+
+import pytest
+
+from dkv.runtime.transfer_window import QUEUE_S, TransferWindow
+
+LEAST = 8_000
+MOST = 4_000_000
+SLOW = 125_000
+FAST = 1e9
+
+
+def transfer(window: TransferWindow, latency_s: float, bytes_per_s: float) -> list[int]:
+    sizes = []
+    for _ in range(40):
+        window.record(window.size, latency_s + window.size / bytes_per_s)
+        sizes.append(window.size)
+    return sizes
+
+
+@pytest.mark.parametrize("latency_s", [0.0, 0.4, 3.0])
+def test_a_fast_link_soon_gets_the_largest_window(latency_s):
+    assert transfer(TransferWindow(LEAST, MOST), latency_s, FAST)[9] == MOST
+
+
+@pytest.mark.parametrize("latency_s", [0.0, 0.4])
+def test_a_slow_link_is_never_filled_for_an_election_timeout(latency_s):
+    assert QUEUE_S <= max(transfer(TransferWindow(LEAST, MOST), latency_s, SLOW)) / SLOW < 2 * QUEUE_S
+
+
+def test_the_window_shrinks_at_once_when_the_link_is_narrowed():
+    window = TransferWindow(LEAST, MOST)
+    transfer(window, 0.01, FAST)
+    assert transfer(window, 0.01, SLOW)[0] / SLOW < 2 * QUEUE_S
+
+
+def test_the_window_recovers_when_only_the_latency_has_risen():
+    window = TransferWindow(LEAST, MOST)
+    transfer(window, 0.01, FAST)
+    assert transfer(window, 1.0, FAST)[-1] == MOST

@@ -1,0 +1,91 @@
+"""``dkv import`` and ``dkv export`` over a link on which one value takes longer than their default timeout."""
+
+import json
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import time
+from contextlib import contextmanager, suppress
+from socketserver import BaseRequestHandler, ThreadingTCPServer
+
+import pytest
+
+from dkv.cli.commands import TIMEOUT_S
+from dkv.cli.importer import SLOW_BATCH_S
+from dkv.errors import ClientExit
+
+pytestmark = pytest.mark.slow
+
+BYTES_PER_S = 125_000
+VALUE = "v" * int(BYTES_PER_S * (TIMEOUT_S + 1))
+LINE = json.dumps({"key": "k", "val": VALUE}) + "\n"
+
+
+def relay(source, target, is_slow):
+    with suppress(OSError):
+        while data := source.recv(8192):
+            if is_slow:
+                time.sleep(len(data) / BYTES_PER_S)
+            target.sendall(data)
+    with suppress(OSError):
+        target.shutdown(socket.SHUT_RDWR)
+
+
+@contextmanager
+def slow_link(node, direction):
+    """Yield the address of a proxy to the node that is slow "up" or "down"."""
+
+    class Handler(BaseRequestHandler):
+        def handle(self):
+            with socket.create_connection(tuple(node.ready["rest"].split(":"))) as to_node:
+                replies = threading.Thread(target=relay, args=(to_node, self.request, direction == "down"))
+                replies.start()
+                relay(self.request, to_node, direction == "up")
+                replies.join()
+
+    with ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
+        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+        try:
+            yield f"127.0.0.1:{server.server_address[1]}"
+        finally:
+            server.shutdown()
+
+
+def dkv(address, *words):
+    command = [sys.executable, "-m", "dkv", *words, "--nodes", address]
+    return subprocess.run(command, input=LINE, capture_output=True, text=True, timeout=SLOW_BATCH_S / 2)
+
+
+def test_an_import_waits_for_a_slow_link(start):
+    node = start("n1")
+    with slow_link(node, "up") as address:
+        result = dkv(address, "import")
+    assert result.returncode == 0, result.stderr
+    assert node.get("k") == VALUE
+
+
+def test_an_export_waits_for_a_slow_link(start):
+    node = start("n1")
+    node.put("k", VALUE)
+    with slow_link(node, "down") as address:
+        result = dkv(address, "export")
+    assert result.returncode == 0, result.stderr
+    assert json.loads(result.stdout) == json.loads(LINE)
+
+
+@pytest.mark.parametrize("command", ["import", "export"])
+def test_a_given_timeout_ends_a_transfer_that_makes_progress(start, command):
+    node = start("n1")
+    node.put("k", VALUE)
+    with slow_link(node, "down") as address:
+        assert "did not answer in time" in dkv(address, command, "--timeout", "1").stderr
+
+
+def test_an_import_does_not_wait_for_a_node_that_hangs(start):
+    node = start("n1")
+    node.child.send_signal(signal.SIGSTOP)
+    result = dkv(node.ready["rest"], "import")
+    assert result.returncode == ClientExit.UNKNOWN
+    assert "--from-line 1" in result.stderr
