@@ -55,13 +55,14 @@ def shards(routing: Routing) -> dict[str, Any]:
 
 
 def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport]) -> dict[str, Any]:
-    """Add counts of keys and request rates to a ``shards`` document. Rates exist only once the cluster is sharded."""
+    """Add what the nodes report to a ``shards`` document. Request rates exist only once the cluster is sharded."""
     led = newest(reports.values())
     load = load_of(reports.values())
     for shown in document["groups"]:
         report = led.get(shown["id"])
         rate = sum(each for each, group in zip(load, document["slots"], strict=True) if group == shown["id"])
         shown["keys"] = report and report.keys
+        shown["falling_behind"] = report and _names(report.stragglers)
         shown["requests_per_s"] = round(rate, 1) if report and document["version"] else None
     nodes = [
         {"id": name_in(node), "zone": report.zone, "requests_per_s": round(sum(report.load.values()), 1)}
@@ -82,6 +83,7 @@ def replica_status(local: LocalGroup) -> dict[str, Any]:
         "applied_index": status.applied_index,
         "last_index": status.last_index,
         "voters": _names(status.voters),
+        "falling_behind": _names(status.stragglers),
         "slots": SLOTS if local.id == HOME and machine.shard is None else sum(local.ownership.owned),
         "keys": machine.count,
         "state_bytes": machine.size_bytes,

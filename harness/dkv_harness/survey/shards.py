@@ -32,6 +32,8 @@ class Replica(msgspec.Struct, frozen=True):
     slots: int = 0
     keys: int = 0
     prepared: int = 0
+    falling_behind: tuple[str, ...] = ()
+    """At a leader: the followers that have been behind for over a minute."""
 
 
 class Leader(msgspec.Struct, frozen=True):

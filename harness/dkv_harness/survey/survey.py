@@ -293,11 +293,25 @@ class Survey:
         """
         return min(its._spare_voters for its in (self, *self.owners.values()))
 
+    @property
+    def can_lose_safely(self) -> int:
+        """Like ``can_lose``, but voters that are falling behind count as lost. It is never negative."""
+        groups = {HOME: self, **self.owners}
+        return max(0, min(its._spare_without(its._falling_behind(group)) for group, its in groups.items()))
+
+    def _falling_behind(self, group: int) -> tuple[str, ...]:
+        replicas = self.statuses[self.claimant].groups if self.claimant else ()
+        return next((replica.falling_behind for replica in replicas if replica.id == group), ())
+
     @cached_property
     def _spare_voters(self) -> int:
+        return self._spare_without(())
+
+    def _spare_without(self, lost: Collection[str]) -> int:
         voters = self.voters
         reaches = list[int]()
         there = [m.name for m in self.members if m.name in voters and m.status is not None and not m.status.is_silent]
+        there = [name for name in there if name not in lost]
         while there:
             reach, best = max((self._reach(name, there), name) for name in there)
             reaches.append(reach)

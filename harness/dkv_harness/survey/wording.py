@@ -46,7 +46,7 @@ def headline(survey: Survey, *figures: str) -> str:
         back = "be heard again or come back" if survey.cuts else "come back"
         parts.append(f"{-survey.can_lose} of {voters} voters must {back} before it can serve")
     else:
-        parts.append(f"can lose {survey.can_lose} more of {voters}")
+        parts.append(f"can lose {survey.can_lose_safely} more of {voters}")
     if survey.conditions:
         parts.append(survey.conditions)
     return " · ".join([*parts, *figures, *causes(survey), *majority_advice(survey)])

@@ -165,3 +165,18 @@ def test_both_clients_route_and_take_no_revision_for_an_index(connect: Any, node
 def test_the_weakest_group_says_what_can_be_lost(lost: str, replicas: list[str], told: str) -> None:
     nodes = {"node": "a", "voters": "abcde", "members": [{"id": id, "reachable": id not in lost} for id in "abcde"]}
     assert tolerance(nodes, {"groups": [{"id": id, "replicas": each} for id, each in enumerate(replicas, 2)]}) == told
+
+
+@pytest.mark.parametrize(
+    ("voters", "down", "behind", "told"),
+    [
+        ("abc", "", "c", "c is falling behind: the cluster can lose no more nodes"),
+        ("abcde", "", "c", "c is falling behind: the cluster can lose 1 more node"),
+        ("abcde", "c", "c", "a does not reach c: the cluster can lose 1 more node"),
+        ("abc", "b", "c", "a does not reach b, and c is falling behind: the cluster can lose no more nodes"),
+        ("abc", "", "x", "the cluster can lose 1 node"),
+    ],
+)
+def test_a_voter_that_is_falling_behind_counts_as_lost(voters, down, behind, told):
+    nodes = {"node": "a", "voters": voters, "members": [{"id": id, "reachable": id not in down} for id in voters + "x"]}
+    assert tolerance(nodes, {"groups": [{"id": 1, "replicas": voters, "falling_behind": [behind]}]}) == told

@@ -9,6 +9,7 @@ import pytest
 from dkv_harness.cluster.access import links
 from dkv_harness.interfaces import Link
 from dkv_harness.survey.gossip import Stranger, described, sightings
+from dkv_harness.survey.shards import Replica
 from dkv_harness.survey.status import NodeStatus, Trouble
 from dkv_harness.survey.survey import Health, Member, State, Survey, electing, health, quorum, serves
 from dkv_harness.survey.wording import changes, document, headline, versions
@@ -319,3 +320,12 @@ def test_which_versions_run(running: list[str], line: str) -> None:
     statuses = [NodeStatus("follower", 1, 1, 1, version=version) if version else None for version in running]
     members = (Member(f"n{number}", "", State.RUNNING, status=status) for number, status in enumerate(statuses, 1))
     assert versions(Survey(tuple(members))) == line
+
+
+@pytest.mark.parametrize(("survey", "can_lose"), [(WHOLE, 1), (ONE_DEAD, 0)])
+def test_only_the_headline_counts_a_voter_that_is_falling_behind_as_lost(survey: Survey, can_lose: int) -> None:
+    leader, *others = survey.members
+    status = structs.replace(leader.status, groups=(Replica(1, "leader", falling_behind=("n2",)),))
+    shown = document(Survey((replace(leader, status=status), *others)))
+    assert "can lose 0 more of 3" in shown["headline"]
+    assert (shown["can_lose"], shown["health"]) == (can_lose, health(survey))
