@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler
 from typing import Any
 
+from dkv.cli.tolerance import tolerance
+
 BAD = "a revision that crashes"
 
 
@@ -31,7 +33,8 @@ class Cluster:
         self.pods: dict[int, Pod] = {}
         self.dead_machines: set[int] = set()
         self.template = self.observed = "old"
-        self.fewest = self.replicas
+        self.fewest = self.voters = self.replicas
+        self.falling_behind: list[str] = []
         self.deleted: list[int] = []
 
     def running(self) -> list[int]:
@@ -39,7 +42,14 @@ class Cluster:
 
     def ready(self) -> list[int]:
         """``/readyz`` takes a majority."""
-        return self.running() if 2 * len(self.running()) > self.replicas else []
+        return self.running() if 2 * len(self.running()) > self.voters else []
+
+    def tolerance(self) -> str:
+        """The last line of ``dkv nodes``."""
+        members = [{"id": f"dkv-{number}", "reachable": number in self.running()} for number in range(self.voters)]
+        names = [member["id"] for member in members]
+        home = {"id": 1, "replicas": names, "falling_behind": self.falling_behind}
+        return tolerance({"node": "dkv-2", "members": members, "voters": names}, {"groups": [home]})
 
     def step(self) -> None:
         self.observed = self.template
@@ -81,6 +91,8 @@ class Api(BaseHTTPRequestHandler):
         cluster, path = self.server.cluster, self.path.partition("?")[0]
         if path == "/api":
             self._reply(200, {"kind": "APIVersions", "versions": ["v1"]})
+        elif path == "/tolerance":
+            self._reply(200, cluster.tolerance())
         elif path == "/apis":
             groups = [
                 {"name": name, "versions": [{"groupVersion": f"{name}/v1", "version": "v1"}]}

@@ -50,9 +50,13 @@ def test_the_budget_covers_the_pods() -> None:
 
 
 def roll_out(cluster: Cluster, directory: Path, rounds: int) -> int:
-    """The script with the real ``kubectl``, which knows only the model's server, and a clock that ``sleep`` moves."""
+    """The script with the real ``kubectl``, which knows only the model's server, and a clock that ``sleep`` moves.
+
+    The model runs no containers, so ``kubectl exec`` becomes a request for what the command would print.
+    """
+    kubectl = f'[ "$3" != exec ] || set -- get --raw /tolerance; exec "{shutil.which("kubectl")}" "$@"'
     (directory / "now").write_text("0\n")
-    for name, body in {"date": "cat ~/now", "sleep": "echo $(($(date) + $1)) > ~/now"}.items():
+    for name, body in {"date": "cat ~/now", "sleep": "echo $(($(date) + $1)) > ~/now", "kubectl": kubectl}.items():
         (directory / name).write_text(f"#!/bin/sh\n{body}\n")
         (directory / name).chmod(0o755)
     with HTTPServer(("127.0.0.1", 0), Api) as server:
@@ -100,3 +104,13 @@ def test_the_script_does_nothing_without_the_budget(tmp_path: Path) -> None:
     cluster = example()
     cluster.template, cluster.budget = "new", None
     assert (roll_out(cluster, tmp_path, 6), cluster.deleted) == (1, [])
+
+
+@needs_kubectl
+@pytest.mark.parametrize(("voters", "behind"), [(5, []), (3, ["dkv-0"])], ids=["voters without pods", "a voter behind"])
+def test_the_script_evicts_nothing_while_no_voter_can_be_lost(tmp_path: Path, voters: int, behind: list[str]) -> None:
+    cluster = example()
+    cluster.template = "new"
+    cluster.voters = voters
+    cluster.falling_behind = behind
+    assert (roll_out(cluster, tmp_path, 3), cluster.deleted) == (1, [])

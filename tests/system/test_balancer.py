@@ -1,10 +1,15 @@
-"""The manual's HAProxy turns away from a node that has announced its stop, while that node still serves."""
+"""The manual's load balancers in front of real nodes: stops, health checks, TLS, and the client's address."""
 
 import signal
+from contextlib import closing
+from http.client import HTTPConnection
+from urllib.parse import urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
 
+from tests.pki import Pki
+from tests.system import nginx
 from tests.system.haproxy import PROGRAM, haproxy
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 
@@ -47,3 +52,33 @@ def test_a_node_stops_by_itself_after_the_delay(start):
     node = start("n1", "--shutdown-delay", "0.2")
     assert node.end() == 0
     assert "stopping in 0.2 s" in node.output()
+
+
+def test_haproxy_does_not_demand_the_clients_host_in_a_nodes_certificate(start, tmp_path):
+    def with_default_of_3_3(text):
+        return text.replace("default-server ssl ", "default-server ssl sni req.hdr(host) ")  # A later sni replaces it.
+
+    pki = Pki(tmp_path / "pki")
+    addresses = [start("n1", *pki.flags("n1")).ready["rest"]] * 3
+    with haproxy(tmp_path, addresses, pki, with_default_of_3_3) as url:
+        request = Request(f"{url}/livez", headers={"Host": "dkv.example"})
+        with urlopen(request, timeout=PATIENCE_S, context=pki.trusting()) as reply:
+            assert reply.status == 200
+
+
+def plain_nginx(directory, nodes):
+    if nginx.PROGRAM is None:
+        pytest.skip("needs nginx")
+    return nginx.nginx(directory, nodes, None, "")
+
+
+@pytest.mark.parametrize("proxy", [haproxy, plain_nginx])
+def test_a_refusal_is_logged_with_the_client_behind_the_load_balancer(start, tmp_path, proxy):
+    (tmp_path / "token").write_text("t" * 32)
+    node = start("n1", "--token-file", str(tmp_path / "token"), "--trusted-proxies", "127.0.0.1")
+    with proxy(tmp_path, [node.ready["rest"]] * 3) as url:
+        connection = HTTPConnection("127.0.0.1", urlsplit(url).port, PATIENCE_S, source_address=("127.0.0.77", 0))
+        with closing(connection):
+            connection.request("GET", "/v1/kv/k", headers={"X-Forwarded-For": "192.0.2.1"})
+            assert connection.getresponse().status == 401
+    eventually(lambda: '"client":"127.0.0.1","forwarded_for":"127.0.0.77"' in node.output(), True)

@@ -39,6 +39,7 @@ metadata:
   name: dkv
 spec:
   serviceName: dkv-peers
+  # Change the number here, and not by kubectl scale: each apply sets it, and stops any further pods at once.
   replicas: 3
   # Started in order, the first pod would wait for the others and the others for the first.
   podManagementPolicy: Parallel
