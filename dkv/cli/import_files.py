@@ -34,7 +34,7 @@ _FOREIGN: Final = (
     (rb'"(create|mod)_revision"\s*:|"action"\s*:\s*"get"', f"an export of etcd. Take its keys by: {_BY_ETCDCTL}"),
     (rb'"LockIndex"\s*:', f"an answer of Consul's HTTP API. Take its keys by: {_BY_CONSUL}"),
     (
-        rb'"flags"\s*:\s*\d+\s*,\s*"value"\s*:',
+        rb'"flags"\s*:\s*\d+\s*,\s*("value"\s*:|\Z)',  # The sample may end before a long value.
         f"an export of Consul. Convert it: jq -c '{FROM_CONSUL}' FILE | dkv import",
     ),
     (rb"\A(\xef\xbb\xbf)?\s*\[\s*\{", "a JSON array. Make a line of each element: jq -c '.[]' FILE | dkv import"),

@@ -4,7 +4,7 @@ Invariant: the batches in flight have no key in common, and are confirmed in the
 of a key wins, and an interrupted import can be resumed from one line with the same result.
 
 The bytes in flight follow the link's throughput. Buffers and proxies hide whether an upload makes progress. So by
-default a large batch gets a long timeout, and while it is late, small requests check that the cluster still answers.
+default a batch gets a long timeout, and while it is late, small requests check that the cluster still answers.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ WINDOW_BYTES_MIN: Final = 32 * 1024
 """The bytes in flight at first, and at least: a quarter of a second at 1 Mbit/s. A longer line is sent alone."""
 
 SLOW_BATCH_S: Final = 120.0
-"""The timeout of a large batch while the cluster answers. An attempt gets half, the most that a node allows."""
+"""The timeout of a batch while the cluster answers. An attempt gets half, the most that a node allows."""
 
 CHECK_INTERVAL_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
@@ -101,7 +101,7 @@ class _Batch:
     """Lines that are sent in one request.
 
     ``is_risky`` means that a node might refuse one of them. No other batch is in flight together with such a batch, so
-    that no later line is stored if it is refused. ``ahead_bytes`` were in flight when the batch was sent.
+    that no later line is stored if it is refused. ``window_bytes`` is the window with which the batch was sent.
     """
 
     numbers: list[int] = field(default_factory=list)
@@ -110,7 +110,7 @@ class _Batch:
     is_risky: bool = False
     has_long_timeout: bool = False
     size_bytes: int = 0
-    ahead_bytes: int = 0
+    window_bytes: int = 0
     took_s: float = 0.0
     answers: Future[Answers] = field(default_factory=Future)
 
@@ -208,7 +208,8 @@ class Importer:
             return
         flying = self._in_flight
         # The first batch is sent alone, so that the client finds the leader, or an error, before it sends more.
-        batch.is_risky |= not (flying or self.stored or self.kept)
+        is_first = not (flying or self.stored or self.kept)
+        batch.is_risky |= is_first
         while flying and (
             batch.is_risky
             or flying[0].is_risky
@@ -218,8 +219,9 @@ class Importer:
             or any(not batch.keys.isdisjoint(each.keys) for each in flying)
         ):
             self._confirm_oldest()
-        batch.ahead_bytes = self._in_flight_bytes()
-        batch.has_long_timeout = self._allows_slow_link and batch.ahead_bytes + batch.size_bytes > WINDOW_BYTES_MIN
+        batch.window_bytes = self._window.size
+        # A small first batch keeps the usual timeout, and so tells for certain whether anything reached the cluster.
+        batch.has_long_timeout = self._allows_slow_link and (not is_first or batch.size_bytes > WINDOW_BYTES_MIN)
         flying.append(batch)
         # A daemon, so Ctrl-C exits at once.
         threading.Thread(target=self._send_in_thread, args=(batch,), daemon=True).start()
@@ -285,7 +287,7 @@ class Importer:
         try:
             try:
                 self._count(batch.numbers, batch.answers.result())
-                self._window.record(batch.ahead_bytes + batch.size_bytes, batch.took_s)
+                self._window.record(batch.window_bytes, batch.took_s)
             except (BadRequest, TooLarge) as error:
                 self._find_refused(batch, error)
         except DkvError as error:

@@ -18,12 +18,12 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
     """
     reached = {member["id"] for member in nodes["members"] if member["reachable"]}
     groups = {group["id"]: group["replicas"] for group in table.get("groups", ())} | {HOME: nodes["voters"]}
-    behind = {group["id"]: group.get("falling_behind") or () for group in table.get("groups", ())}
+    behind = {group["id"]: group.get("falling_behind", ()) for group in table.get("groups", ())}
     spare: dict[int, int] = {}
     stragglers: set[str] = set()
     for group, voters in groups.items():
         alive = reached.intersection(voters)
-        late = alive.intersection(behind.get(group, ()))
+        late = alive.intersection(behind.get(group) or ())
         stragglers |= late
         spare[group] = len(alive) - len(voters) // 2 - 1
         if spare[group] > 0:  # A voter that is behind still votes, so the majority is not lost by it.
@@ -31,7 +31,8 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
     seen = _losses(nodes["node"], [name for name in nodes["voters"] if name not in reached], sorted(stragglers))
     more = " more" if seen else ""
     if (least := min(spare.values())) >= 0:
-        return f"{seen}the cluster can lose {least or 'no'}{more} node{'s' * (least != 1)}"
+        bound = "at most " if least and None in behind.values() else ""  # A group's leader has not reported.
+        return f"{seen}the cluster can lose {bound}{least or 'no'}{more} node{'s' * (least != 1)}"
     stopped = [str(group) for group, count in spare.items() if count < 0]
     where = f" in group{'s' * (len(stopped) > 1)} {', '.join(stopped)}" if len(groups) > 1 else ""
     return f"{seen}no majority is left{where}"

@@ -13,7 +13,7 @@ QUEUE_S: Final = 0.3
 """How much longer than the latency a request may take: half of the shortest election timeout."""
 
 GROWTH_FACTOR: Final = 2
-"""The window grows by at most this factor per request, since a link may let a short burst through at full speed."""
+"""The window grows by at most this factor per round trip, since a link may let a short burst pass at full speed."""
 
 
 class TransferWindow:
@@ -25,15 +25,14 @@ class TransferWindow:
         self._size_max = size_max
         self._latency_s = math.inf
 
-    def record(self, in_flight: int, took_s: float) -> None:
-        """Note a request's duration. ``in_flight`` is how much was in flight when it was sent, itself included."""
-        if took_s < self._latency_s or in_flight <= self._size_min:  # If the least size is slow, the latency has risen.
+    def record(self, used_size: int, took_s: float) -> None:
+        """Note the duration of a request that was sent with a window of ``used_size``."""
+        if took_s < self._latency_s or used_size <= self._size_min:  # If the least size is slow, the latency has risen.
             self._latency_s = took_s
         queued_s = took_s - self._latency_s
         if queued_s > QUEUE_S:
-            size = min(self.size, int(in_flight * (self._latency_s + QUEUE_S) / took_s))
-        elif queued_s * GROWTH_FACTOR > QUEUE_S:
-            size = max(self.size, int(min(in_flight, self.size) * QUEUE_S / queued_s))
+            size = min(self.size, int(used_size * (self._latency_s + QUEUE_S) / took_s))
         else:
-            size = self.size * GROWTH_FACTOR
+            growth = QUEUE_S / max(queued_s, QUEUE_S / GROWTH_FACTOR)
+            size = max(self.size, int(used_size * growth))
         self.size = max(self._size_min, min(size, self._size_max))

@@ -182,6 +182,8 @@ class Rpc:
         A link keeps its order, so the answer is missing only if that to a later request has come. If the node is dead,
         the link ends, and with it the request.
         """
+        if node == self.me:
+            return await self.ask(node, request, answer, self._clock.now() + timeout_s)
         asking = self._tasks.spawn(self.ask(node, request, answer, self._clock.now() + BULK_S_MAX))
         try:
             await asyncio.wait([asking], timeout=timeout_s)

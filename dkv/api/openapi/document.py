@@ -109,7 +109,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         {"type": "string", "enum": ["exists", "gone", "changed"]},
         "What to wait for: exists unless given. changed goes with revision.",
     ),
-    "figures": (_FLAG, "Ask all nodes for their key counts and load as well."),
+    "figures": (_FLAG, "Ask all nodes for their key counts, load and lagging followers as well."),
     "forward": (
         {"type": "boolean"},
         "Whether a follower asks the leader itself, in place of a redirect. Without it the node decides.",

@@ -180,3 +180,9 @@ def test_the_weakest_group_says_what_can_be_lost(lost: str, replicas: list[str],
 def test_a_voter_that_is_falling_behind_counts_as_lost(voters, down, behind, told):
     nodes = {"node": "a", "voters": voters, "members": [{"id": id, "reachable": id not in down} for id in voters + "x"]}
     assert tolerance(nodes, {"groups": [{"id": 1, "replicas": voters, "falling_behind": [behind]}]}) == told
+
+
+def test_the_tolerance_is_only_an_upper_bound_without_the_leaders_report():
+    nodes = {"node": "a", "voters": "abc", "members": [{"id": id, "reachable": True} for id in "abc"]}
+    table = {"groups": [{"id": 1, "replicas": "abc", "falling_behind": None}]}
+    assert tolerance(nodes, table) == "the cluster can lose at most 1 node"

@@ -38,3 +38,10 @@ def test_the_window_recovers_when_only_the_latency_has_risen():
     window = TransferWindow(LEAST, MOST)
     transfer(window, 0.01, FAST)
     assert transfer(window, 1.0, FAST)[-1] == MOST
+
+
+def test_requests_that_were_in_flight_together_double_the_window_once():
+    window = TransferWindow(LEAST, MOST)
+    for _ in range(4):
+        window.record(LEAST, 0.01)
+    assert window.size == 2 * LEAST
