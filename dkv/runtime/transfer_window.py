@@ -1,0 +1,38 @@
+"""Decides how much a bulk transfer keeps in flight, by how long its requests take. Does no I/O.
+
+A fixed amount would either waste a fast link, or fill a slow one for so long that heartbeats and requests time out.
+The fastest request shows the latency of the network and the disks. What another takes beyond that is due to its size.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+QUEUE_S: Final = 0.3
+"""How much longer than the latency a request may take: half of the shortest election timeout."""
+
+GROWTH_FACTOR: Final = 2
+"""The window grows by at most this factor per round trip, since a link may let a short burst pass at full speed."""
+
+
+class TransferWindow:
+    """``size`` begins at ``size_min``, and stays within the two limits. Its unit is the caller's: bytes or keys."""
+
+    def __init__(self, size_min: int, size_max: int) -> None:
+        self.size = size_min
+        self._size_min = size_min
+        self._size_max = size_max
+        self._latency_s = math.inf
+
+    def record(self, used_size: int, took_s: float) -> None:
+        """Note the duration of a request that was sent with a window of ``used_size``."""
+        if took_s < self._latency_s or used_size <= self._size_min:  # If the least size is slow, the latency has risen.
+            self._latency_s = took_s
+        queued_s = took_s - self._latency_s
+        if queued_s > QUEUE_S:
+            size = min(self.size, int(used_size * (self._latency_s + QUEUE_S) / took_s))
+        else:
+            growth = QUEUE_S / max(queued_s, QUEUE_S / GROWTH_FACTOR)
+            size = max(self.size, int(used_size * growth))
+        self.size = max(self._size_min, min(size, self._size_max))
