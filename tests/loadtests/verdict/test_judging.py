@@ -338,6 +338,7 @@ def test_a_load_that_was_not_made_is_told_once(given_up: str, ending: str) -> No
     plan = replace(plan_of("stall<1s", "listed"), rate_per_s=500)
     ledger = loaded(lambda *_: USUAL, plan)
     ledger.window.cpu_s["only"] = END_S
+    ledger.window.sent(0)
     windows = [replace(window, to_s=None) for window in RESTART.windows] if given_up else RESTART.windows
     found = judge(ledger, replace(RESTART, windows=windows, given_up=given_up), plan)
     lines = [*found.figures("", ()), *found.table(0), *found.conclusion()]
@@ -358,4 +359,4 @@ def test_a_full_machine_is_named_beside_a_missed_recovery_and_excuses_nothing(la
     ledger.window.machine_busy_s[""] = END_S * busy_share
     found = judge(ledger, RESTART, plan)
     assert found.held is (later_s == USUAL[0])
-    assert any("the machine" in warning for warning in found.warnings) is is_named
+    assert any("recovery may be that of the machine" in warning for warning in found.warnings) is is_named
