@@ -60,7 +60,7 @@ def measure(
         say(warning)
         curve.warnings.append(warning.removeprefix("WARNING: "))
     curve.cpu_to_try = cores.cpu_to_try(specs, _cores())
-    workers = 0 if locust.chooses_processes else cores.workers(specs, _cores())
+    workers = cores.workers(specs, _cores()) if locust.allows_workers else 0
     finds_limits = finds_limits and not variants[0].sets_pace
     try:
         signals.run(Series(curve, locust, out, rounds=rounds, finds_limits=finds_limits, workers=workers).run())

@@ -33,6 +33,7 @@ ONLY_TYPED = ("locustfile", "host", "run_time", "dkv_rate")
 """The options that count only after ``--``. In ``locust.conf`` they describe a project's usual test, and no curve."""
 PER_RUN = ("run_time", "dkv_rate", "dkv_require")
 """The options that differ between a search and a round."""
+OF_WORKERS = ("processes", "master_bind_host", "master_bind_port", "master_host", "master_port")
 OUTPUT_FILES = {"csv_prefix": "--csv", "html_file": "--html", "json_file": "--json-file", "logfile": "--logfile"}
 OUTPUT_FOLDER = "locust"
 """A run's folder for Locust's own files. Beside dkv's, ``--html report.html`` would overwrite one."""
@@ -81,7 +82,8 @@ class LocustWords:
         self.rate_per_s, ramp = flags.parse_rate(typed.get("dkv_rate", ""))
         if ramp:
             raise UsageError("`measure` compares latencies at one rate: give --dkv-rate a number, and no ramp")
-        if USERS_FLAG in variants[0].load_flags:
+        self._is_closed_loop = USERS_FLAG in variants[0].load_flags
+        if self._is_closed_loop:
             self._check_closed_loop(options)
         self.step_s: float = options.dkv_step_time + 1
         self.round_s = self._round_s(options.dkv_event_time)
@@ -106,8 +108,10 @@ class LocustWords:
         return round_s
 
     @property
-    def chooses_processes(self) -> bool:
-        return "processes" in self._given
+    def allows_workers(self) -> bool:
+        """Whether ``measure`` may start workers. A user's own closed loop may rely on the globals of one process."""
+        is_own_closed_loop = self._is_closed_loop and "locustfile" in self._given
+        return not is_own_closed_loop and self._given.keys().isdisjoint(OF_WORKERS)
 
     def notices(self) -> Iterator[str]:
         """Yield a sentence for each setting that is not applied as it stands."""

@@ -163,6 +163,7 @@ def test_a_search_has_no_events_and_a_round_no_requirement_on_the_limit(source):
 def test_locust_tells_abbreviated_configured_and_own_flags_apart(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("LOCUST_HOST", "http://127.0.0.1:1")
+    monkeypatch.setenv("LOCUST_DKV_REQUIRE", "stall<1s")
     Path("locust.conf").write_text("dkv-events = kill leader; start all\ndkv-rate = 7\n")
     Path("mine.py").write_text(
         "from locust import events\n"
@@ -171,7 +172,11 @@ def test_locust_tells_abbreviated_configured_and_own_flags_apart(tmp_path, monke
     )
     found = runs.settings(["--locustf", "mine.py", "--dkv-rat", "100", "--run", "7"])
     assert found.typed == {"locustfile": "mine.py", "dkv_rate": "100", "run": "7", "user_classes": []}
-    assert found.configured == {"dkv_events": "kill leader; start all", "host": "http://127.0.0.1:1"}
+    assert found.configured == {
+        "dkv_events": "kill leader; start all",
+        "host": "http://127.0.0.1:1",
+        "dkv_require": "stall<1s",
+    }
 
 
 def three_values(prepared, out):
@@ -256,6 +261,12 @@ def test_free_cores_get_workers(undrawn, tmp_path, monkeypatch, count, configure
     undrawn.outcomes = [round_of(100), round_of(200)]
     measure(tmp_path, "--rounds", "1", "--no-limit", "--vary", "nodes=1,3")
     assert [flags.get("--processes") for flags in undrawn.flags] == [workers, workers]
+
+
+def test_own_closed_loop_stays_in_one_process():
+    variants = variants_of(["users=1,8"], {})
+    assert LocustWords([], Settings(), variants).allows_workers
+    assert not LocustWords([], Settings({"locustfile": "mine.py"}), variants).allows_workers
 
 
 def test_cpu_limit_leaves_more_cores_to_workers():

@@ -80,8 +80,9 @@ def add_flags(parser: Any) -> None:
 
     def add(flag: str, help_text: str, *, on_page: bool = True, **how: Any) -> None:
         action = group.add_argument(flag, help=help_text, **how)
-        # Only Locust's parser takes this as an argument; an argument group does not.
+        # Only Locust's parser takes these as arguments; a plain parser's group does not.
         action.include_in_web_ui = on_page
+        action.env_var = "LOCUST_" + action.dest.upper()
 
     events = "churn, slow, all, busy, or commands such as 'kill leader; start all'; on the command line also @FILE"
     add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")

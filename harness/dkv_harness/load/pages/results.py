@@ -333,9 +333,11 @@ def abstract(outcome: Outcome) -> str:
     if not cell.offered_per_s:
         load = counted(cell.connections, "user")
     p50, p99 = (wording.NOTHING if ms is None else wording.number(ms) for ms in map(requests.percentile_ms, (50, 99)))
+    rate_mark = record.mark(Affects.THROUGHPUT, [result])
+    mark = record.mark(Affects.LATENCY, [result])
     return (
         f"Locust on {counted(cell.nodes, 'node')} for {result.duration_s:.0f} s, {load}: "
-        f"{wording.number(requests.rate_per_s)}/s succeeded, p50 {p50} ms, p99 {p99} ms, "
+        f"{wording.number(requests.rate_per_s)}/s{rate_mark} succeeded, p50 {p50} ms{mark}, p99 {p99} ms{mark}, "
         f"{requests.failed:,} of {requests.succeeded + requests.failed:,} failed."
     )
 
