@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from dkv_harness.owners.model.promises import Promise
+from dkv_harness.workloads.owners.model.promises import Promise
 
 from tests.system.chaos_command import chaos
 

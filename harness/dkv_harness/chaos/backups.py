@@ -17,8 +17,8 @@ from dkv_harness.faults.world import World
 from dkv_harness.history.events import Event
 from dkv_harness.history.records import Assumption, Check, Validity
 from dkv_harness.interfaces import Backups, NotApplied, Unrestorable
-from dkv_harness.owners.workload import Owners
 from dkv_harness.workloads.operations import Known, perform
+from dkv_harness.workloads.owners.workload import Owners
 from dkv_harness.workloads.recorder import Recorder
 
 NAME = FOLDER = "backups"

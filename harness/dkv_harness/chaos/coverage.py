@@ -12,7 +12,7 @@ from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.plan.workloads import WORKLOADS
 from dkv_harness.history.records import Check, Validity, Verdict
-from dkv_harness.owners.model.promises import NEVER_CHECKED
+from dkv_harness.workloads.owners.model.promises import NEVER_CHECKED
 
 KEY = "covered"
 """The key of a run's ``Covered`` in its verdict's statistics."""

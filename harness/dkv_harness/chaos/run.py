@@ -41,7 +41,6 @@ from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import pair
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
 from dkv_harness.interfaces import Client, NotApplied, Unknown
-from dkv_harness.owners.workload import TAGGED_KEY, Owners
 from dkv_harness.systems.clients.dkv_default_clients import DefaultClients
 from dkv_harness.systems.clients.dkv_rough import RoughClient
 from dkv_harness.workloads.clients import Clients
@@ -49,6 +48,7 @@ from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.large_writes import press
 from dkv_harness.workloads.late_grants import LateGrants
 from dkv_harness.workloads.node_reads import LastWrite
+from dkv_harness.workloads.owners.workload import TAGGED_KEY, Owners
 from dkv_harness.workloads.pipelines import Pipelines
 from dkv_harness.workloads.watchers import Watchers
 

@@ -1,0 +1,189 @@
+"""Judges gets, waits, scans and counts against an owner's timeline. Each function raises ``Broken``.
+
+What a read shows of one key fits some of the states in its window. No key may fit none, and in an answer that promises
+one state, all keys must have a state in common. Say that a batch changes a and b from 1 to 2, and leads to state 8:
+
+    a read beside it shows   a = 2   b = 1
+    which fits the states    {8}     {7}      so it has seen half of the batch
+
+A set of states is an integer with a bit for each, because a stale scan has thousands of keys and of states.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from itertools import pairwise
+
+from dkv_harness.workloads.owners.model.operations import Item, Items, Listing, Window
+from dkv_harness.workloads.owners.model.promises import Broken, Promise
+from dkv_harness.workloads.owners.model.timeline import Row, Timeline
+
+ESTIMATE_S = 2.0
+"""How far off the time to live that a read shows may be. It is a node's estimate, and a move may add a second."""
+
+
+def judge_items(timeline: Timeline, window: Window, items: Items) -> None:
+    states = timeline.states(window)
+    is_one_state = window.is_one_state and _are_atomic(timeline, states)
+    common = _bits(states)
+    timeline.tally.counts[window.promise] += 1
+    for key, item in items.items():
+        common &= _fitting_states(timeline, window, states, key, item)
+        if is_one_state and len(items) > 1:
+            template = "a read shows {!r} as {}, but the keys before it as they were at another time"
+            timeline.tally.expect(Promise.ONE_STATE, common, template, key, item or "missing")
+    if window.is_linearizable and is_one_state and common == _bits(states[-1:]):
+        step = timeline.steps[states[-1]]  # Later reads must show this write too, although it may still be open.
+        step.known_s = min(step.known_s, window.until_s)
+
+
+def judge_awaited(timeline: Timeline, window: Window, key: str, item: Item | None) -> None:
+    """Judge what a wait shows. Unlike a get, it may also have seen the key between two commands of a batch."""
+    written = timeline.states(window)[1:]
+    for state, row in timeline.versions.get(key, ()):
+        if state in written and _objection(window, row, item) is None:
+            return
+    judge_items(timeline, window, {key: item})
+
+
+def judge_listing(timeline: Timeline, window: Window, listing: Listing) -> None:
+    expect = timeline.tally.expect
+    keys = [key for key, _ in listing.items]
+    for names in (keys, listing.folders):
+        for before, name in pairwise([listing.after, *names]):  # Code points sort as their UTF-8 does.
+            is_in_place = before < name and name.startswith(listing.prefix)
+            expect(Promise.SCANS, is_in_place, "a scan of {!r} has {!r} after {!r}", listing.prefix, name, before)
+    for key in keys:
+        if _folder_of(key, listing):
+            raise Broken(Promise.COUNTS, f"a list of {listing.prefix!r} has {key!r} in place of its folder")
+    last = max([listing.after, *keys, *listing.folders])
+    items: dict[str, Item | None] = dict(listing.items)
+    folders: dict[str, list[str]] = {folder: [] for folder in listing.folders}
+    for key in timeline.keys(listing.prefix):
+        folder = _folder_of(key, listing)
+        if key <= listing.after or ((folder or key) > last and not listing.is_complete):
+            continue
+        if folder:
+            folders.setdefault(folder, []).append(key)
+        else:
+            items.setdefault(key, None)
+    judge_items(timeline, window, items)
+    for folder, its_keys in folders.items():
+        least, most = _bounds(_presences(timeline, window, its_keys), timeline.states(window))
+        if folder in listing.folders:
+            expect(Promise.COUNTS, most > 0, "the folder {!r} is listed, but has no keys", folder)
+        else:
+            expect(Promise.COUNTS, least == 0, "the folder {!r} is not listed, but has {} keys", folder, least)
+
+
+def judge_count(timeline: Timeline, window: Window, prefix: str, count: int) -> None:
+    states = timeline.states(window)
+    presences = _presences(timeline, window, timeline.keys(prefix))
+    if window.is_one_state and window.is_linearizable and _are_atomic(timeline, states):
+        bounds = {_bounds(presences, range(state, state + 1)) for state in states}
+    else:
+        bounds = {_bounds(presences, states)}
+    fits = any(least <= count <= most for least, most in bounds)
+    timeline.tally.expect(Promise.COUNTS, fits, "{!r} counts {} keys, outside the bounds {}", prefix, count, bounds)
+
+
+def _fitting_states(timeline: Timeline, window: Window, states: range, key: str, item: Item | None) -> int:
+    """Return the states in which the key may look like ``item``. Raises ``Broken`` if there is none."""
+    rows = [*timeline.rows(key, states)]
+    fitting = 0
+    objections = []
+    for row, its_states in rows:
+        if promise := _objection(window, row, item):
+            objections.append(promise)
+        else:
+            fitting |= _bits(its_states)
+    if not fitting:
+        had = "; before that ".join(str(row or "no value") for row, _ in rows[:3])
+        shown = f"a read at {window.answered_s:.3f} s shows {key!r} as {item or 'missing'}"
+        raise Broken(objections[0], f"{shown}, but it had {had}")
+    if window.is_linearizable and len(rows) == 1 and (row := rows[0][0]):
+        _follow_lifetime(timeline, window, key, row, item)
+    return fitting
+
+
+def _objection(window: Window, row: Row | None, item: Item | None) -> Promise | None:
+    """Return the promise that forbids showing the row as ``item``, if any does."""
+    if item is None:
+        if row is None or row.may_be_gone(window.answered_s):
+            return None
+        return Promise.NOT_EARLY if row.lifetime else window.promise
+    if row is None or item.revision != row.revision:
+        return window.promise
+    if item.value not in (None, row.value) or item.created not in (None, row.created):
+        return window.promise
+    if window.is_linearizable and row.was_gone(window.since_s):
+        return Promise.EXPIRY
+    least_s = most_s = math.inf
+    if row.lifetime is not None:
+        least_s = row.lifetime.least_left_s(window.answered_s) - ESTIMATE_S
+        most_s = row.lifetime.ttl_s + ESTIMATE_S
+    if item.ttl_s is not None and not least_s <= item.ttl_s <= most_s:
+        return Promise.TTL
+    return None
+
+
+def _follow_lifetime(timeline: Timeline, window: Window, key: str, row: Row, item: Item | None) -> None:
+    """Learn from a linearizable read that can only have met this row."""
+    lifetime = row.lifetime
+    if lifetime is None:
+        return
+    if item is None:
+        lifetime.note_gone(window.answered_s)
+        return
+    if not (window.is_strong and lifetime.note_alive(window.since_s, window.answered_s)):
+        return
+    expect = timeline.tally.expect
+    expect(Promise.EXPIRY, lifetime.most_left_s >= 0, "at {:.3f} s {!r} still has {}", window.since_s, key, row)
+    if item.ttl_s is not None and not timeline.is_sharded:  # Each move of a key adds the time that its copy takes.
+        is_running_out = item.ttl_s <= lifetime.most_left_s
+        expect(Promise.TTL, is_running_out, "at {:.3f} s {!r} is {}, but it has {}", window.since_s, key, item, row)
+
+
+def _presences(timeline: Timeline, window: Window, keys: list[str]) -> Counter[tuple[int, int]]:
+    """Count the keys by two sets of states: those in which a key must have a value, and those in which it may."""
+    states = timeline.states(window)
+    presences = Counter[tuple[int, int]]()
+    for key in keys:
+        must = may = 0
+        for row, its_states in timeline.rows(key, states):
+            if row is None or (window.is_linearizable and row.was_gone(window.since_s)):
+                continue
+            may |= _bits(its_states)
+            if not row.may_be_gone(window.answered_s):
+                must |= _bits(its_states)
+        presences[must, may] += 1
+    return presences
+
+
+def _bounds(presences: Counter[tuple[int, int]], states: range) -> tuple[int, int]:
+    """Return how many keys must have a value in all of these states, and how many may have one in any."""
+    wanted = _bits(states)
+    least = most = 0
+    for (must, may), keys in presences.items():
+        if must & wanted == wanted:
+            least += keys
+        if may & wanted:
+            most += keys
+    return least, most
+
+
+def _are_atomic(timeline: Timeline, states: range) -> bool:
+    return all(timeline.steps[state].is_atomic for state in states[1:])
+
+
+def _bits(states: range) -> int:
+    return (1 << states.stop) - (1 << states.start)
+
+
+def _folder_of(key: str, listing: Listing) -> str:
+    """Return the folder that stands for the key in this listing, or ""."""
+    if not listing.delimiter:
+        return ""
+    name, delimiter, _ = key.removeprefix(listing.prefix).partition(listing.delimiter)
+    return listing.prefix + name + delimiter if delimiter else ""

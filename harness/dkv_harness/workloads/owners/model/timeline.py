@@ -1,0 +1,124 @@
+"""A ``Timeline`` has every state that an owner's keys have had. State 0 is empty, and each write leads to the next.
+
+An owner has one write open at most, and repeats it under its id until it is *settled*: answered, or certainly not
+applied. Meanwhile a read may show the state before it or the state after it. The latter is known only from the write's
+answer, so ``when_settled`` puts the judgement off until then.
+
+An expiry is no state of its own, since nobody knows its moment. A row has a ``Lifetime`` instead.
+"""
+
+from __future__ import annotations
+
+import math
+from bisect import bisect_right
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from dkv_harness.workloads.owners.model.lifetime import Lifetime
+from dkv_harness.workloads.owners.model.operations import Change, Value, Window
+from dkv_harness.workloads.owners.model.promises import Tally
+
+
+class Row(NamedTuple):
+    """A key that has a value."""
+
+    value: Value
+    revision: int
+    created: int
+    lifetime: Lifetime | None = None
+
+    def may_be_gone(self, now_s: float) -> bool:
+        return self.lifetime is not None and self.lifetime.may_be_over(now_s)
+
+    def was_gone(self, time_s: float) -> bool:
+        return self.lifetime is not None and self.lifetime.gone_s < time_s
+
+    def __str__(self) -> str:
+        text = f"{self.value!r:.40} at revision {self.revision}, created at {self.created}"
+        if self.lifetime is not None:
+            text += f", to live {self.lifetime.ttl_s:g} s from {self.lifetime.sent_s:.3f} s"
+        return text
+
+
+@dataclass(slots=True)
+class Step:
+    """The write that has led to a state. It took effect after ``sent_s``, and had done so by ``known_s``."""
+
+    sent_s: float
+    known_s: float
+    is_atomic: bool = True
+
+
+class Owed(NamedTuple):
+    """A change that watches must tell. ``found`` says whether the key had a value just before."""
+
+    change: Change
+    found: bool
+
+
+@dataclass
+class Timeline:
+    """The states of one owner's keys."""
+
+    tally: Tally
+    is_sharded: bool = False
+    clocks_right_until_s: float = math.inf
+    steps: list[Step] = field(default_factory=lambda: [Step(-math.inf, -math.inf)])
+    versions: dict[str, list[tuple[int, Row | None]]] = field(default_factory=dict)
+    """For each key that was ever written: its rows, each with the first state that has it."""
+    changes: list[Owed] = field(default_factory=list)
+    revisions: dict[str, int] = field(default_factory=dict)
+    """The revision of each key's last set or deletion."""
+    newest_revision: int = 0
+    newest_revision_s: float = -math.inf
+    """When ``newest_revision`` was acknowledged."""
+    is_open: bool = False
+    _put_off: list[Callable[[], None]] = field(default_factory=list)
+
+    def open(self) -> None:
+        assert not self.is_open, "an owner has begun a write before its last one was settled"
+        self.is_open = True
+
+    def settle(self) -> None:
+        """End the open write, whose answer was judged if it has one. Raises ``Broken`` for what was put off."""
+        self.is_open = False
+        put_off, self._put_off = self._put_off, []
+        for judge in put_off:
+            judge()
+
+    def when_settled(self, judge: Callable[[], None]) -> None:
+        if self.is_open:
+            self._put_off.append(judge)
+        else:
+            judge()
+
+    def row(self, key: str) -> Row | None:
+        """Return the key's row in the newest state. It may have expired."""
+        if key not in self.versions:
+            return None
+        return self.versions[key][-1][1]
+
+    def put(self, key: str, row: Row | None) -> None:
+        """Change a key in the newest state."""
+        self.versions.setdefault(key, [(0, None)]).append((len(self.steps) - 1, row))
+
+    def keys(self, prefix: str) -> list[str]:
+        return [key for key in self.versions if key.startswith(prefix)]
+
+    def states(self, window: Window) -> range:
+        """Return the states that may have been the current one at some moment of the window."""
+        first = bisect_right(self.steps, window.since_s, key=lambda step: step.known_s) - 1
+        end = bisect_right(self.steps, window.until_s, key=lambda step: step.sent_s)
+        assert first < end, f"{window} ends before it begins"
+        return range(first, end)
+
+    def rows(self, key: str, states: range) -> Iterator[tuple[Row | None, range]]:
+        """Yield the rows that the key has in these states, newest first, each with the states that have it."""
+        end = states.stop
+        for first, row in reversed(self.versions.get(key, [(0, None)])):
+            if first < end:
+                yield row, range(max(first, states.start), end)
+                end = first
+            if end <= states.start:
+                return

@@ -1,0 +1,152 @@
+"""An ``Owner`` is the only writer of a prefix. Beside its writes it reads, waits, watches, and repeats old writes."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from enum import Enum, auto
+from itertools import islice
+from typing import Any
+
+from dkv.client import AsyncClient
+from dkv_harness.workloads.owners.drawing import RESTING, SHORT_TTLS_S, Drawing
+from dkv_harness.workloads.owners.model.lifetime import QUICK_S
+from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.model.timeline import Timeline
+from dkv_harness.workloads.owners.reader import Reader
+from dkv_harness.workloads.owners.session import Session
+from dkv_harness.workloads.owners.watcher import Watcher
+from dkv_harness.workloads.owners.writer import Unsettled, Writer
+
+CHANGES_MAX = 100_000
+WRITES_MAX = 3000
+"""An owner ends after this many writes or changes, since its timeline keeps them all."""
+BRIEF_WATCH_S = 3.0
+LAST_READS_S = 10.0
+"""How long the keys are read at the end, while some have yet to expire. That is enough to prove one overdue."""
+SILENCE_S = 30.0
+"""How long a watch that is behind may be silent in a healed cluster. Its client leaves a dead stream after 9 s."""
+POLL_S = 0.1
+
+
+class Watch(Enum):
+    """The watches of an owner."""
+
+    STEADY = auto()
+    """Of the whole prefix, all the time."""
+    BRIEF = auto()
+    """Of another key or folder every BRIEF_WATCH_S."""
+    LATE = auto()
+    """Of the whole prefix, but read only at the end, from a history that has been through restarts and snapshots."""
+
+
+class Owner:
+    """Owns the session's prefix. ``client`` is for its watches."""
+
+    def __init__(self, session: Session, client: AsyncClient, *, has_ids: bool, has_bulk: bool) -> None:
+        shared = session.shared
+        self.session = session
+        self.timeline = Timeline(shared.tally, shared.is_sharded, shared.clocks_right_until_s)
+        self.writer = Writer(session, self.timeline, has_ids=has_ids)
+        self.drawing = Drawing(session.rng, self.timeline, session.prefix, has_bulk=has_bulk)
+        self._reader = Reader(session, self.timeline, self.drawing)
+        self._client = client
+        self._clock = shared.clock
+        self._read_pauses = 6 if has_bulk else 2
+        self._watchers: dict[Watch, Watcher] = {}
+        self._group = asyncio.TaskGroup()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    async def run(self, ended: asyncio.Event, healed: asyncio.Event) -> None:
+        """Work until the load has ``ended``, and check the last state once the cluster has ``healed``.
+
+        It returns early after a violation, a write that cannot be settled, or the most writes.
+        """
+        with self.session.reporting():
+            async with self._group:
+                self._spawn(self._keep_doing(self._reader.read_any, self._read_pauses, ended))
+                self._spawn(self._keep_doing(self._reader.wait, 6, ended))
+                self._spawn(self._keep_doing(self.writer.repeat_any, 3 * self._read_pauses, ended))
+                self._spawn(self._keep_timing(ended))
+                with suppress(Unsettled):
+                    await self._keep_writing(ended)
+                    if ended.is_set():
+                        await self._finish(healed)
+                for task in self._tasks:
+                    task.cancel()
+
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        self._tasks.append(self._group.create_task(work))
+
+    async def _keep_doing(self, operation: Callable[[], Awaitable[None]], pauses: float, ended: asyncio.Event) -> None:
+        while not ended.is_set():
+            await self.session.pause(pauses)
+            await operation()
+
+    async def _keep_timing(self, ended: asyncio.Event) -> None:
+        while not ended.is_set():
+            await self._reader.scan_strongly(RESTING)
+            await asyncio.sleep(QUICK_S / 3)
+            await self.session.shared.pace.sleep(2)
+
+    async def _keep_writing(self, ended: asyncio.Event) -> None:
+        rng = self.session.rng
+        for write in islice(self.drawing.writes(), WRITES_MAX):
+            if ended.is_set() or len(self.timeline.changes) > CHANGES_MAX:
+                return
+            earlier = len(self.timeline.changes)
+            await self.writer.write(write)
+            if (changed := self.timeline.changes[earlier:]) and rng.random() < 0.5:
+                self._spawn(self._reader.get(rng.choice(changed).change.key, self.session.shared.caller.nodes()[0]))
+            if rng.random() < 0.2:
+                await self._open_watchers()
+            if rng.random() < 0.3:  # Writes come in bursts, so that some meet what the last one has left half done.
+                await self.session.pause(4)
+
+    async def _open_watchers(self) -> None:
+        rng = self.session.rng
+        for kind in Watch:
+            if kind in self._watchers and self._watchers[kind].is_open:
+                continue
+            name, is_key = self.session.prefix, False
+            if kind is Watch.BRIEF:
+                name, is_key = rng.choice([(self.drawing.key(), True), (self.drawing.folder(), False)])
+            watcher = Watcher(self.session, self.timeline, self._client, name, is_key=is_key)
+            await watcher.open(by_scan=kind is Watch.LATE or rng.random() < 0.5)
+            if not watcher.is_open:
+                return
+            self._watchers[kind] = watcher
+            if kind is not Watch.LATE:
+                self._spawn(watcher.follow(BRIEF_WATCH_S if kind is Watch.BRIEF else None))
+
+    async def _finish(self, healed: asyncio.Event) -> None:
+        for watcher in self._watchers.values():
+            watcher.hurries = True
+        await healed.wait()
+        if Watch.LATE in self._watchers:
+            self._spawn(self._watchers[Watch.LATE].follow(None))
+        give_up_s = self._clock() + LAST_READS_S
+        while self._clock() < give_up_s:
+            if await self._reader.scan_strongly() and not self._awaits_expiry():
+                break
+            await asyncio.sleep(POLL_S)
+        for watcher in self._watchers.values():
+            await self._wait_caught_up(watcher)
+
+    def _awaits_expiry(self) -> bool:
+        for row in map(self.timeline.row, self.timeline.versions):
+            if row and row.lifetime and row.lifetime.ttl_s in SHORT_TTLS_S and not row.was_gone(math.inf):
+                return True
+        return False
+
+    async def _wait_caught_up(self, watcher: Watcher) -> None:
+        """Wait until the watcher has heard all. Silence is counted in polls, in case the testbed is suspended."""
+        silent_s = 0.0
+        while watcher.is_open and (lacking := watcher.mirror.lacks(self._clock())):
+            template = "a watch has been silent for {:g} s in a healed cluster, and has not told {}"
+            self.timeline.tally.expect(Promise.WATCHES, silent_s < SILENCE_S, template, SILENCE_S, lacking)
+            heard_s = watcher.heard_s
+            await asyncio.sleep(POLL_S)
+            silent_s = silent_s + POLL_S if watcher.heard_s == heard_s else 0.0

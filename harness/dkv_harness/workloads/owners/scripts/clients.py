@@ -1,0 +1,103 @@
+"""Scripts for the Python clients. Each draws which of the two acts, and which looks on."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+
+from dkv.client import CasMismatch, Delete, DkvError, Get, Incr, Locked, Set
+from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.scripts.script import POLL_S, Inconclusive, Script
+
+TTL_S = 1.2
+HELD_S = 1.5 * TTL_S
+"""A block lasts so long that only renewals keep its lock or key."""
+WAIT_S = 2.0
+
+
+async def calls(script: Script) -> None:
+    """Each method for keys returns what was stored, and a session reads its own writes at any level."""
+    client = script.rng.choice(script.cast.clients)
+    api = client.api
+    call = partial(client.call, script.session)
+    expect = partial(script.expect, Promise.CLIENT_CALLS)
+    data, number, text = (script.prefix + name for name in ("data", "folder/number", "text"))
+    async with client.entered(api.watch(key=text, timeout=WAIT_S)) as events:
+        revision = await call(api.set, text, "one", cas=0)
+        script.expect(Promise.MIN_INDEX, "a session's stale read", await call(api.get, text, "none"), "one")
+        with suppress(CasMismatch):
+            await call(api.set, text, "never", cas=revision + 1)
+        txn = api.txn().compare(text, value="one").then(Set(data, b"\xff"), Set(text, "two")).otherwise(Get(text))
+        expect("the transaction's success", bool(await call(txn.commit)), True)
+        values = [event.val for event in await client.take(events, 2)]
+        expect("what a watch told", values, ["one", "two"][: len(values)])
+    expect("a new counter", await call(api.incr, number, 5), 5)
+    answers = await call(api.batch, [Incr(number, -2), Get(data), Delete(text)])
+    if any(isinstance(answer, DkvError) for answer in answers):
+        raise Inconclusive
+    expect("what a batch returned", [answer.val for answer in answers], ["3", b"\xff", None])
+    script.expect(Promise.MIN_INDEX, "a session's stale read", await call(api.get, text, "none"), None)
+    expect("the renewal of a deleted key", await call(api.renew, text, TTL_S), False)
+    expect("an awaited value", (await call(api.wait, data, timeout=WAIT_S)).value, b"\xff")
+    items = await client.take(api.scan(script.prefix, page_size=1, snapshot=script.rng.random() < 0.5), 3)
+    expect("a scan", [(item.key, item.value) for item in items], [(data, b"\xff"), (number, "3")])
+    expect("a list", await client.take(api.keys(script.prefix, delimiter="/"), 3), [data, f"{script.prefix}folder/"])
+    expect("the number of deleted keys", await call(api.delete_prefix, script.prefix), 2)
+    script.expect(Promise.MIN_INDEX, "a session's stale count", await call(api.count, script.prefix, "none"), 0)
+
+
+async def held_locks(script: Script) -> None:
+    """While a client says that it holds a lock, the cluster says so too. After a revocation it stops saying so."""
+    client, rival = script.rng.sample(script.cast.clients, 2)
+    script.rely_on_time()
+    lock = client.api.lock(f"{script.prefix}lock", ttl=TTL_S, timeout=WAIT_S)
+    campaign = client.api.election(f"{script.prefix}election").campaign("leader", ttl=TTL_S, timeout=WAIT_S)
+    async with client.entered(lock) as held, client.entered(campaign) as leading:
+        began_s = script.clock()
+        tokens = {held.name: held.token, leading.name: leading.token}
+        for token in tokens.values():
+            script.expect_new_token(token)
+        while script.clock() < began_s + HELD_S:
+            await asyncio.sleep(POLL_S)
+            grant = script.rng.choice((held, leading))
+            promise = Promise.CLIENT_LOCKS if script.clock() > began_s + TTL_S else Promise.LOCK_HOLDER
+            holder = (await rival.call(script.session, rival.api.lock_state, grant.name)).holder
+            grant.check()
+            script.expect(promise, f"the token of the held {grant.name!r}", holder and holder.token, tokens[grant.name])
+        await script.cast.admin.unlock(held.name)
+        revoked_s = script.clock()
+        with suppress(Locked):
+            async with rival.entered(rival.api.lock(held.name, ttl=TTL_S, timeout=WAIT_S)) as successor:
+                script.expect_that(Promise.LOCK_HOLDER, not held.is_held, f"two clients hold {held.name!r}")
+                script.expect_new_token(successor.token)
+        await asyncio.sleep(revoked_s + TTL_S + POLL_S - script.clock())
+        script.expect_that(Promise.LOCK_REVOCATION, not held.is_held, f"{held.name!r} is held beyond its last time")
+
+
+async def ephemeral_key(script: Script) -> None:
+    """An ephemeral key has its block's last value, and goes with the block."""
+    client, other = script.rng.sample(script.cast.clients, 2)
+    key = f"{script.prefix}service"
+    get = partial(other.call, script.session, other.api.get, key, "strong")
+    script.rely_on_time()
+    async with client.entered(client.api.ephemeral(key, "first", ttl=TTL_S)) as block:
+        await client.call(script.session, block.set, "second")
+        if script.rng.random() < 0.5:
+            await other.call(script.session, other.api.delete, key)
+        await asyncio.sleep(HELD_S)
+        if (value := await get()) is not None:  # An outage may have kept the client from renewing it.
+            script.expect(Promise.EPHEMERAL, f"the value of {key!r}", value, "second")
+        script.expect_that(Promise.EPHEMERAL, not block.is_lost, f"{key!r} counts as lost, but nobody else has set it")
+    await script.wait_expired(f"the ephemeral key {key!r}", TTL_S, get)
+
+
+async def overwritten_ephemeral_key(script: Script) -> None:
+    """Once another program has written an ephemeral key, its block neither renews nor deletes it."""
+    client, other = script.rng.sample(script.cast.clients, 2)
+    key = f"{script.prefix}service"
+    async with client.entered(client.api.ephemeral(key, "own", ttl=TTL_S)):
+        await script.set(key, "foreign")
+        await asyncio.sleep(script.rng.choice((0, TTL_S / 2)))
+    row = await other.call(script.session, other.api.get_row, key, meta=True)
+    script.expect(Promise.EPHEMERAL, f"(value, ttl) of {key!r}", row and (row.value, row.ttl), ("foreign", None))

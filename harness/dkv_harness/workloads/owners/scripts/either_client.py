@@ -1,0 +1,68 @@
+"""``EitherClient`` lets one script drive dkv's blocking ``Client`` and its ``AsyncClient``."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, asynccontextmanager, suppress
+from functools import partial
+from itertools import islice
+from typing import Any
+
+from dkv.client import AsyncClient, Client, DkvError
+from dkv_harness.workloads.owners.session import Session
+
+
+class EitherClient:
+    """Awaits the calls of ``api``. A blocking client has one thread, so a block's end always follows its beginning."""
+
+    def __init__(self, api: Client | AsyncClient) -> None:
+        self.api = api
+        self._blocks = isinstance(api, Client)
+        self._thread = ThreadPoolExecutor(1, "script")
+
+    async def call(self, session: Session, method: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+        """Call a method of the client, or of something that it has returned, and note that in the session."""
+        sent_s = session.shared.clock()
+        call = partial(method, *arguments, **options)
+        result = await (self._in_thread(call) if self._blocks else call())
+        session.note(sent_s, f"{method.__qualname__}{arguments} {options or ''}", repr(result))
+        return result
+
+    async def take(self, items: Any, count: int) -> list[Any]:
+        """Return up to ``count`` items of a scan or a watch."""
+        if self._blocks:
+            return list(await self._in_thread(lambda: [*islice(items, count)]))
+        taken: list[Any] = []
+        while len(taken) < count and (item := await anext(items, None)) is not None:
+            taken.append(item)
+        return taken
+
+    @asynccontextmanager
+    async def entered(self, block: Any) -> AsyncIterator[Any]:
+        """Enter a lock, an ephemeral key or a watch. It is left even if the task is cancelled while it enters."""
+        if not self._blocks:
+            async with block as handle:
+                yield handle
+            return
+        stack = ExitStack()
+        try:
+            yield await self._in_thread(partial(stack.enter_context, block))
+        finally:
+            await asyncio.shield(self._in_thread(partial(_leave, stack)))
+
+    async def close(self) -> None:
+        if isinstance(self.api, AsyncClient):
+            await self.api.close()
+        else:
+            self._thread.submit(self.api.close)
+        self._thread.shutdown(wait=False)
+
+    def _in_thread(self, call: Callable[[], Any]) -> asyncio.Future[Any]:
+        return asyncio.wrap_future(self._thread.submit(call))
+
+
+def _leave(stack: ExitStack) -> None:
+    with suppress(DkvError):  # A lost lock must not replace the violation or cancellation that has ended its block.
+        stack.close()

@@ -1,0 +1,100 @@
+"""Scripts for what an owner cannot show of keys: it has one write open at most, and learns revisions from replies."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import AsyncExitStack, suppress
+
+from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
+from dkv_harness.workloads.owners.wire import request
+
+CROWD = 6
+CROWD_WRITES = 8
+"""So many writers keep a node's rounds of ReadIndex overlapping, each for this many writes."""
+SILENT_KEYS = 150
+"""More than the 128 commands of a transaction with replies."""
+WAIT_S = 1.0
+HEAD_START_S = 0.2
+
+
+async def crowd(script: Script) -> None:
+    """Writers read their own writes at one node, whose reads for the others are under way."""
+    node = script.shared.caller.node()
+
+    async def write_and_read(key: str) -> None:
+        with suppress(Inconclusive):
+            for number in range(CROWD_WRITES):
+                revision = await script.set(key, str(number))
+                read = await script.send(request("GET", f"/v1/kv/{key}"), node)
+                script.expect(Promise.READS, f"the revision of {key!r} at {node}", read.body.get("revision"), revision)
+
+    async with asyncio.TaskGroup() as group:
+        for number in range(CROWD):
+            group.create_task(write_and_read(f"{script.prefix}{number}"))
+
+
+async def conditional_headers(script: Script) -> None:
+    """The conditions that only a header can state."""
+    key = f"{script.prefix}key"
+    old = await script.set(key, "same")
+    new = await script.set(key, "same")
+    for method, header, value, status in (
+        ("GET", "If-None-Match", f'"{new}"', 304),
+        ("GET", "If-None-Match", f'"{old}"', 200),
+        ("GET", "If-Match", f'"{old}"', 412),
+        ("DELETE", "If-Unmodified-Since", "Thu, 01 Jan 2026 00:00:00 GMT", 400),
+        ("DELETE", "If-Match", "*", 200),
+        ("DELETE", "If-Match", "*", 412),
+    ):
+        response = await script.ask(method, f"/v1/kv/{key}", headers={header: value})
+        script.expect(Promise.CONDITIONS, f"the status of {method} with {header}: {value}", response.status, status)
+
+
+async def silent_transaction(script: Script) -> None:
+    """A long transaction without replies writes all its keys, and only once."""
+    sets = [{"cmd": "set", "key": f"{script.prefix}{number}", "val": ""} for number in range(SILENT_KEYS)]
+    txn = script.shared.caller.identified(request("POST", "/v1/txn", {"then": sets}, replies=False))
+    for promise, keys in ((Promise.WRITES, SILENT_KEYS), (Promise.IDS, 0)):
+        script.expect(promise, "the answer", (await script.send(txn)).body, {"succeeded": True, "replies": []})
+        deletion = await script.ask("DELETE", "/v1/kv", prefix=script.prefix)
+        script.expect(promise, "the number of keys that the transaction wrote", deletion.body.get("deleted"), keys)
+
+
+async def brief_state(script: Script) -> None:
+    """A wait sees a key that exists only for a moment.
+
+    A node may miss it while it catches up by a snapshot. So only a miss at every node counts, the leader among them.
+    In a sharded cluster, all may miss it while the key changes groups.
+    """
+    if script.shared.is_sharded:
+        return
+    script.rely_on_time()
+    was_seen = await _is_brief_state_seen(script, "first") or await _is_brief_state_seen(script, "second")
+    script.expect_that(Promise.WAITS, was_seen, "the waits at all nodes have twice missed a key that existed briefly")
+
+
+async def _is_brief_state_seen(script: Script, name: str) -> bool:
+    key = script.prefix + name
+    nodes = script.shared.caller.nodes()
+    wait = request("GET", f"/v1/wait/{key}", timeout=WAIT_S)
+
+    async def read_everywhere() -> None:
+        for node in nodes:
+            await script.send(request("GET", f"/v1/kv/{key}"), node)
+
+    sent_s = script.clock()
+    async with AsyncExitStack() as stack:
+        waits = [await stack.enter_async_context(script.beside(wait, node, WAIT_S)) for node in nodes]
+        await asyncio.sleep(HEAD_START_S)
+        await read_everywhere()
+        await script.ask("POST", "/", [{"cmd": "set", "key": key, "val": ""}, {"cmd": "delete", "key": key}])
+        await read_everywhere()
+        was_applied_in_time = script.clock() < sent_s + WAIT_S - HEAD_START_S
+        codes = {response.code for response in await asyncio.gather(*waits)}
+    if "" in codes:
+        return True
+    had_begun_in_time = script.clock() < sent_s + WAIT_S + HEAD_START_S
+    if codes != {"WAIT_TIMEOUT"} or not (had_begun_in_time and was_applied_in_time):
+        raise Inconclusive
+    return False

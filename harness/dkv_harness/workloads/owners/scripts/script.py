@@ -1,0 +1,129 @@
+"""A ``Script`` is one performance of a script, under a prefix of its own.
+
+A script has no model. It ends as ``Inconclusive`` at the first unknown outcome, or when it has become too slow for the
+times to live on which it relies.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from dkv.client import AsyncClient
+from dkv.client.requests.protocol import Request
+from dkv_harness.workloads.owners.caller import TIMEOUT_S
+from dkv_harness.workloads.owners.model.lifetime import LATE_S, ROUNDING_S, Lifetime
+from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.scripts.either_client import EitherClient
+from dkv_harness.workloads.owners.session import Session
+from dkv_harness.workloads.owners.wire import Response, request
+
+ANSWERS = frozenset({200, 304, 400, 401, 403, 404, 409, 412, 421, 422})
+"""The statuses that say something about a request, and not about the cluster's health."""
+ATTEMPTS_MAX = 20
+POLL_S = 0.15
+"""A refused request is sent ATTEMPTS_MAX times at this interval, which outlasts an election."""
+
+
+class Inconclusive(Exception):
+    """The manual does not say what the script's next answer must be."""
+
+
+@dataclass
+class Cast:
+    """What outlasts a script: the clients, and the greatest fencing token so far. Scripts use it in turn."""
+
+    admin: AsyncClient
+    clients: Sequence[EitherClient]
+    bearer_of: Callable[[str], AsyncClient]
+    """Makes a client that has the given access token."""
+    fencing_token: int = 0
+
+
+class Script:
+    """The requests and expectations of one script. Its methods raise ``Inconclusive`` and ``Broken``."""
+
+    def __init__(self, session: Session, cast: Cast) -> None:
+        self.session = session
+        self.cast = cast
+        self.shared = session.shared
+        self.prefix = session.prefix
+        self.rng = session.rng
+        self.clock = session.shared.clock
+        self._valid_until_s = math.inf
+
+    async def ask(self, method: str, path: str, body: Any = b"", **query: Any) -> Response:
+        return await self.send(request(method, path, body, **query))
+
+    async def send(self, asked: Request, node: str = "") -> Response:
+        """Return the answer to a request, which has taken effect once at most."""
+        is_read = asked.method == "GET"
+        if not is_read and "Idempotency-Key" not in asked.headers:
+            asked = self.shared.caller.identified(asked)
+        for _ in range(ATTEMPTS_MAX):
+            response = await self.session.send(asked, node)
+            if response.status in ANSWERS:
+                return response
+            if node or not (is_read or response.is_not_applied):
+                break
+            await asyncio.sleep(POLL_S)
+        raise Inconclusive
+
+    @asynccontextmanager
+    async def beside(self, asked: Request, node: str, wait_s: float) -> AsyncIterator[Awaitable[Response]]:
+        """Send a request that waits for up to ``wait_s``, and hang up at the end of the block."""
+        task = asyncio.create_task(self.session.send(asked, node, TIMEOUT_S + wait_s))
+        try:
+            yield task
+        finally:
+            task.cancel()
+
+    async def set(self, key: str, value: str) -> int:
+        """Set a key, and return its revision."""
+        response = await self.ask("PUT", f"/v1/kv/{key}", value)
+        self.expect(Promise.REQUESTS, f"the error of a set of {key!r}", response.code, "")
+        return int(response.body["revision"])
+
+    def rely_on_time(self, until_s: float = math.inf) -> None:
+        """Let the following expectations hold only until then, and only while the nodes' clocks are right."""
+        self._valid_until_s = min(until_s - ROUNDING_S, self.shared.clocks_right_until_s)
+
+    def rely_on_clocks(self) -> None:
+        """Like ``rely_on_time``, but keep the time on which the script relies already."""
+        self.rely_on_time(self._valid_until_s)
+
+    def expect(self, promise: Promise, what: str, found: object, right: object) -> None:
+        self.expect_that(promise, found == right, f"{what} is {found!r:.300} and not {right!r:.300}")
+
+    def expect_that(self, promise: Promise, holds: object, otherwise: str) -> None:
+        if self.clock() >= self._valid_until_s:
+            raise Inconclusive
+        self.shared.tally.expect(promise, holds, "{}", otherwise)
+
+    def expect_new_token(self, token: int) -> None:
+        """Judge the fencing token of a grant that came after all which this cast has seen."""
+        before = self.cast.fencing_token
+        self.expect_that(Promise.FENCING, token > before, f"a grant has the fencing token {token} after {before}")
+        self.cast.fencing_token = token
+
+    def expect_lasted(self, what: str, sent_s: float, ttl_s: float) -> None:
+        """Judge that something is gone by now, which was to last for ``ttl_s`` from ``sent_s``."""
+        lasted_s = self.clock() - sent_s
+        sentence = f"{what} lasted {lasted_s:.3f} s at most, and not {ttl_s:g} s"
+        self.expect_that(Promise.NOT_EARLY, lasted_s >= ttl_s - ROUNDING_S, sentence)
+
+    async def wait_expired(self, what: str, ttl_s: float, exists: Callable[[], Awaitable[object]]) -> None:
+        """Poll a strong read until something is gone that has ``ttl_s`` left at most."""
+        began_s = sent_s = self.clock()
+        lifetime = Lifetime(ttl_s, began_s, self.shared.clocks_right_until_s)
+        while await exists():
+            if not lifetime.note_alive(sent_s, self.clock()) or sent_s > began_s + 2 * (ttl_s + LATE_S):
+                raise Inconclusive
+            sentence = f"{what} had {ttl_s:g} s to live, and is still there after {sent_s - began_s:.1f} s"
+            self.expect_that(Promise.EXPIRY, lifetime.most_left_s >= 0, sentence)
+            await asyncio.sleep(POLL_S)
+            sent_s = self.clock()

@@ -1,0 +1,243 @@
+"""``Owners`` runs the owners and scripts of one chaos run, and gives their check."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import math
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
+from dataclasses import replace
+from typing import NamedTuple
+
+from dkv.client import AsyncClient, Client, DkvError
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import Family
+from dkv_harness.faults.plan.plan import Plan
+from dkv_harness.faults.plan.workloads import OWNERS
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.interfaces import Ability
+from dkv_harness.runtime.awake_clock import steady_s
+from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.owners.caller import Caller
+from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally
+from dkv_harness.workloads.owners.owner import Owner
+from dkv_harness.workloads.owners.pace import Pace
+from dkv_harness.workloads.owners.restores import Original, check_keys
+from dkv_harness.workloads.owners.scripts import clients, keys, locks, tokens
+from dkv_harness.workloads.owners.scripts.either_client import EitherClient
+from dkv_harness.workloads.owners.scripts.script import Cast, Inconclusive, Script
+from dkv_harness.workloads.owners.session import Session, Shared
+from dkv_harness.workloads.owners.wire import request
+
+NAME = OWNERS.check
+PREFIX = "owners/"
+TAGGED = "{tagged}"
+TAGGED_KEY = PREFIX + TAGGED
+"""A key in the slot that has all keys of one owner. Faults that move busy slots take it along."""
+BULK_EVERY = 3
+BULK_RATE_MIN = 60.0
+"""One seed in so many has an owner with thousands of keys, unless the plan asks for little load."""
+CLIENT_TIMEOUT_S = 3.0
+
+Steps = Callable[[Script], Awaitable[None]]
+SCRIPTS: Sequence[Sequence[Steps]] = (
+    (locks.queue, locks.renewal, locks.succession, locks.revocation, locks.listing),
+    (clients.calls, clients.held_locks, clients.ephemeral_key, clients.overwritten_ephemeral_key),
+    (keys.crowd, keys.crowd, keys.conditional_headers, keys.silent_transaction, keys.brief_state),
+)
+TOKEN_SCRIPTS = (tokens.rights, tokens.foreign_cursors, tokens.revocation)
+"""The scripts of each row take turns, and the rows run side by side."""
+
+
+class Role(NamedTuple):
+    """A kind of owner. When one ends early, the next of its kind begins under a new prefix."""
+
+    name: str
+    has_ids: bool = True
+    has_bulk: bool = False
+
+
+class Owners:
+    """The workload ``owners``. Its steps are ``prepare``, ``run``, ``finish`` and ``stop``, and then ``check``.
+
+    ``clock`` is the run's. ``clocks_right_until_s`` is when the first fault of a monotonic clock may begin.
+    """
+
+    def __init__(
+        self,
+        system: DkvSystem,
+        plan: Plan,
+        clock: Callable[[], float],
+        *,
+        is_sharded: bool,
+        clocks_right_until_s: float,
+    ) -> None:
+        self._system = system
+        self._plan = plan
+        self._run_clock = clock
+        self._origin_s = steady_s()
+        self._shared = Shared(
+            caller=self._caller(system),
+            clock=lambda: steady_s() - self._origin_s,
+            tally=Tally(),
+            report=self._report,
+            pace=Pace(plan.rate),
+            is_sharded=is_sharded,
+            clocks_right_until_s=clocks_right_until_s,
+            links_quick_until_s=_first_delay_s(plan),
+        )
+        self._owners: dict[Role, Owner] = {}
+        self._original: Original | None = None
+        self._violation: Check | None = None
+        self._ended = asyncio.Event()
+        self._healed = asyncio.Event()
+        self._tasks: list[asyncio.Task[None]] = []
+
+    @property
+    def promises(self) -> dict[str, int]:
+        """How often each promise was put to the test."""
+        return {str(promise): self._shared.tally.counts[promise] for promise in Promise}
+
+    @property
+    def repeats(self) -> int:
+        return sum(owner.writer.repeats for owner in self._owners.values())
+
+    async def prepare(self) -> None:
+        """Do what must come before the first fault and backup."""
+        self._original = await Original.meet(self._session("original"))
+
+    async def run(self, group: asyncio.TaskGroup) -> None:
+        """Work for the plan's duration. The tasks are in ``group``, since an open write outlasts the load."""
+        self._origin_s = steady_s() - self._run_clock()
+        self._tasks = [group.create_task(self._own(role)) for role in self._roles()]
+        rows = [*SCRIPTS, TOKEN_SCRIPTS] if self._system.spec.tokens else SCRIPTS
+        scripts = [group.create_task(self._perform(row, f"script{number}")) for number, row in enumerate(rows, 1)]
+        self._tasks += scripts
+        try:
+            await asyncio.sleep(self._plan.duration_s - self._run_clock())
+        finally:
+            self._ended.set()
+            for task in scripts:
+                task.cancel()
+
+    async def finish(self) -> None:
+        """Check the last states in the healed cluster. Then delete them, since times to live keep its logs growing."""
+        self._healed.set()
+        await asyncio.wait(self._tasks)
+        if self._violation is None:
+            session = self._session("original")
+            await session.send(request("DELETE", "/v1/kv", prefix=PREFIX))
+            if self._original is not None:
+                await self._original.leave(session)
+
+    async def stop(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)  # Their group raises what they have raised.
+        self._shared.caller.close()
+
+    async def check_restored(self, began_s: float, ended_s: float, restored: DkvSystem) -> None:
+        """Judge the cluster from a backup that was taken between these times of the run's clock."""
+        ended_s += self._shared.clock() - self._run_clock()
+        with closing(self._caller(restored)) as caller:
+            session = replace(self._session("restored"), shared=replace(self._shared, caller=caller))
+            with session.reporting():
+                revision = 0
+                for owner in self._owners.values():
+                    if not owner.timeline.is_open:
+                        revision = max(revision, await check_keys(owner, session, began_s, ended_s))
+                if self._original is not None:
+                    await self._original.check(session, revision)
+
+    def check(self) -> Check:
+        if self._violation is not None:
+            return self._violation
+        counts = self._shared.tally.counts
+        if not (counts[Promise.WRITES] and counts[Promise.READS]):
+            return Check(name=NAME, validity=Validity.UNKNOWN, sentence="no owner could both write and read")
+        unchecked = [promise for promise in Promise if not counts[promise]]
+        sentence = f"{len(Promise) - len(unchecked)} of {len(Promise)} promises were checked"
+        if unchecked:
+            sentence += f", but not: {'; '.join(unchecked)}"
+        return Check(name=NAME, validity=Validity.VALID, sentence=sentence, detail=self.promises)
+
+    def _roles(self) -> list[Role]:
+        roles = [Role("spread"), Role(TAGGED), Role("no-ids", has_ids=False)]
+        turn, rest = divmod(self._plan.seed, BULK_EVERY)
+        if rest == 0 and self._plan.rate >= BULK_RATE_MIN:
+            roles.append(Role(("bulk", f"{TAGGED}bulk")[turn % 2], has_bulk=True))
+        return roles
+
+    async def _own(self, role: Role) -> None:
+        async with self._system.session(self._system.nodes) as client:
+            for session in self._sessions(role.name):
+                await session.pause(4)
+                self._owners[role] = Owner(session, client, has_ids=role.has_ids, has_bulk=role.has_bulk)
+                await self._owners[role].run(self._ended, self._healed)
+
+    async def _perform(self, row: Sequence[Steps], name: str) -> None:
+        turns = itertools.cycle(self._rng(name).sample(row, len(row)))
+        async with cast_for(self._system) as cast:
+            for session in self._sessions(name):
+                await session.pause(8)
+                with session.reporting(), suppress(Inconclusive, DkvError):
+                    await next(turns)(Script(session, cast))
+
+    def _sessions(self, name: str) -> Iterator[Session]:
+        """Yield sessions with new prefixes, until the load ends or a promise is broken."""
+        for number in itertools.count(1):
+            if self._ended.is_set() or self._violation is not None:
+                return
+            yield self._session(f"{name}-{number}")
+
+    def _session(self, name: str) -> Session:
+        return Session(self._shared, f"{PREFIX}{name}/", self._rng(name))
+
+    def _caller(self, system: DkvSystem) -> Caller:
+        return Caller(self._rng("caller"), system.addresses, replace(system.user, token=self._system.user.token))
+
+    def _rng(self, name: str) -> random.Random:
+        return random.Random(f"dkv-owners {self._plan.seed} {name}")
+
+    def _report(self, broken: Broken, key: str, last_operations: list[str]) -> None:
+        if self._violation is None:
+            self._violation = Check(
+                name=NAME,
+                validity=Validity.INVALID,
+                sentence=str(broken),
+                key=key,
+                time_s=self._run_clock(),
+                last_operations=tuple(last_operations),
+                detail={"promise": str(broken.promise)},
+            )
+
+
+@asynccontextmanager
+async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
+    """Open the clients for a row of scripts."""
+    addresses = [*system.addresses().values()]
+    user = system.user
+
+    def bearer_of(token: str) -> AsyncClient:
+        return AsyncClient(addresses, CLIENT_TIMEOUT_S, token=token, ca=user.ca)
+
+    async with AsyncExitStack() as stack:
+        admin = await stack.enter_async_context(system.session(system.nodes, CLIENT_TIMEOUT_S, as_admin=True))
+        both = []
+        for kind in (Client, AsyncClient):
+            api = kind(addresses, CLIENT_TIMEOUT_S, session=True, spread_reads=True, token=user.token, ca=user.ca)
+            both.append(EitherClient(api))
+            stack.push_async_callback(both[-1].close)
+        yield Cast(admin, both, bearer_of)
+
+
+def _first_delay_s(plan: Plan) -> float:
+    """Return when the first fault may begin that lets a node hear old messages without a silence before them."""
+    starts_s = [math.inf]
+    for fault in plan.faults:
+        kind = KINDS[fault.kind]
+        if Ability.SHAPE in kind.needs or kind.family in (Family.LINKS, Family.MESSAGES, Family.SLOW):
+            starts_s.append(fault.start_s)
+    return min(starts_s)

@@ -1,0 +1,100 @@
+"""What owners and scripts make of refusals, doubt and slowness."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+from dkv_harness.errors import HarnessError
+from dkv_harness.workloads.owners import restores
+from dkv_harness.workloads.owners.caller import NO_REPLY, NOT_SENT
+from dkv_harness.workloads.owners.model.operations import Command
+from dkv_harness.workloads.owners.model.promises import Broken, Promise
+from dkv_harness.workloads.owners.model.timeline import Timeline
+from dkv_harness.workloads.owners.owner import Owner
+from dkv_harness.workloads.owners.scripts import tokens
+from dkv_harness.workloads.owners.scripts.script import Inconclusive, Script
+from dkv_harness.workloads.owners.wire import Response, request
+from dkv_harness.workloads.owners.writer import Unsettled, Writer
+
+from tests.harness.workloads.owners.sessions import session_with
+
+pytestmark = pytest.mark.asyncio
+
+DONE = Response(200, {"val": "1", "revision": 5, "found": False})
+FORGOTTEN = Response(410, {"code": "MARK_EXPIRED", "outcome": "unknown"})
+
+
+async def write(node: Mock, *, has_ids: bool = True) -> Timeline:
+    session = session_with(node)
+    timeline = Timeline(session.shared.tally)
+    await Writer(session, timeline, has_ids=has_ids).write(Command("set", "key", "1"))
+    return timeline
+
+
+async def test_a_refusal_is_believed() -> None:
+    assert (await write(Mock(side_effect=[NOT_SENT, DONE]))).row("key") is None
+
+
+async def test_after_doubt_only_an_answer_under_the_same_id_settles_a_write() -> None:
+    node = Mock(side_effect=[NO_REPLY, NOT_SENT, DONE])
+    assert (await write(node)).row("key").revision == 5
+    assert len({call.args[0].headers["Idempotency-Key"] for call in node.call_args_list}) == 1
+
+
+@pytest.mark.parametrize(("responses", "has_ids"), [([NO_REPLY], False), ([FORGOTTEN], True), ([NO_REPLY] * 99, True)])
+async def test_an_owner_gives_up_where_doubt_cannot_end(responses: list[Response], has_ids: bool) -> None:
+    with pytest.raises(Unsettled):
+        await write(Mock(side_effect=[*responses, DONE]), has_ids=has_ids)
+
+
+async def test_a_script_ends_at_an_unknown_outcome() -> None:
+    with pytest.raises(Inconclusive):
+        await Script(session_with(Mock(side_effect=[NO_REPLY, DONE])), Mock()).set("key", "1")
+
+
+@pytest.mark.parametrize(
+    ("until_s", "clocks_right_until_s", "end"),
+    [(9, math.inf, Broken), (0, math.inf, Inconclusive), (9, 0, Inconclusive)],
+)
+async def test_a_script_judges_only_while_its_times_hold(until_s, clocks_right_until_s, end) -> None:
+    script = Script(session_with(Mock(), clocks_right_until_s), Mock())
+    script.rely_on_time(until_s)
+    with pytest.raises(end):
+        script.expect(Promise.LOCK_HOLDER, "the holder", "bob", "ann")
+
+
+async def test_waiting_for_the_change_of_a_token_keeps_the_time_on_which_a_script_relies(monkeypatch) -> None:
+    monkeypatch.setattr(tokens, "SHARDED_CHANGE_S", 0)
+    session = session_with(Mock())
+    session.shared = replace(session.shared, is_sharded=True)
+    script = Script(session, Mock())
+    script.rely_on_time(1)
+    await tokens.Bearer(script).wait_changed("is revoked")
+    with pytest.raises(Inconclusive):
+        script.expect_that(Promise.TOKEN_REVOCATION, False, "it got the lock, which may have expired before")
+
+
+async def test_a_report_has_the_last_operations_and_earlier_ones_on_its_key_but_no_token() -> None:
+    session = session_with(lambda _: DONE)
+    for number in range(30):
+        await session.send(request("GET", f"/v1/kv/own/{number}", headers={"Authorization": "secret"}))
+    with session.reporting():
+        raise Broken(Promise.READS, "a read shows 'own/1' as missing")
+    _, key, lines = session.shared.report.call_args.args
+    assert key == "own/1"
+    assert [int(line.split("…/")[1].split()[0]) for line in lines] == [1, *range(22, 30)]
+    assert "secret" not in str(lines)
+
+
+@pytest.mark.parametrize(("timeouts", "end"), [(3, Broken), (restores.SCANS_MAX, HarnessError)])
+async def test_an_empty_backup_does_not_pass_because_its_scans_time_out(timeouts, end, monkeypatch) -> None:
+    monkeypatch.setattr(restores, "SCAN_PAUSE_S", 0)
+    empty = Response(200, {"items": [], "next": None})
+    session = session_with(Mock(side_effect=[DONE, *[NO_REPLY] * timeouts, empty]))
+    owner = Owner(session, Mock(), has_ids=False, has_bulk=False)
+    await owner.writer.write(Command("set", "own/key", "1"))
+    with pytest.raises(end):
+        await restores.check_keys(owner, session, began_s=100, ended_s=101)
