@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -20,6 +20,7 @@ from dkv_harness.interfaces import Backups, NotApplied, Unrestorable
 from dkv_harness.workloads.operations import Known, perform
 from dkv_harness.workloads.owners.workload import Owners
 from dkv_harness.workloads.recorder import Recorder
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 NAME = FOLDER = "backups"
 EVERY_S = 20.0
@@ -65,7 +66,7 @@ class Taken:
 
 
 @dataclass
-class BackupTaker:
+class BackupTaker(SideClient):
     """Takes ``count`` backups during a run and checks them afterwards.
 
     ``path`` is the run's directory, and ``clock`` is the run's clock.
@@ -82,7 +83,7 @@ class BackupTaker:
     _refusals: list[str] = field(default_factory=list)
     _own_writes: list[Event] = field(default_factory=list)
 
-    async def run(self) -> None:
+    async def run(self, context: RunContext) -> None:
         """Take the backups at their planned times, until all are taken or the plan's duration is over."""
         (self.path / FOLDER).mkdir(exist_ok=True)
         async with asyncio.TaskGroup() as group:
@@ -92,17 +93,18 @@ class BackupTaker:
                 await asyncio.sleep(time_s - self.clock())
                 await self._take(number)
 
-    def assumption(self) -> Assumption:
+    def assumptions(self) -> list[Assumption]:
         """Report whether all backups were taken. A node may refuse one, but the run has then tested less."""
         sentence = f"{len(self._taken)} of {self.count} were taken"
         held = len(self._taken) == self.count
         if self._refusals and not held:
             sentence += f"; the last refusal: {self._refusals[-1]}"
-        return Assumption(name="backups taken", held=held, sentence=sentence)
+        return [Assumption(name="backups taken", held=held, sentence=sentence)]
 
-    async def checks(self, events: Sequence[Event]) -> list[Check]:
+    async def finish(self, context: RunContext) -> list[Check]:
         """Restore and check the backups in order, up to the first that is not valid. Empty if none was taken."""
-        writes = copies.writes_of(events if self.plan.work.is_on_registers else self._own_writes)
+        context.announce("restoring the backups")
+        writes = copies.writes_of(context.events if self.plan.work.is_on_registers else self._own_writes)
         restored = []
         for taken in self._taken:
             check = await self._judge(taken, writes)

@@ -9,16 +9,23 @@ from dataclasses import asdict, dataclass
 
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.history.records import Check, Validity
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 NAME = "the flood was served"
 
 
 @dataclass(frozen=True)
-class Flooding:
+class Flooding(SideClient):
     """One flood of a cluster. ``text`` names it, as in ``batches 256``."""
 
     cluster: Cluster
     text: str
+
+    async def prepare(self, context: RunContext) -> None:
+        await context.during_load.enter_async_context(self.running())
+
+    async def finish(self, context: RunContext) -> list[Check]:
+        return [self.check()]
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.interfaces import Certificates
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 NAME = "certificates renewed"
 EVERY_S = 10.0
@@ -18,7 +19,7 @@ POLL_S = 0.2
 
 
 @dataclass
-class Renewals:
+class Renewals(SideClient):
     """Renews all certificates about every ``EVERY_S`` of a run, and at least twice. ``clock`` is the run's clock."""
 
     certificates: Certificates
@@ -26,7 +27,7 @@ class Renewals:
     clock: Callable[[], float]
     count: int = 0
 
-    async def run(self) -> None:
+    async def run(self, context: RunContext) -> None:
         """Renew at even intervals.
 
         The last renewal comes after all faults, so that no restart can hide a node's failure to reload its certificate.
@@ -36,6 +37,9 @@ class Renewals:
             await asyncio.sleep(self.plan.duration_s * number / times - self.clock())
             await self.certificates.renew_certificates()
             self.count += 1
+
+    async def finish(self, context: RunContext) -> list[Check]:
+        return [await self.check()]
 
     async def check(self) -> Check:
         """Check that every node presents its newest certificate within ``BOUND_S``."""

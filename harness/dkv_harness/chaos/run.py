@@ -1,7 +1,7 @@
 """``Run`` is the experiment of ``dkv-harness chaos``: clients execute a plan while the ``Nemesis`` injects its faults.
 
-After the last fault comes the final phase (``dkv_harness.experiment.final_phase``), then the checks of watchers,
-certificates and backups, then the verdict. Unless ``keep_going`` is set, a violation ends the run at once: every
+After the last fault comes the final phase (``dkv_harness.experiment.final_phase``), then the last checks of the
+``side_clients``, then the verdict. Unless ``keep_going`` is set, a violation ends the run at once: every
 process is paused ("frozen"), so that the data stay as they were.
 """
 
@@ -21,39 +21,29 @@ from typing import Protocol
 import msgspec
 
 from dkv_harness.chaos import coverage
-from dkv_harness.chaos.backups import BackupTaker
-from dkv_harness.chaos.flooding import Flooding
-from dkv_harness.chaos.renewals import Renewals
-from dkv_harness.chaos.shard_audit import ShardAudit
+from dkv_harness.chaos.side_clients import is_sharded, side_clients
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
-from dkv_harness.experiment.means import clocks_of
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.experiment.online_checker import OnlineChecker
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
-from dkv_harness.faults.kinds.shards import AddGroup
 from dkv_harness.faults.plan.operations import keys_of
-from dkv_harness.faults.plan.plan import ROUGH_EVERY, Plan, PlannedOperation
-from dkv_harness.faults.plan.workloads import CLIENT, COUNT, OWNERS, PIPELINE, WATCH
+from dkv_harness.faults.plan.plan import Plan, PlannedOperation
+from dkv_harness.faults.plan.workloads import CLIENT
 from dkv_harness.history.events import EventType
-from dkv_harness.history.operations import pair
-from dkv_harness.history.records import Assumption, Check, FaultRecord, Phase, Validity, Verdict
+from dkv_harness.history.records import Assumption, Check, Validity, Verdict
 from dkv_harness.interfaces import Client, NotApplied, Unknown
 from dkv_harness.systems.clients.dkv_default_clients import DefaultClients
 from dkv_harness.systems.clients.dkv_rough import RoughClient
 from dkv_harness.workloads.clients import Clients
-from dkv_harness.workloads.counts import Counts
 from dkv_harness.workloads.large_writes import press
-from dkv_harness.workloads.late_grants import LateGrants
 from dkv_harness.workloads.node_reads import LastWrite
-from dkv_harness.workloads.owners.workload import TAGGED_KEY, Owners
-from dkv_harness.workloads.pipelines import Pipelines
-from dkv_harness.workloads.watchers import Watchers
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 READ_S = 5.0
-"""The timeout of the run's own reads and writes, before and after the plan."""
+"""The timeout of the run's own reads before the plan."""
 NODE_READ_S = 1.0
 """The timeout of the reads that are sent to every node throughout the run."""
 STRAGGLERS_S = 10.0
@@ -103,14 +93,6 @@ class Controller(Protocol):
         """Called when all faults are healed. The clients stop when this returns or the plan's duration is over."""
 
 
-def wrong_clock_spans(faults: Sequence[Fault], records: Sequence[FaultRecord]) -> list[tuple[float, float]]:
-    """Return when a monotonic clock may have been wrong: from each such fault's planned start until it was over."""
-    over = (each for each in records if each.phase is Phase.HEAL or (each.phase, each.fired) == (Phase.INJECT, False))
-    ends_s = {record.fault: record.ended_s for record in over}
-    wrong = (fault for fault in faults if "monotonic" in clocks_of([fault.kind]))
-    return [(fault.start_s, ends_s.get(fault.number, math.inf)) for fault in wrong]
-
-
 class Run:
     """Executes one plan against a target and produces the verdict.
 
@@ -143,6 +125,8 @@ class Run:
         self._watch = watch
         self._keep_going = keep_going
         self._hold = hold
+        self._backups = backups
+        self._flood = flood
         self._controller = controller
         clock = experiment.clock
         recorder = experiment.recorder
@@ -160,44 +144,11 @@ class Run:
         self._assumptions: list[Assumption] = []
         self._readers: set[asyncio.Task[list[str]]] = set()
         self._group = asyncio.TaskGroup()
-        self._watchers: Watchers | None = None
-        if plan.has(WATCH):
-            assert target.watch is not None, "the watch workload was planned for a system without watches"
-            self._watchers = Watchers(target.watch, lambda: target.system.nodes, clock)
-        self._pipelines: Pipelines | None = None
-        if plan.has(PIPELINE):
-            assert target.pipeliner is not None, "the pipeline workload was planned for a system without pipelining"
-            self._pipelines = Pipelines(target.pipeliner, plan.seed, clock, plan.duration_s)
-        self._counts = Counts(target.shards, plan, clock) if plan.has(COUNT) and target.shards else None
-        self._renewals = Renewals(target.certificates, plan, clock) if target.certificates else None
-        self._audit: ShardAudit | None = None
-        if target.shards and (target.shards.spec.layout.groups != 1 or AddGroup.name in {f.kind for f in plan.faults}):
-            self._audit = ShardAudit(
-                target.shards, files.path, clock, plan.duration_s, has_markers=not plan.has(OWNERS)
-            )
+        self._context = RunContext(self._group, AsyncExitStack(), experiment.events, experiment.announce)
+        self._side_clients: list[SideClient] = []
+        experiment.own_violations = self._online_checks
+        if is_sharded(target, plan):
             experiment.order.by_key = True
-        self._owners: Owners | None = None
-        experiment.own_violations = self._own_violations
-        if target.leases is not None:
-            target.leases.clock = clock
-        self._flooding = Flooding(target.shards.cluster, flood) if flood and target.shards else None
-        self._backups: BackupTaker | None = None
-        if backups and target.backups is not None:
-            self._backups = BackupTaker(target.backups, world, plan, backups, files.path, clock)
-
-    def _new_owners(self) -> Owners:
-        assert self._target.shards is not None, "owners were planned for another system than dkv"
-        world = self._experiment.world
-        planned_keys = world.busy_keys
-        world.busy_keys = lambda: [*planned_keys(), *[TAGGED_KEY] * len(planned_keys())]  # Half of the moves take it.
-        starts_s = [start_s for start_s, _ in wrong_clock_spans(self._plan.faults, ())]
-        return Owners(
-            self._target.shards,
-            self._plan,
-            self._experiment.clock,
-            is_sharded=self._audit is not None,
-            clocks_right_until_s=min(starts_s, default=math.inf),
-        )
 
     async def run(self, within_s: float = math.inf) -> Verdict:
         """Execute the plan and return the verdict. Raises HarnessError if the system does not start.
@@ -226,18 +177,17 @@ class Run:
 
     async def _execute(self) -> Verdict:
         experiment = self._experiment
-        async with self._group, AsyncExitStack() as beside:
-            await self._prepare(beside)
+        self._side_clients = side_clients(experiment, backups=self._backups, flood=self._flood)
+        async with self._group, self._context.during_load:
+            await self._prepare()
             async with experiment.observing():
                 await experiment.run_workload(self._workload(), keep_going=self._keep_going)
-                await beside.aclose()
+                await self._context.during_load.aclose()
                 asked = sum(operation.time_s <= experiment.elapsed_s for operation in self._operations)
                 experiment.work = checks.worked(experiment.events, self._clients.punctuality.succeeded, asked)
                 await self._finish()
-            if self._watchers is not None:
-                self._watchers.stop()
-            if self._owners is not None:
-                await self._owners.stop()
+            for side_client in self._side_clients:
+                await side_client.stop()
             verdict = self._verdict()
             if self._hold and experiment.is_stopped:
                 await self._wait_cancelled()
@@ -253,8 +203,8 @@ class Run:
             assert task is not None, "a coroutine without a task"
             task.uncancel()
 
-    async def _prepare(self, beside: AsyncExitStack) -> None:
-        """Do all that comes before the plan's first second. What must end with the workload goes to ``beside``."""
+    async def _prepare(self) -> None:
+        """Do all that comes before the plan's first second."""
         found = []
         client = self._target.system.client(READ_S)
         try:
@@ -265,21 +215,12 @@ class Run:
         finally:
             await client.close()
         self._assumptions.append(assumptions.empty(found))
-        if self._counts is not None:
-            await self._counts.prepare()
-        if self._plan.has(OWNERS):
-            self._owners = self._new_owners()
-            await self._owners.prepare()
-            if self._backups is not None:
-                self._backups.owners = self._owners
         if self._controller is not None:
             self._nemesis.own_kinds = self._controller.kinds
             self._nemesis.prolong = self._controller.prolong
             await self._controller.begin()
-        if self._watchers is not None:
-            await self._watchers.begin(self._group)
-        if self._flooding is not None:
-            await beside.enter_async_context(self._flooding.running())
+        for side_client in self._side_clients:
+            await side_client.prepare(self._context)
         self._experiment.reset_clock()
 
     async def _workload(self) -> None:
@@ -292,11 +233,8 @@ class Run:
         )
         async with asyncio.TaskGroup() as group:
             nemesis = group.create_task(self._inject_faults())
-            beside = (self._renewals, self._backups, self._audit, self._pipelines, self._counts, self._late_grants())
-            chores = [chore.run() for chore in beside if chore is not None]
-            if self._owners is not None:
-                chores.append(self._owners.run(self._group))
-            tasks = [*map(group.create_task, (reading, *chores, self._run_clients(nemesis)))]
+            beside = [side_client.run(self._context) for side_client in self._side_clients]
+            tasks = [*map(group.create_task, (reading, *beside, self._run_clients(nemesis)))]
             await asyncio.wait((nemesis,))
             if self._controller is not None and not nemesis.cancelled():
                 for task in tasks:
@@ -308,21 +246,8 @@ class Run:
         await asyncio.wait((nemesis,), timeout=STRAGGLERS_S)
         nemesis.cancel()
 
-    def _late_grants(self) -> LateGrants | None:
-        if self._target.leases is None or self._target.rough_client is None or ROUGH_EVERY not in self._plan.mix:
-            return None
-        return LateGrants(self._target.rough_client, self._plan, self._experiment.clock)
-
-    def _own_violations(self) -> list[Check]:
-        return [*(self._audit.violations if self._audit else ()), *self._workload_checks()]
-
-    def _workload_checks(self) -> list[Check]:
-        found = [] if self._counts is None else [self._counts.answers.check()]
-        if self._owners is not None:
-            found.append(self._owners.check())
-        if self._target.leases is not None:
-            found.append(self._target.leases.check(wrong_clock_spans(self._plan.faults, self._experiment.faults)))
-        return found
+    def _online_checks(self) -> list[Check]:
+        return [check for side_client in self._side_clients for check in side_client.online_checks()]
 
     def _own_client(self, number: int) -> Client | None:
         if self._target.rough_client is not None and self._plan.is_rough(number):
@@ -356,27 +281,13 @@ class Run:
             return
         await asyncio.gather(*self._readers)
         await experiment.finish(self._after_reads)
-        if self._watchers is not None:
-            experiment.announce("waiting until all watchers have caught up")
-            client = self._target.system.client(READ_S)
-            operations = pair(experiment.events)
-            try:
-                experiment.checks.append(await self._watchers.finish(client, operations, is_sharded=bool(self._audit)))
-            finally:
-                await client.close()
-        if self._renewals is not None:
-            experiment.checks.append(await self._renewals.check())
-        if self._backups is not None:
-            experiment.announce("restoring the backups")
-            self._assumptions.append(self._backups.assumption())
-            experiment.checks += await self._backups.checks(experiment.events)
+        for side_client in self._side_clients:
+            experiment.checks += await side_client.finish(self._context)
+            self._assumptions += side_client.assumptions()
 
     async def _after_reads(self) -> None:
-        if self._audit is not None:
-            await self._audit.finish()
-        if self._owners is not None:
-            self._experiment.announce("checking the owners' keys")
-            await self._owners.finish()
+        for side_client in self._side_clients:
+            await side_client.after_reads(self._context)
 
     def _verdict(self) -> Verdict:
         experiment = self._experiment
@@ -388,14 +299,11 @@ class Run:
             self._assumptions.append(assumptions.pace(planned, len(due)))
         for record in assumptions.not_begun(due):
             experiment.record_fault(record)
-        own = [*(self._audit.checks() if self._audit else ()), *self._workload_checks()]
-        if self._pipelines is not None:
-            own.append(self._pipelines.check())
+        own = [check for side_client in self._side_clients for check in side_client.checks()]
         # A stopped run has found a violation already, and was too short to inject all its faults.
         if not experiment.is_stopped:
             reasons = [reason for _, reason in due if reason is not None]
             own.append(checks.harmed(len(reasons), reasons.count("")))
-            own += [self._flooding.check()] if self._flooding else []
             if self._plan.nodes > 1:
                 leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
                 self._assumptions += assumptions.failover(due, leaders)
@@ -411,6 +319,7 @@ class Run:
     def _covered(self, due: assumptions.Due, own: Sequence[Check]) -> coverage.Covered:
         experiment = self._experiment
         invariants = experiment.observer.invariants
+        exercised = [side_client.exercised() for side_client in self._side_clients]
         states = {}
         if invariants.leaders:
             groups = (invariants, *invariants.groups.values())
@@ -418,8 +327,8 @@ class Run:
         if self._target.shards is not None:
             repeats = sum(each.repeated_writes for each in self._rough_clients if isinstance(each, RoughClient))
             states[coverage.SNAPSHOT] = self._target.shards.installed_snapshots()
-            states[coverage.REPEAT] = repeats + sum(each.repeats for each in (self._audit, self._owners) if each)
-            states[coverage.MOVE] = self._audit.moved_slots if self._audit else 0
+            states[coverage.REPEAT] = repeats + sum(each.retried_writes for each in exercised)
+            states[coverage.MOVE] = sum(each.moved_slots for each in exercised)
         succeeded = Counter[str]()
         for event in experiment.events:
             succeeded[event.f] += event.type is EventType.OK
@@ -434,7 +343,7 @@ class Run:
             operations=dict(succeeded),
             faults=dict(fired),
             states=states,
-            promises=self._owners.promises if self._owners else {},
+            promises={name: count for each in exercised for name, count in each.promises.items()},
         )
 
     async def _read_at(self, nodes: Sequence[str]) -> None:

@@ -22,6 +22,7 @@ from dkv.slots import slot_of
 from dkv_harness.experiment.shard_checks import Epochs
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 
 NAME = "marker keys"
 TABLES = "shards.jsonl"
@@ -85,7 +86,7 @@ class Marker:
 
 
 @dataclass
-class ShardAudit:
+class ShardAudit(SideClient):
     """Polls the slot tables, and writes and checks the markers, during one run.
 
     ``path`` is the run's directory, and ``clock`` is the run's clock. Nothing is written after ``end_s``.
@@ -102,15 +103,14 @@ class ShardAudit:
     _violation: Check | None = None
     repeats: int = 0
 
-    @property
-    def violations(self) -> list[Check]:
+    def online_checks(self) -> list[Check]:
         return [check for check in (self._epochs.violation, self._violation) if check]
 
-    @property
-    def moved_slots(self) -> int:
-        return int(self._epochs.check().detail.get("slots_moved", 0))
+    def exercised(self) -> Exercised:
+        moved_slots = self._epochs.check().detail.get("slots_moved", 0)
+        return Exercised(retried_writes=self.repeats, moved_slots=moved_slots)
 
-    async def run(self) -> None:
+    async def run(self, context: RunContext) -> None:
         async with self.system.session(self.system.nodes, REQUEST_TIMEOUT_S) as client, asyncio.TaskGroup() as group:
             if self.has_markers:
                 group.create_task(self._write(client))
@@ -122,7 +122,7 @@ class ShardAudit:
                 await self._poll(self.system.nodes[rotation % len(self.system.nodes)])
                 await asyncio.sleep(POLL_S)
 
-    async def finish(self) -> None:
+    async def after_reads(self, context: RunContext) -> None:
         """Check, once all faults are healed, that each marker is unchanged, or has expired if it had a time to live."""
         await self._poll(self.system.nodes[0])
         left = self._markers

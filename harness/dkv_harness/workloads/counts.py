@@ -22,7 +22,9 @@ from dkv_harness.checker.counts import Answers
 from dkv_harness.cluster.access.exchange import Unanswered, exchange
 from dkv_harness.errors import Undecided
 from dkv_harness.faults.plan.plan import Plan
+from dkv_harness.history.records import Check
 from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 JOBS = "count/{jobs}/"
 DONE = "count/{done}/"
@@ -64,7 +66,7 @@ def _ends(mover: int) -> tuple[str, str]:
     return f"{IDLE}!{mover}", f"{IDLE}~{mover}"
 
 
-class Counts:
+class Counts(SideClient):
     """Runs the clients for the plan's duration. ``clock`` is the history's clock."""
 
     def __init__(self, system: DkvSystem, plan: Plan, clock: Callable[[], float]) -> None:
@@ -75,7 +77,7 @@ class Counts:
         self._numbers = count()
         self.answers = Answers(clock)
 
-    async def prepare(self) -> None:
+    async def prepare(self, context: RunContext) -> None:
         """Write the state of step 0, before any fault. Raises ``Undecided``."""
         keys = [STEP, f"{folder_at(0)}job", *(f"{IDLE}{number}" for number in range(IDLE_KEYS))]
         keys += [_ends(mover)[0] for mover in range(MOVERS)]
@@ -87,7 +89,7 @@ class Counts:
         except DkvError as error:
             raise Undecided(f"the keys that are to be counted could not be written: {error}") from error
 
-    async def run(self) -> None:
+    async def run(self, context: RunContext) -> None:
         with suppress(TimeoutError):
             async with asyncio.timeout(self._plan.duration_s - self._clock()), asyncio.TaskGroup() as group:
                 group.create_task(self._repeat(self._move_job))
@@ -98,6 +100,9 @@ class Counts:
                 group.create_task(self._repeat(self._list_jobs, self._read_tree))
                 group.create_task(self._repeat(self._get_step))
                 group.create_task(self._repeat(self._await_step, self._await_change, self._await_expiry))
+
+    def online_checks(self) -> list[Check]:
+        return [self.answers.check()]
 
     async def _repeat(self, *requests: Callable[[AsyncClient], Awaitable[None]]) -> None:
         async with self._system.session(self._system.nodes, TIMEOUT_S) as client:

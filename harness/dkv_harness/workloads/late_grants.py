@@ -18,6 +18,7 @@ from dkv_harness.faults.plan.drawing import OUTLASTING_S
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.interfaces import Client
 from dkv_harness.systems.clients.dkv_rough import RoughLockClient
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 HOLDERS = 64
 """Enough holders, each with a lock of its own, to keep the leader busy with their answers."""
@@ -27,7 +28,7 @@ AROUND_S = 0.5
 """The holders renew for this long before and after the pause is due. The rivals come this long before its end."""
 
 
-class LateGrants:
+class LateGrants(SideClient):
     """Runs the holders, rivals and askers. ``rough_client`` makes a rough caller of the lock workload."""
 
     def __init__(self, rough_client: Callable[[float, str], Client], plan: Plan, clock: Callable[[], float]) -> None:
@@ -35,7 +36,7 @@ class LateGrants:
         self._plan = plan
         self._clock = clock
 
-    async def run(self) -> None:
+    async def run(self, context: RunContext) -> None:
         renew = RoughLockClient.keep_renewing
         ask = RoughLockClient.keep_asking
         async with asyncio.TaskGroup() as group:

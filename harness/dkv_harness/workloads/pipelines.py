@@ -14,6 +14,7 @@ from typing import Protocol
 
 from dkv_harness.checker.pipelines import Sender, Step, judge
 from dkv_harness.history.records import Check
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 CONNECTIONS = 2
 TASKS = 12
@@ -73,7 +74,7 @@ def _draw_key(rng: random.Random, name: str, tag: int) -> str:
     return f"pipeline/{{{name}-{tag}}}/{rng.randrange(KEYS_A_TAG)}"
 
 
-class Pipelines:
+class Pipelines(SideClient):
     """Runs the senders until ``duration_s``, and checks what they saw. ``clock`` is the history's clock."""
 
     def __init__(self, make: MakePipeliner, seed: int, clock: Callable[[], float], duration_s: float) -> None:
@@ -84,15 +85,15 @@ class Pipelines:
         self._connections = [Sender(f"connection{number}") for number in range(1, CONNECTIONS + 1)]
         self._tasks = [Sender(f"task{number}") for number in range(1, TASKS + 1)]
 
-    async def run(self) -> None:
+    async def run(self, context: RunContext) -> None:
         async with self._make() as pipeliner, asyncio.TaskGroup() as group:
             for sender in self._connections:
                 group.create_task(self._send_pipelines(pipeliner, sender))
             for sender in self._tasks:
                 group.create_task(self._call(pipeliner, sender))
 
-    def check(self) -> Check:
-        return judge([*self._connections, *self._tasks])
+    def checks(self) -> list[Check]:
+        return [judge([*self._connections, *self._tasks])]
 
     async def _send_pipelines(self, pipeliner: Pipeliner, sender: Sender) -> None:
         rng = random.Random(f"{self._seed} {sender.name}")

@@ -9,9 +9,10 @@ from contextlib import AbstractAsyncContextManager
 from msgspec.structs import replace
 
 from dkv_harness.checker.watches import NAME, Heard, Watcher, behind, judge, progress
-from dkv_harness.history.operations import Operation
+from dkv_harness.history.operations import Operation, pair
 from dkv_harness.history.records import Check, Validity
-from dkv_harness.interfaces import Change, Client, NotApplied, Unknown
+from dkv_harness.interfaces import Change, Client, NotApplied, System, Unknown
+from dkv_harness.workloads.side_client import RunContext, SideClient
 
 PREFIX = "k"
 """The prefix of all keys of the plan."""
@@ -21,6 +22,8 @@ COUNT_MIN = 3
 """The minimum number of watchers. Larger clusters get one per node, so that any node that is cut off has a watcher."""
 BOUND_S = 20.0
 """The time allowed for all watchers to receive the last key, once the nodes are healthy again."""
+WRITE_S = 5.0
+"""The timeout of one attempt to write the last key."""
 POLL_S = 0.1
 
 Watch = Callable[[str], AbstractAsyncContextManager[AsyncIterator[Change]]]
@@ -29,27 +32,28 @@ Watches = Callable[[], AbstractAsyncContextManager[Watch]]
 """Opens one client that knows all current nodes. Successive watches of that client start at different nodes."""
 
 
-class Watchers:
+class Watchers(SideClient):
     """Runs the watchers, and checks the changes that they received.
 
-    ``nodes`` returns the current names of the system's nodes. ``clock`` is the history's clock.
+    ``clock`` is the history's clock.
     """
 
-    def __init__(self, watches: Watches, nodes: Callable[[], Sequence[str]], clock: Callable[[], float]) -> None:
+    def __init__(self, watches: Watches, system: System, clock: Callable[[], float], *, is_sharded: bool) -> None:
         self._watches = watches
-        self._nodes = nodes
+        self._system = system
+        self._is_sharded = is_sharded
         self._clock = clock
         self._reached: Sequence[str] = ()
         self._watchers: list[Watcher] = []
         self._tasks: list[asyncio.Task[None]] = []
 
-    async def begin(self, group: asyncio.TaskGroup) -> None:
-        """Start the watchers in ``group``, and return when each has connected or failed."""
-        self._reached = tuple(self._nodes())
+    async def prepare(self, context: RunContext) -> None:
+        """Start the watchers, and return when each has connected or failed."""
+        self._reached = tuple(self._system.nodes)
         count = max(COUNT_MIN, len(self._reached))
         self._watchers = [Watcher(f"watcher {number}") for number in range(1, count + 1)]
         began = [asyncio.Event() for _ in self._watchers]
-        group.create_task(self._listen_all(began))
+        context.tasks.create_task(self._listen_all(began))
         for event in began:
             await event.wait()
 
@@ -71,7 +75,15 @@ class Watchers:
         finally:
             began.set()
 
-    async def finish(self, client: Client, operations: Sequence[Operation], *, is_sharded: bool) -> Check:
+    async def finish(self, context: RunContext) -> list[Check]:
+        context.announce("waiting until all watchers have caught up")
+        client = self._system.client(WRITE_S)
+        try:
+            return [await self._check(client, pair(context.events))]
+        finally:
+            await client.close()
+
+    async def _check(self, client: Client, operations: Sequence[Operation]) -> Check:
         """Write ``LAST_KEY``, wait for the watchers, and check what they received. Call it after all other writes."""
         give_up = self._clock() + BOUND_S
         while self._clock() < give_up:
@@ -82,7 +94,7 @@ class Watchers:
                 await asyncio.sleep(POLL_S)
         await asyncio.wait(self._tasks, timeout=max(give_up - self._clock(), POLL_S))
         late = [each.name for each, task in zip(self._watchers, self._tasks, strict=True) if not task.done()]
-        self.stop()
+        await self.stop()
         watched = [each for each in operations if each.key is not None and each.key.startswith(PREFIX)]
         check = judge(self._watchers, watched)
         if check.validity is Validity.INVALID:
@@ -92,10 +104,10 @@ class Watchers:
                 f"{late[0]} did not hear of the last change within {BOUND_S:g} s, although all nodes were healthy"
             )
             return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
-        lag = behind(self._watchers, watched, progress(watched, self._reached, is_sharded=is_sharded))
+        lag = behind(self._watchers, watched, progress(watched, self._reached, is_sharded=self._is_sharded))
         return lag if lag.validity is Validity.INVALID else replace(check, detail=check.detail | lag.detail)
 
-    def stop(self) -> None:
+    async def stop(self) -> None:
         """Cancel all watchers."""
         for task in self._tasks:
             task.cancel()

@@ -242,7 +242,7 @@ def test_a_verdict_counts_what_the_run_covered(faults: str, tmp_path: Path) -> N
 def test_watchers_that_a_violation_left_unjudged_are_not_covered(tmp_path: Path) -> None:
     plan, operations = planned(2, "kill")
     plan = msgspec.structs.replace(plan, mix={**plan.mix, BESIDE: ["watch"]})
-    with patch("dkv_harness.chaos.run.Watchers", autospec=True):
+    with patch("dkv_harness.chaos.side_clients.Watchers.prepare"):
         verdict = executed(
             tmp_path,
             (plan, operations),

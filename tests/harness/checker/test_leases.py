@@ -3,7 +3,7 @@
 from math import inf
 
 import pytest
-from dkv_harness.chaos.run import wrong_clock_spans
+from dkv_harness.chaos.side_clients import wrong_clock_spans
 from dkv_harness.checker.leases import Lease, Leases
 from dkv_harness.faults.fault import Fault
 from dkv_harness.history.records import FaultRecord, Phase

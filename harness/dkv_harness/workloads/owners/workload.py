@@ -30,6 +30,7 @@ from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 from dkv_harness.workloads.owners.scripts.script import Cast, Inconclusive, Script
 from dkv_harness.workloads.owners.session import Session, Shared
 from dkv_harness.workloads.owners.wire import request
+from dkv_harness.workloads.side_client import Exercised, RunContext, SideClient
 
 NAME = OWNERS.check
 PREFIX = "owners/"
@@ -59,8 +60,8 @@ class Role(NamedTuple):
     has_bulk: bool = False
 
 
-class Owners:
-    """The workload ``owners``. Its steps are ``prepare``, ``run``, ``finish`` and ``stop``, and then ``check``.
+class Owners(SideClient):
+    """The workload ``owners``.
 
     ``clock`` is the run's. ``clocks_right_until_s`` is when the first fault of a monotonic clock may begin.
     """
@@ -100,16 +101,20 @@ class Owners:
         """How often each promise was put to the test."""
         return {str(promise): self._shared.tally.counts[promise] for promise in Promise}
 
-    @property
-    def repeats(self) -> int:
-        return sum(owner.writer.repeats for owner in self._owners.values())
+    def exercised(self) -> Exercised:
+        retried_writes = sum(owner.writer.repeats for owner in self._owners.values())
+        return Exercised(retried_writes=retried_writes, promises=self.promises)
 
-    async def prepare(self) -> None:
+    def online_checks(self) -> list[Check]:
+        return [self.check()]
+
+    async def prepare(self, context: RunContext) -> None:
         """Do what must come before the first fault and backup."""
         self._original = await Original.meet(self._session("original"))
 
-    async def run(self, group: asyncio.TaskGroup) -> None:
-        """Work for the plan's duration. The tasks are in ``group``, since an open write outlasts the load."""
+    async def run(self, context: RunContext) -> None:
+        """Work for the plan's duration. The tasks belong to the run, since an open write outlasts the load."""
+        group = context.tasks
         self._origin_s = steady_s() - self._run_clock()
         self._tasks = [group.create_task(self._own(role)) for role in self._roles()]
         rows = [*SCRIPTS, TOKEN_SCRIPTS] if self._system.spec.tokens else SCRIPTS
@@ -122,8 +127,9 @@ class Owners:
             for task in scripts:
                 task.cancel()
 
-    async def finish(self) -> None:
+    async def after_reads(self, context: RunContext) -> None:
         """Check the last states in the healed cluster. Then delete them, since times to live keep its logs growing."""
+        context.announce("checking the owners' keys")
         self._healed.set()
         await asyncio.wait(self._tasks)
         if self._violation is None:

@@ -1,0 +1,109 @@
+"""Chooses the side clients of a chaos run, from its plan and from what its system offers."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from dkv_harness.chaos.backups import BackupTaker
+from dkv_harness.chaos.flooding import Flooding
+from dkv_harness.chaos.renewals import Renewals
+from dkv_harness.chaos.shard_audit import ShardAudit
+from dkv_harness.checker.leases import Leases
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.experiment.means import clocks_of
+from dkv_harness.experiment.target import Target
+from dkv_harness.faults.fault import Fault
+from dkv_harness.faults.kinds.shards import AddGroup
+from dkv_harness.faults.plan.plan import ROUGH_EVERY, Plan
+from dkv_harness.faults.plan.workloads import COUNT, OWNERS, PIPELINE, WATCH
+from dkv_harness.history.records import Check, FaultRecord, Phase
+from dkv_harness.workloads.counts import Counts
+from dkv_harness.workloads.late_grants import LateGrants
+from dkv_harness.workloads.owners.workload import TAGGED_KEY, Owners
+from dkv_harness.workloads.pipelines import Pipelines
+from dkv_harness.workloads.side_client import SideClient
+from dkv_harness.workloads.watchers import Watchers
+
+
+def side_clients(experiment: Experiment, *, backups: int, flood: str | None) -> list[SideClient]:
+    """Return the side clients of an experiment whose system has started.
+
+    Each step of a run visits them in this order. The flood is last, so that the others prepare on an idle cluster.
+    """
+    target = experiment.target
+    plan = experiment.plan
+    clock = experiment.clock
+    path = experiment.files.path
+    sharded = is_sharded(target, plan)
+    clients: list[SideClient] = []
+    owners = None
+    if target.shards and sharded:
+        clients.append(ShardAudit(target.shards, path, clock, plan.duration_s, has_markers=not plan.has(OWNERS)))
+    if target.shards and plan.has(COUNT):
+        clients.append(Counts(target.shards, plan, clock))
+    if plan.has(OWNERS):
+        owners = _owners(experiment)
+        clients.append(owners)
+    if target.leases:
+        clients.append(LeaseAudit(target.leases, experiment))
+    if target.leases and target.rough_client and ROUGH_EVERY in plan.mix:
+        clients.append(LateGrants(target.rough_client, plan, clock))
+    if plan.has(PIPELINE):
+        assert target.pipeliner is not None, "the pipeline workload was planned for a system without pipelining"
+        clients.append(Pipelines(target.pipeliner, plan.seed, clock, plan.duration_s))
+    if plan.has(WATCH):
+        assert target.watch is not None, "the watch workload was planned for a system without watches"
+        clients.append(Watchers(target.watch, target.system, clock, is_sharded=sharded))
+    if target.certificates:
+        clients.append(Renewals(target.certificates, plan, clock))
+    if target.backups and backups:
+        clients.append(BackupTaker(target.backups, experiment.world, plan, backups, path, clock, owners))
+    if target.shards and flood:
+        clients.append(Flooding(target.shards.cluster, flood))
+    return clients
+
+
+def is_sharded(target: Target, plan: Plan) -> bool:
+    """Whether the cluster has several Raft groups, from the start or through a fault."""
+    if target.shards is None:
+        return False
+    return target.shards.spec.layout.groups != 1 or any(fault.kind == AddGroup.name for fault in plan.faults)
+
+
+def wrong_clock_spans(faults: Sequence[Fault], records: Sequence[FaultRecord]) -> list[tuple[float, float]]:
+    """Return when a monotonic clock may have been wrong: from each such fault's planned start until it was over."""
+    over = (each for each in records if each.phase is Phase.HEAL or (each.phase, each.fired) == (Phase.INJECT, False))
+    ends_s = {record.fault: record.ended_s for record in over}
+    wrong = (fault for fault in faults if "monotonic" in clocks_of([fault.kind]))
+    return [(fault.start_s, ends_s.get(fault.number, math.inf)) for fault in wrong]
+
+
+class LeaseAudit(SideClient):
+    """Checks the leases that the clients of the lock workload were granted, except while a clock was wrong."""
+
+    def __init__(self, leases: Leases, experiment: Experiment) -> None:
+        self._leases = leases
+        self._experiment = experiment
+        leases.clock = experiment.clock
+
+    def online_checks(self) -> list[Check]:
+        excused = wrong_clock_spans(self._experiment.plan.faults, self._experiment.faults)
+        return [self._leases.check(excused)]
+
+
+def _owners(experiment: Experiment) -> Owners:
+    """Make the owners, and aim half of the moves of busy slots at their keys."""
+    target = experiment.target
+    plan = experiment.plan
+    assert target.shards is not None, "owners were planned for another system than dkv"
+    planned_keys = experiment.world.busy_keys
+    experiment.world.busy_keys = lambda: [*planned_keys(), *[TAGGED_KEY] * len(planned_keys())]
+    starts_s = [start_s for start_s, _ in wrong_clock_spans(plan.faults, ())]
+    return Owners(
+        target.shards,
+        plan,
+        experiment.clock,
+        is_sharded=is_sharded(target, plan),
+        clocks_right_until_s=min(starts_s, default=math.inf),
+    )

@@ -1,0 +1,74 @@
+"""``SideClient`` is the interface of everything that a chaos run does beside its plan's operations and faults.
+
+A side client keeps its own records, outside the history, and has its own checks. ``chaos.side_clients`` lists them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+
+from dkv_harness.history.events import Event
+from dkv_harness.history.records import Assumption, Check
+
+
+@dataclass(frozen=True)
+class RunContext:
+    """What a run offers to its side clients."""
+
+    tasks: asyncio.TaskGroup
+    """For tasks that outlast the load. ``SideClient.stop`` must end them."""
+    during_load: AsyncExitStack
+    """Is closed when the load ends, for whatever reason."""
+    events: Sequence[Event]
+    """The history, which grows during the run."""
+    announce: Callable[[str], None]
+    """Shows the user what the run is waiting for."""
+
+
+@dataclass(frozen=True)
+class Exercised:
+    """What a side client adds to a run's coverage."""
+
+    retried_writes: int = 0
+    moved_slots: int = 0
+    promises: Mapping[str, int] = field(default_factory=dict)
+
+
+class SideClient:
+    """The steps of a side client, in the order of a run. Each does nothing by default.
+
+    A run that stops at a violation skips ``after_reads``, ``finish`` and ``assumptions``.
+    """
+
+    async def prepare(self, context: RunContext) -> None:
+        """Called when the cluster is healthy, before the run's clock starts."""
+
+    async def run(self, context: RunContext) -> None:
+        """Work during the faults, and return by the end of the plan. A violation cancels it."""
+
+    def online_checks(self) -> Sequence[Check]:
+        """Return the checks whose violation stops the run. It is called several times per second."""
+        return ()
+
+    async def after_reads(self, context: RunContext) -> None:
+        """Called when the healed cluster has served all final reads, before the nodes are compared."""
+
+    async def finish(self, context: RunContext) -> Sequence[Check]:
+        """Make the checks that need a complete run, after the nodes were compared."""
+        return ()
+
+    def assumptions(self) -> Sequence[Assumption]:
+        return ()
+
+    async def stop(self) -> None:
+        """End the tasks that were started in ``RunContext.tasks``."""
+
+    def checks(self) -> Sequence[Check]:
+        """Return the checks for the verdict, other than those of ``finish``."""
+        return self.online_checks()
+
+    def exercised(self) -> Exercised:
+        return Exercised()

@@ -1,0 +1,31 @@
+"""How a run drives its side clients, on the fake system in virtual time."""
+
+from unittest.mock import Mock, patch
+
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.workloads.side_client import SideClient
+
+from tests.harness.chaos.runs import executed, planned
+
+
+class Violated(SideClient):
+    def online_checks(self):
+        return [Check(name="own check", validity=Validity.INVALID)]
+
+
+def run_with(side_client, path):
+    spy = Mock(wraps=side_client)
+    with patch("dkv_harness.chaos.run.side_clients", return_value=[spy]):
+        verdict = executed(path, planned(1, "", duration_s=3.0, rate=20))
+    return verdict, [name for name, _, _ in spy.method_calls if name != "online_checks"]
+
+
+def test_steps_of_a_complete_run(tmp_path):
+    _, steps = run_with(SideClient(), tmp_path)
+    assert steps == ["prepare", "run", "after_reads", "finish", "assumptions", "stop", "checks", "exercised"]
+
+
+def test_online_violation_skips_the_final_steps(tmp_path):
+    verdict, steps = run_with(Violated(), tmp_path)
+    assert verdict.sentence.startswith("own check")
+    assert steps == ["prepare", "run", "stop", "checks", "exercised"]
