@@ -6,7 +6,7 @@
 4. Read every key at every node, or once where only the primary serves reads. These reads are part of the history, so
    the checker sees what was lost.
 5. In a sharded cluster, wait until nothing moves, and check the placement.
-6. Wait until all nodes have applied the same index, and compare their digests (hashes of all their data).
+6. Wait until all nodes have applied the same index, and compare their digests (hashes of all their data) and voters.
 7. Wait until gossip converges.
 
 Each step has a time limit, called its bound. A cluster that does not recover within the bound fails the run, even if
@@ -26,6 +26,7 @@ from dkv_harness.experiment import assumptions, checks, exactly_once, gossip_che
 from dkv_harness.experiment.invariants import is_at_rest
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import Target
+from dkv_harness.experiment.voters import equal_voters
 from dkv_harness.faults.catalog import chosen
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.kinds.membership import agreed_voters
@@ -138,12 +139,12 @@ class FinalPhase:
         self._healing_s += self._clock() - began_s
 
     async def compare(self) -> list[Check]:
-        """Wait until the cluster is at rest, then check the placement and the digests (steps 5 and 6)."""
+        """Wait until the cluster is at rest, then check the placement, the digests and the voters (steps 5 and 6)."""
         self._announce("comparing the nodes")
         groups = await self._settle_groups()
         last = await self._settle()
         self._observer.invariants.finish(last)
-        return await self._equal_data(last) + groups
+        return await self._equal_data(last) + equal_voters(last) + groups
 
     async def wait_gossip(self) -> Check:
         """Wait until gossip converges, and return that check (step 7)."""

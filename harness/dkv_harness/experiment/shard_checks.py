@@ -59,6 +59,16 @@ class Epochs:
         return self.violation or Check(name=EPOCHS, validity=Validity.VALID, detail=detail)
 
 
+def by_group(samples: Sequence[NodeSample]) -> dict[int, dict[str, NodeSample | ReplicaSample]]:
+    """Return one poll's samples by group and node. An unsharded cluster has only the first group."""
+    groups: dict[int, dict[str, NodeSample | ReplicaSample]] = {HOME: {}}
+    for sample in samples:
+        for replica in sample.replicas:
+            groups.setdefault(replica.group, {})[sample.node] = replica
+        groups[HOME][sample.node] = sample
+    return groups
+
+
 def at_rest(table: Table, samples: Sequence[NodeSample], after_s: float, *, has_zones: bool = False) -> list[Check]:
     """Check a sharded cluster at rest: prepared transactions, slot owners, placement and equal replicas.
 

@@ -1,0 +1,52 @@
+"""Which nodes must name the same voters."""
+
+import pytest
+from dkv_harness.experiment.voters import equal_voters
+from dkv_harness.history.records import NodeSample, ReplicaSample, Validity
+
+AT_REST = {"role": "follower", "commit": 9, "applied": 9, "last": 9, "voters": ("n1", "n2")}
+OTHERS = ("n1", "n2", "n3")
+
+
+def node(name, **fields):
+    return NodeSample(time_s=1.0, node=name, process="running", **AT_REST | fields)
+
+
+def test_different_voters_are_named():
+    (check,) = equal_voters([node("n1", role="leader"), node("n2", voters=OTHERS)])
+    assert check.validity is Validity.INVALID
+    assert check.sentence == "at index 9 n2 names the voters n1, n2, n3, but the leader n1 names n1, n2"
+
+
+def test_order_of_voters_is_ignored():
+    (check,) = equal_voters([node("n1", role="leader"), node("n2", voters=("n2", "n1"))])
+    assert (check.validity, check.detail) == (Validity.VALID, {"followers": 1})
+
+
+@pytest.mark.parametrize("roles", [("leader", "follower"), ("follower", "leader")])
+@pytest.mark.parametrize(
+    "fields",
+    [{"last": 10}, {"commit": 8, "applied": 8, "last": 8}, {"commit": 8}],
+    ids=["uncommitted change", "behind", "entry replaced between status and digest"],
+)
+def test_different_logs_are_not_compared(roles, fields):
+    (check,) = equal_voters([node("n1", role=roles[0]), node("n2", role=roles[1], voters=OTHERS, **fields)])
+    assert check.why_not_run
+
+
+def test_new_replicas_are_not_compared_with_each_other():
+    empty = {"commit": 2, "applied": 2, "last": 2}
+    (check,) = equal_voters([node("n1", role="leader"), node("n2", **empty), node("n3", voters=(), **empty)])
+    assert check.why_not_run
+
+
+@pytest.mark.parametrize(("group", "validity"), [(2, Validity.INVALID), (3, Validity.VALID)])
+def test_groups_are_compared_separately(group, validity):
+    leader = ReplicaSample(group=2, **AT_REST | {"role": "leader"})
+    follower = ReplicaSample(group=group, **AT_REST | {"voters": OTHERS})
+    (check,) = equal_voters([node("n1", role="leader", replicas=(follower,)), node("n2", replicas=(leader,))])
+    assert check.validity is validity
+
+
+def test_system_without_voters_has_no_check():
+    assert equal_voters([node("n1", role="leader", voters=()), node("n2", voters=())]) == []

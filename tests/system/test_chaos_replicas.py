@@ -1,0 +1,42 @@
+"""A chaos run finds a real node that differs from the others, and says how."""
+
+import shlex
+import sys
+
+import pytest
+
+from tests.system.chaos_command import chaos
+
+pytestmark = [pytest.mark.slow, pytest.mark.plain]
+
+OPTIONS = ("--nodes", "3", "--seed", "1", "--time", "3", "--rate", "30", "--faults", "none")
+EXTRA_VOTER = """
+from dkv.__main__ import main
+from dkv.node.status import NodeOperations
+
+def with_extra_voter(self, original=NodeOperations.status):
+    status = original(self)
+    replicas = [status] if {group} == 1 else status.get("groups", [])[1:]
+    for replica in replicas:
+        if replica.get("role") == "follower" and len(replica["voters"]) == 3:
+            replica["voters"] = [*replica["voters"], "n4"]
+    return status
+
+NodeOperations.status = with_extra_voter
+main()
+"""
+
+
+def violations(tmp_path, source, *options):
+    (tmp_path / "node.py").write_text(source)
+    node = shlex.join([sys.executable, str(tmp_path / "node.py"), "serve"])
+    code, told = chaos(tmp_path / "run", *OPTIONS, "--node-command", node, *options)
+    assert code == 1, told
+    return {check["name"]: check for check in told["checks"] if check["validity"] == "invalid"}
+
+
+@pytest.mark.parametrize(("groups", "start"), [(1, "at index"), (2, "in group 2, at index")])
+def test_extra_voter_is_a_violation(tmp_path, groups, start):
+    found = violations(tmp_path, EXTRA_VOTER.format(group=groups), "--groups", str(groups))
+    assert found["equal voters"]["sentence"].startswith(start)
+    assert "names the voters n1, n2, n3, n4, but" in found["equal voters"]["sentence"]
