@@ -24,6 +24,7 @@ from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.coverage import Coverage, Scope
 from dkv_harness.chaos.execution import REFUSED_SETTING, Setting, Trials, execute, recorded, run_or_keep
+from dkv_harness.chaos.replay import until_violation
 from dkv_harness.chaos.seeds import Attempt
 from dkv_harness.chaos.shrink import Candidate, Shrinker
 from dkv_harness.cluster.configuration.conditions import inexact
@@ -55,12 +56,14 @@ from dkv_harness.faults.plan.plan import Pair, Plan
 from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, WORKLOADS, Calls
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import Ability
+from dkv_harness.report.summary import replay_command
 from dkv_harness.runtime.masking import MASK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 
 NODES = 5
+SHRINK_RERUNS = 2
 SEEDS = 2**31
 BUDGET_SEEDS = 10**6
 """A budget draws a shorter seed, because the seeds of its runs have three more digits."""
@@ -102,9 +105,7 @@ def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
             pair = _drawn(options, setting)
             seeds.warn_of(_scope(options, setting).unavailable)
         out = options["out"] or Path(f"{out}-{pair[0].seed}")
-        verdict = execute(pair, out, setting)
-        flags = ("--replay", "--shrink") if verdict.validity is Validity.INVALID else ("--replay",)
-        return present(out, verdict, [shlex.join(["dkv-harness", "chaos", flag, str(out)]) for flag in flags], as_json)
+        return _run_plan(pair, out, setting, options["reruns"] if options["replay"] else None)
     except NodeDied as death:
         # Only the nodes can tell whether a setting is valid, so a bad one shows as a node that exits at its start.
         if options["settings"] and options["system"] == "dkv" and death.exit_code_of_node == NodeExit.REFUSED:
@@ -114,6 +115,20 @@ def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
         undo.close()
         if setting.kernel is not None:
             setting.kernel.close()
+
+
+def _run_plan(pair: Pair, out: Path, setting: Setting, tries_max: int | None) -> int:
+    """Run a plan once, or up to ``tries_max`` times until it fails. Show the verdict, and return the exit code."""
+    tries = None
+    if tries_max is None:
+        verdict = execute(pair, out, setting)
+    else:
+        out, verdict, tries = until_violation(lambda path: execute(pair, path, setting), out, tries_max)
+    is_violation = verdict.validity is Validity.INVALID
+    commands = [replay_command(str(out), is_violation=is_violation)]
+    if is_violation:
+        commands.append(shlex.join(["dkv-harness", "chaos", "--shrink", str(out)]))
+    return present(out, verdict, commands, setting.as_json, tries)
 
 
 def _folder_for(run: Path, former: Manifest, node_command: str | None) -> Path | None:
@@ -333,7 +348,7 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
         raise UsageError(f"{out} holds a shrunk plan already: give --out another directory")
     say = _sayer(setting.as_json)
     trials = Trials(out, replace(setting, as_json=True, keep_going=False, hold=False), names, say)
-    shrinker = Shrinker(trials.run, options["reruns"], say, options["shrink_s"])
+    shrinker = Shrinker(trials.run, options["reruns"] or SHRINK_RERUNS, say, options["shrink_s"])
     pair = _load_earlier_plan(original, setting)
     say(
         f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails as {original} did; a line a run"
@@ -344,7 +359,7 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
         if (best := shrinker.best) is not None:
             trials.keep_only(best.failures[-1], smallest)
             say(_shrunk(pair[0], shrinker, best))
-            say(shlex.join(["dkv-harness", "chaos", "--replay", str(smallest)]))
+            say(replay_command(str(smallest), is_violation=True))
     if best is None:
         runs = counted(shrinker.trials, "run")
         why = f"did not fail again in {runs}" if shrinker.trials else "takes longer than --shrink-time"

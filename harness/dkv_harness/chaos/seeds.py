@@ -24,6 +24,7 @@ from dkv_harness.experiment.files import PLAN
 from dkv_harness.history import text
 from dkv_harness.history.records import Verdict
 from dkv_harness.report.files import PAGE, TEXT
+from dkv_harness.report.summary import replay_command
 from dkv_harness.runtime.terminal import clean
 
 ROWS = "seeds.jsonl"
@@ -172,7 +173,7 @@ class _Summary:
         if (run / PLAN).is_file():
             # A run without a verdict has no report, but its folder has the nodes' logs.
             lines.append(f"  {run / PAGE if (run / PAGE).is_file() else run}")
-            lines.append(f"  dkv-harness chaos --replay {shlex.quote(str(run))}")
+            lines.append("  " + replay_command(str(run), is_violation=row.result is Result.NEW))
         if row.result is Result.NEW:
             lines.append(f"  dkv-harness chaos --shrink {shlex.quote(str(run))}")
         return lines

@@ -247,7 +247,10 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="Look for a smaller plan that fails as the run in this directory did.",
 )
 @click.option(
-    "--reruns", type=click.IntRange(1), default=2, show_default=True, help="How often --shrink runs each smaller plan."
+    "--reruns",
+    type=click.IntRange(1),
+    help="With --replay: try up to this many times, and stop at the first violation (default: 1). "
+    "With --shrink: how often each smaller plan is run (default: 2).",
 )
 @click.option(
     "--shrink-time",

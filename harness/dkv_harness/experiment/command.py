@@ -58,21 +58,26 @@ def _cause(group: BaseExceptionGroup[BaseException]) -> BaseException:
     return _cause(inner) if isinstance(inner, BaseExceptionGroup) else inner
 
 
-def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool) -> int:
-    """Write the reports, print the verdict and the suggested next ``commands``, and return the exit code."""
+def present(out: Path, verdict: Verdict, commands: Sequence[str], as_json: bool, tries: int | None = None) -> int:
+    """Write the reports, print the verdict and the suggested next ``commands``, and return the exit code.
+
+    ``tries`` is how often a replay with ``--reruns`` ran its plan.
+    """
     report: Path | None = None
     results = Results()
     with results.writing("the report"):
         report = reports.write(out)
     with results.writing("the verdict"):
         if as_json:
-            print(json.dumps(document(out, verdict, report)))
+            print(json.dumps(document(out, verdict, report, tries)))
         else:
-            summary(out, verdict, report, commands)
+            summary(out, verdict, report, commands, tries)
     return results.code(VERDICTS[verdict.validity])
 
 
-def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequence[str]) -> None:
+def summary(
+    path: Path, verdict: Verdict, report: Path | None, commands: Sequence[str], tries: int | None = None
+) -> None:
     """Print the checks, the statistics, the verdict and the commands to type next."""
     from rich import box
     from rich.console import Console
@@ -94,6 +99,9 @@ def summary(path: Path, verdict: Verdict, report: Path | None, commands: Sequenc
         table.add_row(f"assumption: {assumption.name}", word, clean(assumption.sentence))
     console.print(table)
     console.print(figures(verdict.statistics))
+    if tries is not None:
+        found = "a violation in the last" if verdict.validity is Validity.INVALID else "no violation"
+        console.print(f"{counted(tries, 'replay')}, {found}")
     if verdict.validity is not Validity.VALID:
         console.print(Text("FAILED", style=STYLE[verdict.validity]))
     console.print(Text(f"{verdict.validity.upper()}: {clean(verdict.sentence)}", style=STYLE[verdict.validity]))
@@ -119,7 +127,9 @@ def figures(statistics: dict[str, Any]) -> str:
     )
 
 
-def document(path: Path, verdict: Verdict, report: Path | None) -> dict[str, Any]:
+def document(path: Path, verdict: Verdict, report: Path | None, tries: int | None = None) -> dict[str, Any]:
     """Return the verdict as the object that ``-o json`` prints."""
     fields: dict[str, Any] = msgspec.to_builtins(verdict)
+    if tries is not None:
+        fields["tries"] = tries
     return {"ok": verdict.validity is Validity.VALID, "run": str(path), "report": report and str(report), **fields}

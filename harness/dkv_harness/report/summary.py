@@ -20,6 +20,8 @@ from dkv_harness.runtime.conditions_text import conditions_in
 from dkv_harness.runtime.terminal import duration
 
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
+RERUNS = 10
+"""The tries that are suggested for a violation. They find one that shows in every fourth run 94 times in 100."""
 TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults"})
 
 
@@ -64,7 +66,13 @@ def replay(recording: Recording) -> str:
     if "history" in recording.manifest:
         return f"dkv-harness check {shlex.quote(recording.directory)}"
     again = str(recording.manifest.get("again") or "")
-    return again or f"dkv-harness chaos --replay {shlex.quote(recording.directory)}"
+    return again or replay_command(recording.directory, is_violation=recording.verdict.validity is Validity.INVALID)
+
+
+def replay_command(directory: str, *, is_violation: bool) -> str:
+    """Return the command that replays a chaos run: once, or after a violation until it fails again."""
+    command = f"dkv-harness chaos --replay {shlex.quote(directory)}"
+    return f"{command} --reruns {RERUNS}" if is_violation else command
 
 
 def broken(recording: Recording) -> tuple[Assumption, ...]:

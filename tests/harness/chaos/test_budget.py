@@ -223,7 +223,7 @@ def test_only_a_new_violation_ends_a_budget(machine: Machine) -> None:
         "FAILED",
         "Seed 7002, with a new violation: crashes: n2 logged: panic",
         "  runs/seed-7002/report.html",
-        "  dkv-harness chaos --replay runs/seed-7002",
+        "  dkv-harness chaos --replay runs/seed-7002 --reruns 10",
         "  dkv-harness chaos --shrink runs/seed-7002",
     ]
 

@@ -45,7 +45,7 @@ def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
         "VIOLATION", "RUN", "AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD", "SUB-HISTORY OF LINEARIZABILITY",
         "LAST FAULTS BEFORE THE VIOLATION", "CHECKS", "FAULTS", "LATENCY",
     ]  # fmt: skip
-    assert f"dkv-harness chaos --replay {runs / 'violation'}" in found
+    assert f"dkv-harness chaos --replay {runs / 'violation'} --reruns 10" in found
     assert "it was: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found
     assert "5 fired, 1 did not, 1 undecided" in found
 

@@ -173,7 +173,7 @@ def test_a_violation_leads_to_its_messages_and_is_shrunk_from_another_folder(tmp
     assert shrunk["run"] == str(elsewhere / "small" / "smallest")
     assert [path.name for path in (elsewhere / "small").iterdir()] == ["smallest"]
     plain = (elsewhere / "small" / "smallest" / "report.txt").read_text("utf-8")
-    assert f"--replay {shrunk['run']}\n" in plain
+    assert f"--replay {shrunk['run']} --reruns 10\n" in plain
     assert "LAST MESSAGES BEFORE THE VIOLATION" in plain
 
 
