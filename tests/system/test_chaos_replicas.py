@@ -25,6 +25,22 @@ def with_extra_voter(self, original=NodeOperations.status):
 NodeOperations.status = with_extra_voter
 main()
 """
+OWN_VALUE = """
+import os
+from msgspec.structs import replace
+from dkv.__main__ import main
+from dkv.kv.state_machine import KeyValue
+
+def set_own_value(self, command, original=KeyValue._set):
+    stray = "{" + command.key + "}stray"
+    if command.key.startswith("k") and self.get(stray) is None:
+        original(self, replace(command, key=stray, value=str(os.getpid()), cas=0))
+    return original(self, command)
+
+KeyValue._set = set_own_value
+main()
+"""
+"""Beside each key of the workload, a node stores its pid in a key of the same slot, which no client reads."""
 
 
 def violations(tmp_path, source, *options):
@@ -40,3 +56,9 @@ def test_extra_voter_is_a_violation(tmp_path, groups, start):
     found = violations(tmp_path, EXTRA_VOTER.format(group=groups), "--groups", str(groups))
     assert found["equal voters"]["sentence"].startswith(start)
     assert "names the voters n1, n2, n3, n4, but" in found["equal voters"]["sentence"]
+
+
+@pytest.mark.parametrize("options", [(), ("--groups", "2", "--production")], ids=["plain", "sharded production"])
+def test_different_digests_name_the_key(tmp_path, options):
+    check = violations(tmp_path, OWN_VALUE, "--workload", "set", *options)["committed prefix"]
+    assert check.get("key", "").endswith("}stray"), check["sentence"]

@@ -186,7 +186,7 @@ def worked(events: Sequence[Event], succeeded: int, asked: int) -> Check:
     one must be a write. ``events`` is the history up to the moment when these clients stopped.
     """
     check = acknowledged(succeeded, asked, least=max(1, min(SUCCESSES_MIN, asked // 4)))
-    changed = any(event.type is EventType.OK and not _only_reads(event) for event in events)
+    changed = any(event.type is EventType.OK and not only_reads(event) for event in events)
     if check.validity is Validity.VALID and not changed:
         return Check(name=WORK, validity=Validity.UNKNOWN, sentence="only reads succeeded, so nothing could be lost")
     if check.validity is Validity.VALID and (unanswered := _unanswered(events)):
@@ -214,7 +214,7 @@ def _unanswered(events: Sequence[Event]) -> list[str]:
     return sentences
 
 
-def _only_reads(event: Event) -> bool:
+def only_reads(event: Event) -> bool:
     is_steps = event.f == "txn" and isinstance(event.value, list)
     return all(step[0] == "r" for step in event.value) if is_steps else event.f in ("read", "scan")
 

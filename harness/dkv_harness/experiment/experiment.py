@@ -23,10 +23,10 @@ from typing import Any
 
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment import advice, assumptions, checks, figures, gossip_checks
+from dkv_harness.experiment import advice, assumptions, checks, divergence, figures, gossip_checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.final_phase import FinalPhase
-from dkv_harness.experiment.invariants import DURABLE, Invariants
+from dkv_harness.experiment.invariants import DURABLE, PREFIX, Invariants
 from dkv_harness.experiment.log_sizes import LogFollower
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.online_checker import OnlineChecker
@@ -36,6 +36,7 @@ from dkv_harness.faults.fault import Family
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Assumption, Check, FaultRecord, Validity, Verdict
+from dkv_harness.report.evidence import ONSET
 from dkv_harness.runtime.awake_clock import AwakeClock, steady_s
 from dkv_harness.systems.supervised.base import Supervised
 from dkv_harness.workloads.node_reads import NodeReads
@@ -114,6 +115,7 @@ class Experiment:
         self.world.busy_keys = lambda: [each for key in self.busy_keys() for each in stored_keys(key, plan.work)]
         self._logs = LogFollower(files.cluster / "nodes", self.clock, files.log_sizes)
         self._health: dict[str, Assumption] = {}
+        self._divergence: divergence.Divergence | None = None
         self._violated = asyncio.Event()
         self._violated_at_s: float | None = None
 
@@ -210,6 +212,7 @@ class Experiment:
         ``after_reads`` is the caller's own step before the nodes are compared. It is skipped if a key was unreadable.
         """
         if self.is_stopped:
+            await self._find_divergence()
             self.announce("frozen")
             running = [sample.node for sample in self.world.survey.samples.values() if sample.process != "dead"]
             with suppress(HarnessError):
@@ -222,8 +225,14 @@ class Experiment:
         if after_reads is not None and final.has_read_all:
             await final.wait_for(after_reads())
         self.checks += await final.compare()
+        await self._find_divergence()
         if gossip_checks.NAME not in self._left_out:
             self.checks.append(await final.wait_gossip())
+
+    async def _find_divergence(self) -> None:
+        if self.target.shards is not None and PREFIX in self.observer.invariants.violations:
+            self.announce("looking for the keys that differ")
+            self._divergence = await divergence.find(self.target.shards, self.observer)
 
     def verdict(
         self,
@@ -242,6 +251,8 @@ class Experiment:
             *own_checks,
             *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != assumptions.AWAKE),
         ]
+        if self._divergence is not None:
+            found = [*map(self._divergence.explain, found)]
         if self.target.own_system is not None and any(check.validity is Validity.INVALID for check in found):
             seen = self._circumstances(self.target.own_system.has_files())
             found = [advice.advised(check, seen) for check in found]
@@ -253,7 +264,8 @@ class Experiment:
         statistics = dict(statistics or self.figures())
         if self._violated_at_s is not None:
             statistics["violation_seen_s"] = round(self._violated_at_s, 3)
-            if times := [check.time_s for check in found if check.validity is Validity.INVALID and check.time_s]:
+            violated = [check for check in found if check.validity is Validity.INVALID and ONSET not in check.detail]
+            if times := [check.time_s for check in violated if check.time_s]:
                 statistics["verdict_delay_s"] = round(self._violated_at_s - min(times), 3)
         verdict = checks.verdict(found, assumed, statistics)
         self._logs.poll()

@@ -22,8 +22,8 @@ from dataclasses import replace
 
 from dkv_harness.checker.promises.ladder import Promise
 from dkv_harness.errors import HarnessError
-from dkv_harness.experiment import assumptions, checks, exactly_once, gossip_checks, shard_checks
-from dkv_harness.experiment.invariants import is_at_rest
+from dkv_harness.experiment import assumptions, checks, exactly_once, gossip_checks, onsets, shard_checks
+from dkv_harness.experiment.invariants import PREFIX, is_at_rest
 from dkv_harness.experiment.observer import Observer
 from dkv_harness.experiment.target import Target
 from dkv_harness.experiment.voters import equal_voters
@@ -116,8 +116,18 @@ class FinalPhase:
         wanted = [*keys]
         unread = dict(zip(nodes, await asyncio.gather(*(self._read_at(node, wanted) for node in nodes)), strict=True))
         self.has_read_all = not any(unread.values())
+        return [*mended, self._progress(first_write_s, unread, events), self._presence(events, from_s)]
+
+    def _progress(self, first_write_s: float | None, unread: dict[str, list[str]], events: Sequence[Event]) -> Check:
+        """Check that writes and reads were served again. A violation is dated by the last one that was."""
         advice = "" if self._plan.system == registry.DKV else PRIMARY_ONLY
-        return [*mended, checks.progress(first_write_s, unread, self._bound_s, advice), self._presence(events, from_s)]
+        check = checks.progress(first_write_s, unread, self._bound_s, advice)
+        if first_write_s is None:
+            return onsets.dated(check, onsets.last_write_s(events), self._target.system.nodes)
+        if ANY_NODE in unread:
+            return onsets.dated(check, onsets.last_served_s(events, None, unread[ANY_NODE]), self._target.system.nodes)
+        served_s = {node: onsets.last_served_s(events, node, keys) for node, keys in unread.items() if keys}
+        return onsets.dated(check, min(served_s.values(), default=0.0), [*served_s])
 
     def _presence(self, events: Sequence[Event], from_s: float) -> Check:
         """Check that the reads since ``from_s`` show every acknowledged write exactly once."""
@@ -141,10 +151,10 @@ class FinalPhase:
     async def compare(self) -> list[Check]:
         """Wait until the cluster is at rest, then check the placement, the digests and the voters (steps 5 and 6)."""
         self._announce("comparing the nodes")
-        groups = await self._settle_groups()
+        groups = [onsets.dated(check, self._healing_s) for check in await self._settle_groups()]
         last = await self._settle()
         self._observer.invariants.finish(last)
-        return await self._equal_data(last) + equal_voters(last) + groups
+        return await self._equal_data(last) + equal_voters(last, self._observer.onsets) + groups
 
     async def wait_gossip(self) -> Check:
         """Wait until gossip converges, and return that check (step 7)."""
@@ -158,7 +168,8 @@ class FinalPhase:
             found = gossip_checks.differences(samples, views)
             now = self._clock()
             if (samples and not found) or now > give_up:
-                return gossip_checks.convergence(found, now - self._healing_s, GOSSIP_BOUND_S)
+                check = gossip_checks.convergence(found, now - self._healing_s, GOSSIP_BOUND_S)
+                return onsets.dated(check, self._healing_s)
             await asyncio.sleep(POLL_S)
 
     async def _heal(self) -> None:
@@ -212,7 +223,8 @@ class FinalPhase:
             await asyncio.sleep(POLL_S)
             self._healing_s = self._clock()
         unmended = {name: its.what for name, its in damaged.unmended.items()}
-        return [checks.mended(unmended, self._world.survey.samples, bound_s)] if damaged.hit else []
+        check = checks.mended(unmended, self._world.survey.samples, bound_s)
+        return [onsets.dated(check, self._observer.onsets.stalled_s(unmended), [*unmended])] if damaged.hit else []
 
     async def _wait_healthy(self) -> None:
         give_up = self._give_up()
@@ -289,7 +301,7 @@ class FinalPhase:
         """Check that all nodes hold the same data at rest. A system without digests gets no such check."""
         if self._target.digests is None:
             check = checks.equal_digests(last, self._bound_s)
-            return [check] if check else []
+            return [onsets.dated(check, self._unequal_since_s(last))] if check else []
         give_up = self._give_up()
         while True:
             now = self._clock()
@@ -297,3 +309,9 @@ class FinalPhase:
             if check.validity is Validity.VALID or now > give_up:
                 return [check]
             await asyncio.sleep(COMPARE_S)
+
+    def _unequal_since_s(self, last: Sequence[NodeSample]) -> float:
+        """Return when digests first differed at one index, or else when the first node fell behind."""
+        if diverged := self._observer.invariants.violations.get(PREFIX):
+            return diverged.time_s or 0.0
+        return self._observer.onsets.stalled_s(sample.node for sample in last)

@@ -13,6 +13,7 @@ import msgspec
 
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.invariants import Invariants
+from dkv_harness.experiment.onsets import Onsets
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
 
@@ -33,6 +34,7 @@ class Observer:
     on_poll: Callable[[], None]
     invariants: Invariants = field(default_factory=Invariants)
     polls: int = 0
+    onsets: Onsets = field(default_factory=Onsets)
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def run(self) -> None:
@@ -58,6 +60,7 @@ class Observer:
             return ()  # The supervisor is busy stopping or starting nodes. The next poll follows soon.
         now = self.clock()
         samples = [msgspec.structs.replace(sample, time_s=now) for sample in survey.samples.values()]
+        self.onsets.feed(samples)
         for sample in samples:
             self.record(sample)
             # If the node was restarted during the poll, it is unknown which process answered, so skip the sample.

@@ -13,6 +13,7 @@ from itertools import permutations
 
 from dkv.slots import HOME
 from dkv_harness.experiment.checks import not_applicable
+from dkv_harness.experiment.onsets import Onsets, dated
 from dkv_harness.experiment.shard_checks import by_group
 from dkv_harness.history.records import Check, NodeSample, ReplicaSample, Validity
 from dkv_harness.runtime.node_names import by_number
@@ -20,7 +21,7 @@ from dkv_harness.runtime.node_names import by_number
 NAME = "equal voters"
 
 
-def equal_voters(samples: Sequence[NodeSample]) -> list[Check]:
+def equal_voters(samples: Sequence[NodeSample], onsets: Onsets) -> list[Check]:
     """Check one poll of the healed cluster. A system that reports no voters gets no check."""
     if not any(sample.voters for sample in samples):
         return []
@@ -36,7 +37,8 @@ def equal_voters(samples: Sequence[NodeSample]) -> list[Check]:
             )
             if group != HOME:
                 sentence = f"in group {group}, {sentence}"
-            return [Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=samples[0].time_s)]
+            check = Check(name=NAME, validity=Validity.INVALID, sentence=sentence)
+            return [dated(check, onsets.same_voters_s.get((group, node), 0.0))]
     if not compared:
         return [not_applicable(NAME, "no follower had applied the same log as its leader")]
     return [Check(name=NAME, validity=Validity.VALID, detail={"followers": compared})]

@@ -20,6 +20,7 @@ from typing import Any
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, NodeSample, Validity
 from dkv_harness.report import fields, statistics, summary, theme
+from dkv_harness.report.evidence import related_operations
 from dkv_harness.report.logs import Excerpt
 from dkv_harness.report.operations import client_rows, describe
 from dkv_harness.report.recording import Recording
@@ -339,7 +340,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
                 "key": check.key,
                 "time_s": check.time_s,
                 "detail": check.detail,
-                "last_operations": check.last_operations,
+                "last_operations": [*check.last_operations, *related_operations(recording, check)],
                 "detail_in_words": check.why_not_run or fields.in_words(check.detail),
             }
             for check in verdict.checks

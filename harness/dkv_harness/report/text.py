@@ -15,6 +15,7 @@ from collections.abc import Iterable, Sequence
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import LOG_POLL_S, Check, Validity
 from dkv_harness.report import fields, statistics, summary, tracebacks
+from dkv_harness.report.evidence import ONSET, related_operations
 from dkv_harness.report.logs import Line
 from dkv_harness.report.operations import describe
 from dkv_harness.report.recording import Recording
@@ -31,6 +32,8 @@ LAST_MESSAGES = 6
 
 Lines and messages are per node. With five nodes they fill two screens of a CI log.
 """
+FIRST_FAULTS = 2
+"""How many faults are shown after an onset. Later ones met a cluster that had the problem already."""
 ALIKE_MAX = 3
 """How many lines are kept of a series of log lines that differ only in numbers.
 
@@ -54,6 +57,7 @@ def render(recording: Recording) -> str:
             [line for a in summary.broken(recording) for line in _wrapped(f"{a.name}: {a.sentence}")],
         ),
         *((f"sub-history of {check.name}", story(check)) for check in verdict.checks),
+        *((f"operations related to {check.name}", _related(recording, check)) for check in verdict.checks),
         *lead_up(recording),
         (
             "checks",
@@ -109,6 +113,10 @@ def story(check: Check) -> list[str]:
     return [f"{about}from {zero_s:.3f} s", *table(rows)]
 
 
+def _related(recording: Recording, check: Check) -> list[str]:
+    return [*map(clean, related_operations(recording, check))]
+
+
 def overlap(operations: Sequence[Operation]) -> list[str]:
     """Draw a bar ``[===]`` for each operation, or ``[==>`` if its end is unknown.
 
@@ -152,17 +160,25 @@ def faults(recording: Recording) -> list[str]:
 def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:
     """Return sections with the last faults and each node's last lines before the violation.
 
-    For an undecided run they are those before its end. A valid run has none.
+    For an undecided run they are those before its end. A valid run has none. The cause of a lasting problem may
+    lie on either side of its onset, so the first faults and lines after that are shown too.
     """
     if recording.verdict.validity is Validity.VALID:
         return []
     moment_s = summary.moment_s(recording)
-    before = f"before the {'violation' if summary.violation(recording) else 'end'} at {moment_s:.3f} s"
+    violation = summary.violation(recording)
+    has_onset = violation is not None and ONSET in violation[0].detail
+    event = "violation" if violation else "end"
+    moment = f"the {'onset' if has_onset else event} at {moment_s:.3f} s"
+    before = f"before {moment}"
     sections = [
         (f"last faults {before}", _last_faults(recording, moment_s)),
         (f"last log lines {before}", _last_lines(recording, moment_s, LAST_LINES, are_messages=False)),
         (f"last messages {before}", _last_lines(recording, moment_s, LAST_MESSAGES, are_messages=True)),
     ]
+    if has_onset:
+        sections.append((f"first faults after {moment}", _first_faults(recording, moment_s)))
+        sections.append((f"first log lines after {moment}", _first_lines(recording, moment_s)))
     return [section for section in sections if section[1]]
 
 
@@ -173,12 +189,29 @@ def _last_faults(recording: Recording, moment_s: float) -> list[str]:
     for place, band in enumerate(begun, -len(begun)):
         is_on = band.healed_s is None or band.healed_s > moment_s
         if is_on or place >= -LAST_FAULTS:
-            state = "still on" if is_on else f"healed at {band.healed_s:.3f} s"
-            idle = f", {FIRED[False]}" if band.fired is False else ""
-            lines.append(
-                clean(f"{band.began_s:8.3f} s  {band.kind} {summary.where(band)}".rstrip() + f", {state}{idle}")
-            )
-            lines += [f"{'':12}{line}" for line in textwrap.wrap(clean(band.detail), COLUMNS - 14)]
+            lines += _fault_lines(band, is_on=is_on)
+    return lines
+
+
+def _first_faults(recording: Recording, moment_s: float) -> list[str]:
+    later = [band for band in recording.faults if band.began_s > moment_s and not band.refusal]
+    return [line for band in later[:FIRST_FAULTS] for line in _fault_lines(band, is_on=band.healed_s is None)]
+
+
+def _fault_lines(band: statistics.Band, *, is_on: bool) -> list[str]:
+    state = "still on" if is_on else f"healed at {band.healed_s:.3f} s"
+    idle = f", {FIRED[False]}" if band.fired is False else ""
+    head = clean(f"{band.began_s:8.3f} s  {band.kind} {summary.where(band)}".rstrip() + f", {state}{idle}")
+    return [head, *(f"{'':12}{line}" for line in textwrap.wrap(clean(band.detail), COLUMNS - 14))]
+
+
+def _first_lines(recording: Recording, moment_s: float) -> list[str]:
+    """Format each node's first log lines after those of ``_last_lines``."""
+    later = [line for line in recording.logs.lines if not line.is_message and line.time_s > moment_s + LOG_POLL_S]
+    lines = []
+    for node in sorted({line.node for line in later}, key=by_number):
+        own = _folded(line for line in later if line.node == node)
+        lines += [clean(node), *_log_lines(own[:LAST_LINES])]
     return lines
 
 
@@ -196,9 +229,15 @@ def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messag
         lived = [*itertools.takewhile(lambda line: not line.is_after_crash, own)]
         lines.append(clean(node) + (", before its crash" if len(lived) < len(own) else ""))
         last = lived[-count:] if are_messages else tracebacks.last_lines(_folded(lived), count)
-        for line in last:
-            first, *rest = (line.text if line is last[-1] else shortened(line.text, LINE_CHARS_MAX)).split("\n")
-            lines += [f"{line.time_s:8.3f} s  {clean(first)}", *(f"{'':12}{clean(more)}" for more in rest)]
+        lines += _log_lines(last)
+    return lines
+
+
+def _log_lines(shown: Sequence[Line]) -> list[str]:
+    lines = []
+    for line in shown:
+        first, *rest = (line.text if line is shown[-1] else shortened(line.text, LINE_CHARS_MAX)).split("\n")
+        lines += [f"{line.time_s:8.3f} s  {clean(first)}", *(f"{'':12}{clean(more)}" for more in rest)]
     return lines
 
 
@@ -278,7 +317,11 @@ def _case(suite: ElementTree.Element, name: str, check: Check, recording: Record
             case, OUTCOMES[check.validity], type=str(check.validity), message=_legal(sentence)
         )
         before = [f"\n{_section(heading, lines)}".rstrip() for heading, lines in lead_up(recording)]
-        element.text = _legal("\n".join([sentence, *story(check), f"again: {summary.replay(recording)}", *before]))
+        element.text = _legal(
+            "\n".join(
+                [sentence, *story(check), *_related(recording, check), f"again: {summary.replay(recording)}", *before]
+            )
+        )
 
 
 def _legal(given: str) -> str:

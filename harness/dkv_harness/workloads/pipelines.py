@@ -12,8 +12,11 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
+from msgspec.structs import replace
+
 from dkv_harness.checker.pipelines import Sender, Step, judge
-from dkv_harness.history.records import Check
+from dkv_harness.history.events import EventType
+from dkv_harness.history.records import Check, Validity
 from dkv_harness.workloads.side_client import RunContext, SideClient
 
 CONNECTIONS = 2
@@ -37,6 +40,12 @@ PAUSE_S = 0.1
 """The pause between two pipelines (a fifth of it after a pair), and between two steps of a task. All senders together
 then send about 400 requests per second.
 """
+TOGETHER_S = PAUSE_S / 10
+"""Requests within this time count as sent together. It is half of the shortest pause."""
+SHOWN_STEPS = 6
+"""How many earlier requests on a violation's key are shown, and how many of the reader's gets."""
+OUTCOMES = {EventType.OK: "ok", EventType.FAIL: "failed", EventType.INFO: "unknown"}
+SHARED_CLIENT = "the get went through the shared Python client, so the bug may be in that client or in the server"
 
 
 class Pipeliner(Protocol):
@@ -74,6 +83,50 @@ def _draw_key(rng: random.Random, name: str, tag: int) -> str:
     return f"pipeline/{{{name}-{tag}}}/{rng.randrange(KEYS_A_TAG)}"
 
 
+def check_senders(connections: Sequence[Sender], tasks: Sequence[Sender]) -> Check:
+    """Check all senders. A violation gets its key, the requests around it, and whether a client library took part."""
+    senders = [*connections, *tasks]
+    check = judge(senders)
+    if check.validity is not Validity.INVALID:
+        return check
+    sender = next(each for each in senders if judge([each]).sentence == check.sentence)
+    wrong = _wrong_get(sender, check)
+    if sender in tasks or wrong in sender.observed:
+        check = replace(check, sentence=f"{check.sentence} ({SHARED_CLIENT})")
+    sharing = tasks if sender in tasks else [sender]
+    return replace(check, key=wrong.key, last_operations=_requests_around(wrong, sender, sharing))
+
+
+def _wrong_get(sender: Sender, check: Check) -> Step:
+    """Find the get that a violation is about. A pipeline's steps share one time, so its prefixes are checked again."""
+    for count, step in enumerate(sender.steps, 1):
+        if step.time_s == check.time_s:
+            prefix = Sender(sender.name, sender.steps[:count])
+            if judge([prefix]).sentence == check.sentence:
+                return step
+    return next(step for step in sender.observed if step.time_s == check.time_s)
+
+
+def _requests_around(wrong: Step, sender: Sender, sharing: Sequence[Sender]) -> tuple[str, ...]:
+    """List the last requests on the wrong get's key, and those that ``sharing`` sent together with it."""
+    sent = [step for step in sender.steps if step.time_s <= wrong.time_s]
+    from_s = sent[-1].time_s - TOGETHER_S
+    until_s = sent[-1].time_s + TOGETHER_S
+    on_key = [step for step in sent if step.key == wrong.key and step.time_s < from_s]
+    observed = [step for step in sender.observed if from_s <= step.time_s <= wrong.time_s]
+    shown = [(sender.name, step) for step in on_key[-SHOWN_STEPS:]]
+    for each in sharing:
+        shown += [(each.name, step) for step in each.steps if from_s <= step.time_s <= until_s]
+    shown += [("reader", step) for step in observed[-SHOWN_STEPS:]]
+    return tuple(f"{'>' if step is wrong else ' '} {step.time_s:.3f} s  {name} {_text(step)}" for name, step in shown)
+
+
+def _text(step: Step) -> str:
+    if step.is_set:
+        return f"set {step.key} {step.number} → {OUTCOMES[step.end]}"
+    return f"get {step.key} → {step.number if step.end is EventType.OK else OUTCOMES[step.end]}"
+
+
 class Pipelines(SideClient):
     """Runs the senders until ``duration_s``, and checks what they saw. ``clock`` is the history's clock."""
 
@@ -93,7 +146,7 @@ class Pipelines(SideClient):
                 group.create_task(self._call(pipeliner, sender))
 
     def checks(self) -> list[Check]:
-        return [judge([*self._connections, *self._tasks])]
+        return [check_senders(self._connections, self._tasks)]
 
     async def _send_pipelines(self, pipeliner: Pipeliner, sender: Sender) -> None:
         rng = random.Random(f"{self._seed} {sender.name}")

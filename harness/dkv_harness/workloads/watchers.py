@@ -93,7 +93,7 @@ class Watchers(SideClient):
             except (NotApplied, Unknown):
                 await asyncio.sleep(POLL_S)
         await asyncio.wait(self._tasks, timeout=max(give_up - self._clock(), POLL_S))
-        late = [each.name for each, task in zip(self._watchers, self._tasks, strict=True) if not task.done()]
+        late = [each for each, task in zip(self._watchers, self._tasks, strict=True) if not task.done()]
         await self.stop()
         watched = [each for each in operations if each.key is not None and each.key.startswith(PREFIX)]
         check = judge(self._watchers, watched)
@@ -101,9 +101,10 @@ class Watchers(SideClient):
             return check
         if late:
             sentence = (
-                f"{late[0]} did not hear of the last change within {BOUND_S:g} s, although all nodes were healthy"
+                f"{late[0].name} did not hear of the last change within {BOUND_S:g} s, although all nodes were healthy"
             )
-            return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
+            last_heard_s = max((heard.time_s for heard in late[0].heard), default=0.0)
+            return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=last_heard_s)
         lag = behind(self._watchers, watched, progress(watched, self._reached, is_sharded=self._is_sharded))
         return lag if lag.validity is Validity.INVALID else replace(check, detail=check.detail | lag.detail)
 

@@ -1,6 +1,7 @@
 """Which nodes must name the same voters."""
 
 import pytest
+from dkv_harness.experiment.onsets import Onsets
 from dkv_harness.experiment.voters import equal_voters
 from dkv_harness.history.records import NodeSample, ReplicaSample, Validity
 
@@ -8,18 +9,18 @@ AT_REST = {"role": "follower", "commit": 9, "applied": 9, "last": 9, "voters": (
 OTHERS = ("n1", "n2", "n3")
 
 
-def node(name, **fields):
-    return NodeSample(time_s=1.0, node=name, process="running", **AT_REST | fields)
+def node(name, time_s=1.0, **fields):
+    return NodeSample(time_s=time_s, node=name, process="running", **AT_REST | fields)
 
 
 def test_different_voters_are_named():
-    (check,) = equal_voters([node("n1", role="leader"), node("n2", voters=OTHERS)])
+    (check,) = equal_voters([node("n1", role="leader"), node("n2", voters=OTHERS)], Onsets())
     assert check.validity is Validity.INVALID
     assert check.sentence == "at index 9 n2 names the voters n1, n2, n3, but the leader n1 names n1, n2"
 
 
 def test_order_of_voters_is_ignored():
-    (check,) = equal_voters([node("n1", role="leader"), node("n2", voters=("n2", "n1"))])
+    (check,) = equal_voters([node("n1", role="leader"), node("n2", voters=("n2", "n1"))], Onsets())
     assert (check.validity, check.detail) == (Validity.VALID, {"followers": 1})
 
 
@@ -30,13 +31,13 @@ def test_order_of_voters_is_ignored():
     ids=["uncommitted change", "behind", "entry replaced between status and digest"],
 )
 def test_different_logs_are_not_compared(roles, fields):
-    (check,) = equal_voters([node("n1", role=roles[0]), node("n2", role=roles[1], voters=OTHERS, **fields)])
+    (check,) = equal_voters([node("n1", role=roles[0]), node("n2", role=roles[1], voters=OTHERS, **fields)], Onsets())
     assert check.why_not_run
 
 
 def test_new_replicas_are_not_compared_with_each_other():
     empty = {"commit": 2, "applied": 2, "last": 2}
-    (check,) = equal_voters([node("n1", role="leader"), node("n2", **empty), node("n3", voters=(), **empty)])
+    (check,) = equal_voters([node("n1", role="leader"), node("n2", **empty), node("n3", voters=(), **empty)], Onsets())
     assert check.why_not_run
 
 
@@ -44,9 +45,17 @@ def test_new_replicas_are_not_compared_with_each_other():
 def test_groups_are_compared_separately(group, validity):
     leader = ReplicaSample(group=2, **AT_REST | {"role": "leader"})
     follower = ReplicaSample(group=group, **AT_REST | {"voters": OTHERS})
-    (check,) = equal_voters([node("n1", role="leader", replicas=(follower,)), node("n2", replicas=(leader,))])
+    (check,) = equal_voters([node("n1", role="leader", replicas=(follower,)), node("n2", replicas=(leader,))], Onsets())
     assert check.validity is validity
 
 
 def test_system_without_voters_has_no_check():
-    assert equal_voters([node("n1", role="leader", voters=()), node("n2", voters=())]) == []
+    assert equal_voters([node("n1", role="leader", voters=()), node("n2", voters=())], Onsets()) == []
+
+
+def test_violation_is_dated_by_the_last_agreement():
+    onsets = Onsets()
+    for time_s, voters in enumerate([OTHERS, OTHERS, ("n1", "n2"), ("n1", "n2")]):
+        poll = [node("n1", time_s, role="leader", voters=voters), node("n2", time_s, voters=OTHERS)]
+        onsets.feed(poll)
+    assert equal_voters(poll, onsets)[0].time_s == 1

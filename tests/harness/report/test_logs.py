@@ -12,6 +12,7 @@ from xml.etree import ElementTree
 import msgspec
 import pytest
 from dkv_harness.experiment.log_sizes import LogFollower
+from dkv_harness.experiment.onsets import dated
 from dkv_harness.history.events import Header
 from dkv_harness.history.records import Check, FaultRecord, LogSizes, Phase, Validity, Verdict
 from dkv_harness.report import files, logs, summary
@@ -303,3 +304,12 @@ def test_the_page_opens_at_the_violation_and_filters_the_lines(tmp_path: Path) -
             assert page.complaints == []
 
     asyncio.run(look())
+
+
+def test_lasting_problem_shows_what_followed_its_onset(tmp_path: Path) -> None:
+    written = [(2.5, N1, "the disk failed\n"), *((60.0 + n, N1, f"late {'x' * n}\n") for n in range(30))]
+    faults = [record for number in range(9) for record in fault(number, 2.2 + number, 3.0 + number)]
+    run = run_with(tmp_path, written, dated(broken_at(None), 2.0), faults)
+    shown = (run / files.TEXT).read_text("utf-8")
+    assert "FIRST FAULTS AFTER THE ONSET AT 2.000 S\n     2.200 s  f0 n1, healed at 3.000 s\n" in shown
+    assert "FIRST LOG LINES AFTER THE ONSET AT 2.000 S\n  n1\n     2.500 s  the disk failed\n" in shown

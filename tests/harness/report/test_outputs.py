@@ -43,7 +43,7 @@ def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
     headings = [line.split(" AT ")[0] for line in found.splitlines() if line.isupper() and not line.startswith(" ")]
     assert headings == [
         "VIOLATION", "RUN", "AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD", "SUB-HISTORY OF LINEARIZABILITY",
-        "LAST FAULTS BEFORE THE VIOLATION", "CHECKS", "FAULTS", "LATENCY",
+        "OPERATIONS RELATED TO LINEARIZABILITY", "LAST FAULTS BEFORE THE VIOLATION", "CHECKS", "FAULTS", "LATENCY",
     ]  # fmt: skip
     assert f"dkv-harness chaos --replay {runs / 'violation'} --reruns 10" in found
     assert "it was: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found

@@ -23,16 +23,16 @@ ESTIMATE_S = 2.0
 """How far off the time to live that a read shows may be. It is a node's estimate, and a move may add a second."""
 
 
-def judge_items(timeline: Timeline, window: Window, items: Items) -> None:
+def judge_items(timeline: Timeline, window: Window, items: Items, request: str = "read") -> None:
     states = timeline.states(window)
     is_one_state = window.is_one_state and _are_atomic(timeline, states)
     common = _bits(states)
     timeline.tally.counts[window.promise] += 1
     for key, item in items.items():
-        common &= _fitting_states(timeline, window, states, key, item)
+        common &= _fitting_states(timeline, window, states, key, item, request)
         if is_one_state and len(items) > 1:
-            template = "a read shows {!r} as {}, but the keys before it as they were at another time"
-            timeline.tally.expect(Promise.ONE_STATE, common, template, key, item or "missing")
+            template = "a {} shows {!r} as {}, but the keys before it as they were at another time"
+            timeline.tally.expect(Promise.ONE_STATE, common, template, request, key, item or "missing")
     if window.is_linearizable and is_one_state and common == _bits(states[-1:]):
         step = timeline.steps[states[-1]]  # Later reads must show this write too, although it may still be open.
         step.known_s = min(step.known_s, window.until_s)
@@ -44,7 +44,7 @@ def judge_awaited(timeline: Timeline, window: Window, key: str, item: Item | Non
     for state, row in timeline.versions.get(key, ()):
         if state in written and _objection(window, row, item) is None:
             return
-    judge_items(timeline, window, {key: item})
+    judge_items(timeline, window, {key: item}, "wait")
 
 
 def judge_listing(timeline: Timeline, window: Window, listing: Listing) -> None:
@@ -68,7 +68,7 @@ def judge_listing(timeline: Timeline, window: Window, listing: Listing) -> None:
             folders.setdefault(folder, []).append(key)
         else:
             items.setdefault(key, None)
-    judge_items(timeline, window, items)
+    judge_items(timeline, window, items, "scan")
     for folder, its_keys in folders.items():
         least, most = _bounds(_presences(timeline, window, its_keys), timeline.states(window))
         if folder in listing.folders:
@@ -88,7 +88,9 @@ def judge_count(timeline: Timeline, window: Window, prefix: str, count: int) -> 
     timeline.tally.expect(Promise.COUNTS, fits, "{!r} counts {} keys, outside the bounds {}", prefix, count, bounds)
 
 
-def _fitting_states(timeline: Timeline, window: Window, states: range, key: str, item: Item | None) -> int:
+def _fitting_states(
+    timeline: Timeline, window: Window, states: range, key: str, item: Item | None, request: str
+) -> int:
     """Return the states in which the key may look like ``item``. Raises ``Broken`` if there is none."""
     rows = [*timeline.rows(key, states)]
     fitting = 0
@@ -100,7 +102,7 @@ def _fitting_states(timeline: Timeline, window: Window, states: range, key: str,
             fitting |= _bits(its_states)
     if not fitting:
         had = "; before that ".join(str(row or "no value") for row, _ in rows[:3])
-        shown = f"a read at {window.answered_s:.3f} s shows {key!r} as {item or 'missing'}"
+        shown = f"a {request} at {window.answered_s:.3f} s shows {key!r} as {item or 'missing'}"
         raise Broken(objections[0], f"{shown}, but it had {had}")
     if window.is_linearizable and len(rows) == 1 and (row := rows[0][0]):
         _follow_lifetime(timeline, window, key, row, item)
@@ -112,7 +114,7 @@ def _objection(window: Window, row: Row | None, item: Item | None) -> Promise | 
     if item is None:
         if row is None or row.may_be_gone(window.answered_s):
             return None
-        return Promise.NOT_EARLY if row.lifetime else window.promise
+        return window.promise  # The key may have been lost or skipped: nothing shows that it has expired.
     if row is None or item.revision != row.revision:
         return window.promise
     if item.value not in (None, row.value) or item.created not in (None, row.created):

@@ -83,6 +83,10 @@ class Mirror:
             return
         self._expect(change.key in self._revisions, "{} of a key without a value", change)
         row = self._as_last_renewed(change.key, self._revisions.pop(change.key))
+        if not row.may_be_gone(heard_s):
+            # The expiry may be right, and belong to a later write that the watch has skipped.
+            for owed in self._owed[change.key]:
+                self._expect(owed.change.revision >= change.revision, "{}, but skipped {}", change, owed.change)
         template = "at {:.3f} s a watch told {}, but the key had {}"
         self._timeline.tally.expect(Promise.NOT_EARLY, row.may_be_gone(heard_s), template, heard_s, change, row)
 

@@ -26,7 +26,7 @@ from dkv_harness.workloads.owners.model.operations import (
     Value,
     Write,
 )
-from dkv_harness.workloads.owners.model.promises import Promise, Tally
+from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally
 from dkv_harness.workloads.owners.model.timeline import Owed, Row, Step, Timeline
 
 COUNTERS = range(-(2**63), 2**63)
@@ -194,7 +194,9 @@ class _Writing:
         if found:
             self._expect(Promise.EXPIRY, not row.was_gone(self._sent_s), "{} found the expired {}", command, row)
             return row
-        self._expect(Promise.NOT_EARLY, row.may_be_gone(self._answered_s), "{} did not find {}", command, row)
+        self._timeline.tally.counts[Promise.NOT_EARLY] += 1
+        if not row.may_be_gone(self._answered_s):
+            raise Broken(Promise.WRITES, f"{command} did not find {row}: the key was lost, or has expired early")
         self._timeline.put(command.key, None)
         return None
 

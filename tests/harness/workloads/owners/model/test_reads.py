@@ -7,7 +7,7 @@ from itertools import accumulate
 
 import pytest
 from dkv_harness.workloads.owners.model.operations import Answer, Batch, Command, Item, Listing, Result, Window
-from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.model.promises import Broken, Promise
 from dkv_harness.workloads.owners.model.reads import judge_awaited, judge_count, judge_items, judge_listing
 from dkv_harness.workloads.owners.model.writes import judge_write
 
@@ -71,7 +71,7 @@ def test_a_read_of_an_open_write_is_judged_when_that_is_settled(applied: list, p
 @pytest.mark.parametrize(
     ("time_s", "item", "clocks_right_until_s", "promise"),
     [
-        (10.9, None, math.inf, Promise.NOT_EARLY),
+        (10.9, None, math.inf, Promise.READS),
         (10.9, None, 5, None),
         (11, None, math.inf, None),
         (500, OLD, math.inf, None),
@@ -159,3 +159,8 @@ def test_pages_of_two_earlier_states_do_not_prove_the_open_write_that_they_look_
     pages = Window(Promise.READS, 0.9, 2.1, 2.1, is_one_state=False)
     judge_items(timeline, pages, {"a": None, "b": OLD})
     assert broken_by(judge_items, timeline, at(2.2), {"a": OLD}) is None
+
+
+def test_key_missing_from_a_scan_is_not_called_expired() -> None:
+    with pytest.raises(Broken, match=r"acknowledged writes.* a scan at 2.010 s shows 'a' as missing"):
+        judge_listing(after(put("a", ttl_s=10)), at(2), Listing("", [], is_complete=True))

@@ -71,3 +71,11 @@ def test_the_watch_of_a_key_is_owed_the_deletion_of_its_prefix_and_no_longer_key
     assert mirror.lacks(9) == "that 'ab' is gone"
     hear(mirror, "prefix")
     assert mirror.lacks(9) == ""
+
+
+@pytest.mark.parametrize(("revision", "promise"), [(25, Promise.WATCHES), (15, Promise.NOT_EARLY)])
+def test_expiry_after_a_skipped_set_blames_the_watch(revision: int, promise: Promise) -> None:
+    timeline = after(put("a"))
+    mirror = Mirror(timeline, "")
+    extend(timeline, put("a", "2", ttl_s=1))
+    assert broken_by(mirror.hear, Change("expire", "a", None, revision), 9) is promise

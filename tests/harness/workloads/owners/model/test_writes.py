@@ -28,7 +28,7 @@ OUT_OF_RANGE = Result(True, 10, error="OUT_OF_RANGE")
         (put("five", cas=10), Result(True, 20, "1"), MISMATCH, Promise.CONDITIONS),
         (put("due", cas=0), Result(False, 20, "1"), Result(True, 20, "1"), Promise.CONDITIONS),
         (put("due", cas=0), MISMATCH, Result(False, error="CAS_MISMATCH"), Promise.CONDITIONS),
-        (put("lasting"), Result(True, 20, "1"), Result(False, 20, "1"), Promise.NOT_EARLY),
+        (put("lasting"), Result(True, 20, "1"), Result(False, 20, "1"), Promise.WRITES),
         (Command("delete", "five", cas=9), MISMATCH, Result(True, 20), Promise.CONDITIONS),
         (Command("delete", "new"), Result(False), Result(False, 20), Promise.WRITES),
         (Command("renew", "five", ttl_s=1), Result(True, 10), Result(True, 20), Promise.WRITES),

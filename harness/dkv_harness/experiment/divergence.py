@@ -1,0 +1,120 @@
+"""Finds the keys in which two nodes of dkv differ, once their digests have shown that they do.
+
+It reads both nodes' own copies before they are paused or stopped. Invariant: it only adds to a violation's message. If
+the nodes do not answer in time, the violation is reported without keys.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from itertools import combinations
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from dkv.notation import counted
+from dkv.slots import slot_of
+from dkv_harness.cluster.access.exchange import Unanswered, body_of, exchange
+from dkv_harness.experiment import checks, invariants, shard_checks
+from dkv_harness.experiment.observer import POLL_S, Observer
+from dkv_harness.history.records import Check, NodeSample, Validity
+from dkv_harness.report.operations import shown
+from dkv_harness.systems.supervised.dkv import DkvSystem
+
+CHECKS = (invariants.PREFIX, checks.DIGESTS, shard_checks.REPLICAS)
+SEARCH_S = 5.0
+"""The time for the whole search. It is short, because a run that stops at a violation pauses its nodes only then."""
+SHOWN_MAX = 3
+
+
+class Row(NamedTuple):
+    """What a node stores for a key. The remaining time to live is left out, since each node estimates it."""
+
+    value: str
+    revision: int
+    has_ttl: bool = False
+
+    def __str__(self) -> str:
+        return f"{shown(self.value)} (revision {self.revision}{', with a TTL' if self.has_ttl else ''})"
+
+
+Differences = dict[str, tuple[Row | None, Row | None]]
+
+
+class Divergence(NamedTuple):
+    """Two nodes with different digests, and their rows of each key that differs."""
+
+    one: str
+    other: str
+    rows: Differences
+
+    def explain(self, check: Check) -> Check:
+        """Add the first keys to a violation that is about digests, and return any other check unchanged."""
+        if check.name not in CHECKS or check.validity is not Validity.INVALID:
+            return check
+        nodes = f"{self.one} and {self.other}"
+        if not self.rows:
+            rest = "locks, idempotency ids, expiry times or other metadata"
+            return replace(check, sentence=f"{check.sentence}; {nodes} list the same keys, so look at their {rest}")
+        keys = [*self.rows][:SHOWN_MAX]
+        found = f"{nodes} differ in {counted(len(self.rows), 'key')}: {'; '.join(map(self._describe, keys))}"
+        return replace(check, sentence=f"{check.sentence}; {found}", key=keys[0])
+
+    def _describe(self, key: str) -> str:
+        at_one, at_other = self.rows[key]
+        return f"{key!r} is {at_one or 'missing'} at {self.one} and {at_other or 'missing'} at {self.other}"
+
+
+def differences(one: Mapping[str, Row], other: Mapping[str, Row]) -> Differences:
+    rows = {key: (one.get(key), other.get(key)) for key in sorted({*one, *other})}
+    return {key: both for key, both in rows.items() if both[0] != both[1]}
+
+
+def diverged_pair(samples: Sequence[NodeSample]) -> tuple[int, str, str] | None:
+    """Return a group and two of its nodes that have different digests at the same index."""
+    for group, replicas in shard_checks.by_group(samples).items():
+        digested = {node: its for node, its in replicas.items() if its.digest}
+        for one, other in combinations(digested, 2):
+            if digested[one].applied == digested[other].applied and digested[one].digest != digested[other].digest:
+                return group, one, other
+    return None
+
+
+async def find(system: DkvSystem, observer: Observer) -> Divergence | None:
+    """Compare two nodes whose digests differ now. Returns None if there are none, or if they do not answer."""
+    with suppress(TimeoutError, Unanswered):
+        async with asyncio.timeout(SEARCH_S):
+            while True:
+                if pair := diverged_pair(await observer.poll(digests=True)):
+                    return await _compare(system, *pair)
+                await asyncio.sleep(POLL_S)
+    return None
+
+
+async def _compare(system: DkvSystem, group: int, one: str, other: str) -> Divergence:
+    """Compare twice and keep what is the same both times, which leaves out the writes that were still in flight."""
+    first = differences(await _rows(system, one), await _rows(system, other))
+    await asyncio.sleep(POLL_S)
+    second = differences(await _rows(system, one), await _rows(system, other))
+    rows = {key: both for key, both in second.items() if first.get(key) == both}
+    if table := await system.table(one):  # In its other groups, a node may merely be behind.
+        rows = {key: both for key, both in rows.items() if table.slots[slot_of(key)] == group}
+    return Divergence(one, other, rows)
+
+
+async def _rows(system: DkvSystem, node: str) -> dict[str, Row]:
+    """Scan a node's own copy. dkv's client is not used, because it may turn to another node. Raises Unanswered."""
+    if (address := system.addresses().get(node)) is None:
+        raise Unanswered(f"{node} is no longer a member", sent=False)
+    rows = {}
+    path = "/v1/kv?level=none"
+    while True:
+        reply = await asyncio.to_thread(exchange, address, "GET", path, credentials=system.cluster.credentials)
+        if not (page := body_of(reply)):
+            raise Unanswered(reply.error, sent=True)
+        rows.update({item["key"]: Row(item["val"], item["revision"], "ttl" in item) for item in page["items"]})
+        if page["next"] is None:
+            return rows
+        path = f"/v1/kv?level=none&token={page['next']}"

@@ -1,0 +1,61 @@
+"""Dates the violations of the final phase by their *onset*: the last moment at which all was still seen to be well.
+
+Such a violation is declared when a timeout ends, which may be a minute after its cause. The reports show the faults,
+operations and log lines around a check's time, so that time must be the onset. No I/O.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from msgspec.structs import replace
+
+from dkv_harness.experiment.checks import only_reads
+from dkv_harness.experiment.shard_checks import by_group
+from dkv_harness.history.events import Event, EventType
+from dkv_harness.history.records import Check, NodeSample, Validity
+from dkv_harness.report.evidence import ONSET, STALLED
+
+
+def dated(check: Check, onset_s: float, nodes: Sequence[str] = ()) -> Check:
+    """Return a violation with its onset as its time, and any other check unchanged. ``nodes`` have stopped serving."""
+    if check.validity is not Validity.INVALID:
+        return check
+    detail = check.detail | {ONSET: round(onset_s, 3)}
+    if nodes:
+        detail[STALLED] = [*nodes]
+    return replace(check, time_s=onset_s, detail=detail)
+
+
+def last_write_s(events: Iterable[Event]) -> float:
+    return max((each.time_s for each in events if each.type is EventType.OK and not only_reads(each)), default=0.0)
+
+
+def last_served_s(events: Iterable[Event], node: str | None, keys: Iterable[str]) -> float:
+    """Return when ``node``, or with None any node, last answered a read of one of the keys."""
+    wanted = set(keys)
+    reads = (each for each in events if each.type is EventType.OK and only_reads(each) and node in (None, each.node))
+    return max((each.time_s for each in reads if each.key is None or each.key in wanted), default=0.0)
+
+
+class Onsets:
+    """Remembers from the polls when each node last applied an entry, and last named its leader's voters."""
+
+    def __init__(self) -> None:
+        self._furthest: dict[str, NodeSample] = {}
+        self.same_voters_s: dict[tuple[int, str], float] = {}
+        """By group and node."""
+
+    def feed(self, samples: Sequence[NodeSample]) -> None:
+        for sample in samples:
+            if sample.applied > self._furthest.setdefault(sample.node, sample).applied:
+                self._furthest[sample.node] = sample
+        for group, replicas in by_group(samples).items():
+            of_leaders = [set(its.voters) for its in replicas.values() if its.role == "leader"]
+            for node, its in replicas.items():
+                if set(its.voters) in of_leaders:
+                    self.same_voters_s[group, node] = samples[0].time_s
+
+    def stalled_s(self, nodes: Iterable[str]) -> float:
+        """Return when the first of these nodes stopped applying new entries."""
+        return min((self._furthest[node].time_s for node in nodes if node in self._furthest), default=0.0)

@@ -1,0 +1,85 @@
+"""Picks the operations of the history that lead from a violation to its cause.
+
+A minimal sub-history proves a violation, but may leave out the write that caused it, and it does not show which nodes
+were followers. Other checks have no sub-history at all.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from itertools import islice
+
+from dkv_harness.history.operations import Operation
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.report import summary
+from dkv_harness.report.operations import READS, answered, describe
+from dkv_harness.report.recording import Recording
+
+ONSET = "onset_s"
+"""The field of a check's ``detail`` which says that its time is the start of a lasting problem."""
+STALLED = "stalled_nodes"
+"""The field of a check's ``detail`` with the nodes that have not served since the onset."""
+SHOWN_MAX = 8
+VIOLATIONS_MAX = 10
+"""Each violation costs a pass over the history, and a checked history may have one for each of its keys."""
+FORWARDING = "A follower forwards a write to its leader, so a wrong write may be the fault of either node."
+
+
+def related_operations(recording: Recording, check: Check) -> list[str]:
+    """Return a line for each of the last writes to a violation's key, or for the first failures since its onset."""
+    violations = (each for each in recording.verdict.checks if each.validity is Validity.INVALID)
+    if check not in islice(violations, VIOLATIONS_MAX):
+        return []
+    operations = _on_key(recording, check) or _first_failures(recording, check)
+    roles = [_role(recording, operation) for operation in operations]
+    lines = [*map(_line, operations, roles)]
+    if recording.header.system == "dkv":
+        of_writes = (role for each, role in zip(operations, roles, strict=True) if each.known and each.f not in READS)
+        if any("follower" in role for role in of_writes):
+            lines.append(FORWARDING)
+    return lines
+
+
+def _on_key(recording: Recording, check: Check) -> list[Operation]:
+    """Return the last writes to the key that may have taken effect, together with the check's sub-history."""
+    if check.key is None or check.time_s is None:
+        return []
+    earlier = [each for each in recording.operations if each.key == check.key and each.invoke_s <= check.time_s]
+    writes = [each for each in earlier if each.f not in READS and each.type != "fail"][-SHOWN_MAX:]
+    proof = {(each.process, each.invoke_s) for each in summary.story(check)}
+    return [each for each in earlier if each in writes or (each.process, each.invoke_s) in proof]
+
+
+def _first_failures(recording: Recording, check: Check) -> list[Operation]:
+    """Return the first failure of each node, kind and error since the onset, at the stalled nodes."""
+    if STALLED not in check.detail or check.time_s is None:
+        return []
+    first: dict[tuple[str | None, str, str | None], Operation] = {}
+    for each in recording.operations:
+        if each.invoke_s >= check.time_s and not answered(each) and each.node in (None, *check.detail[STALLED]):
+            first.setdefault((each.node, each.f, each.error), each)
+    return [*first.values()][:SHOWN_MAX]
+
+
+def _role(recording: Recording, operation: Operation) -> str:
+    """Return the role of the operation's node at the last poll before it began, or "" if that is unknown."""
+    end = bisect_right(recording.samples, operation.invoke_s, key=lambda sample: sample.time_s)
+    sample = next((each for each in reversed(recording.samples[:end]) if each.node == operation.node), None)
+    if sample is None:
+        return ""
+    if len(sample.replicas) > 1:
+        groups: dict[str, list[str]] = {}
+        for replica in sample.replicas:
+            groups.setdefault(replica.role, []).append(str(replica.group))
+        return "; ".join(f"{role} in group {', '.join(numbers)}" for role, numbers in groups.items())
+    if sample.role == "follower" and sample.leader:
+        return f"follower of {sample.leader}"
+    return sample.role
+
+
+def _line(operation: Operation, role: str) -> str:
+    end = "?" if operation.return_s is None else f"{operation.return_s:.3f}"
+    node = f"{operation.node} ({role})" if role else operation.node
+    outcome = "unknown" if operation.type == "info" else operation.type
+    parts = (f"{operation.invoke_s:.3f} to {end} s", node, operation.key, describe(operation), outcome, operation.error)
+    return "  ".join(str(part) for part in parts if part)

@@ -1,0 +1,26 @@
+"""How a difference of digests is explained."""
+
+from dkv_harness.experiment.divergence import Divergence, Row, differences, diverged_pair
+from dkv_harness.history.records import Check, NodeSample, Validity
+
+VIOLATION = Check(name="committed prefix", validity=Validity.INVALID, sentence="digests differ")
+
+
+def test_differing_keys_are_named_with_both_rows():
+    rows = differences({"a": Row("1", 5), "b": Row("x", 6, has_ttl=True)}, {"a": Row("1", 5)})
+    check = Divergence("n1", "n2", rows).explain(VIOLATION)
+    assert check.key == "b"
+    assert check.sentence.endswith("differ in 1 key: 'b' is x (revision 6, with a TTL) at n1 and missing at n2")
+
+
+def test_equal_keys_point_to_the_rest_of_the_state():
+    assert "the same keys, so look at their locks" in Divergence("n1", "n2", {}).explain(VIOLATION).sentence
+
+
+def test_only_digests_at_the_same_index_are_compared():
+    states = {"n1": (8, "a"), "n2": (9, ""), "n3": (9, "b"), "n4": (9, "c")}
+    samples = [
+        NodeSample(time_s=0, node=node, process="running", applied=applied, digest=digest)
+        for node, (applied, digest) in states.items()
+    ]
+    assert diverged_pair(samples) == (1, "n3", "n4")
