@@ -80,7 +80,12 @@ MOVED = {
     "rundir": "cluster.configuration.rundir",
 }
 """Each released path below ``dkv_harness``, with today's. A row for ``load.…`` also holds for ``bench.load.…``."""
-RENAMED = {"curve": "measure", "measures": "results", "load.measurements": "load.counters"}
+RENAMED = {
+    "curve": "measure",
+    "measures": "results",
+    "load.measurements": "load.counters",
+    "owners": "workloads.owners",
+}
 """Each released package that has moved with all its modules."""
 
 
