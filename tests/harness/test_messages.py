@@ -22,7 +22,7 @@ OPTION = re.compile(r'(?<![\w-])(?<!var\()(?<!style=")--[a-z][a-z-]*')  # Not th
 COMMAND = re.compile(r"`(?:dkv-harness )?([a-z]+)((?: [^`]*)?)`")
 VERBS = {
     "bench": ("bench", "compare"),
-    "measures": ("bench", "compare"),
+    "results": ("bench", "compare"),
     "load": ("loadtests",),
     "cli/bench.py": ("bench", "compare", "loadtests"),
     "cluster/processes/builds.py": ("bench",),
@@ -36,7 +36,7 @@ VERBS = {
     "cli/check.py": ("check",),
     "cli/checking.py": ("check",),
     "history": ("check",),
-    "curve": ("measure", "loadtests"),
+    "measure": ("measure", "loadtests"),
     "cli/measure.py": ("measure", "loadtests"),
     "faults": ("chaos", "sweep"),
     "live": ("top", "ui"),

@@ -147,7 +147,7 @@ def _check_cpu_limit(cluster: Roster) -> None:
         if cluster.cpu:
             control_groups.find_parent(cluster.cpu)
     except control_groups.NoControlGroups as refusal:
-        raise Refused(f"{refusal}. No node was started; `--cpu 0` starts them without a limit") from refusal
+        raise Refused(f"{refusal}; no node was started, and `--cpu 0` starts them without a limit") from refusal
 
 
 def check_room(count: int) -> None:

@@ -94,7 +94,7 @@ def remarks(curve: Curve) -> Iterator[str]:
     yield from _other_limits(curve)
     for row in curve.rows:
         if row.diagnosis and row.diagnosis.cause not in (Limiter.UNCLEAR, Limiter.OTHER_PROGRAMS):  # That one warns.
-            yield f"With {row.variant.title}, {row.diagnosis.sentence}."
+            yield f"With {row.variant.title}, {row.diagnosis.sentence.rstrip('.')}."
     if any(map(_affected, curve.rows)):
         yield MARK_LEGEND
     if not curve.is_complete:

@@ -214,7 +214,9 @@ async def test_a_name_may_end_in_a_dot(start_edge, pki, monkeypatch):
 async def test_a_relay_dials_as_the_other_calls_of_a_node_do(start_edge, inside, pki, has_tls, plain_peers):
     egress = Egress(certificates=pki.of("n2", plain_peers=plain_peers))
     async with start_edge(Watched(inside), certificates=pki.of("n1") if has_tls else None) as edge:
-        relay = Relay(egress, LeaderHint("n1", edge.rest), "/v1/watch", SimpleNamespace(header={}.get), "n2")
+        relay = Relay(
+            egress, LeaderHint("n1", edge.rest), "/v1/watch", SimpleNamespace(header={}.get, forwarded_for=str), "n2"
+        )
         async with aclosing(relay.blocks()) as blocks:
             if has_tls or plain_peers:
                 assert last_id(await anext(blocks))

@@ -90,6 +90,6 @@ def test_an_impossible_cpu_keyword_is_refused(share):
 
 def test_a_cpu_limit_without_cgroups_is_refused_before_any_file_is_written(tmp_path, monkeypatch):
     monkeypatch.setattr(control_groups, "MOUNTS", tmp_path / "missing")
-    with pytest.raises(Refused, match=r"Run as root .* No node was started"):
+    with pytest.raises(Refused, match=r"Run as root .* no node was started"):
         startup.prepare(RunDir(tmp_path), ClusterSpec(cpu=0.15, production=True))
     assert list(tmp_path.iterdir()) == []

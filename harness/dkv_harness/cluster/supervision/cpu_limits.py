@@ -53,4 +53,4 @@ class CpuLimits:
             # A node that ran on without its limit would falsify every measurement.
             child.signal(signal.SIGKILL)
             with self._run_dir.log(child.name).open("a") as log:
-                print(f"dkv-harness killed this node, because {refusal}", file=log)
+                print(f"the testbed killed this node, because {refusal}", file=log)

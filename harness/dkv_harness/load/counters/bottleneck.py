@@ -23,7 +23,7 @@ SLOWDOWN_MIN = 2
 """A cluster has a backlog if it needs this long for the requests in flight, and so many times its usual latency. A step
 begins with users for that time, so a late generator's burst is no larger.
 """
-LIMIT_CPU = "give the nodes less CPU with the testbed's --cpu"
+LIMIT_CPU = "give the nodes less CPU with `dkv-harness up --cpu`"
 
 
 class Cores(NamedTuple):
