@@ -38,7 +38,7 @@ def test_bytes_of_a_frame() -> None:
 def test_round_trip(frames: list[tuple[int, bytes]]) -> None:
     decoder = FrameDecoder()
     assert decoder.feed(encode(frames)) == frames
-    assert len(decoder._tail) == 0
+    assert sum(map(len, decoder._tail)) == 0
 
 
 @given(FRAMES, st.lists(st.integers(0, 600)))
@@ -55,7 +55,7 @@ def test_a_prefix_gives_a_prefix(frames: list[tuple[int, bytes]], draw: st.DataO
     decoder = FrameDecoder()
     got = decoder.feed(data[:length])
     assert got == frames[: len(got)]
-    assert len(decoder._tail) == length - len(encode(got))
+    assert sum(map(len, decoder._tail)) == length - len(encode(got))
     assert got + decoder.feed(data[length:]) == frames
 
 
@@ -80,7 +80,7 @@ def test_a_length_beyond_the_limit_is_refused_with_its_header(length: int) -> No
     decoder = FrameDecoder()
     with pytest.raises(FrameError, match=f"claims {length} bytes"):
         decoder.feed(struct.pack(">III", length, 0, 1))
-    assert len(decoder._tail) == 0
+    assert sum(map(len, decoder._tail)) == 0
 
 
 @pytest.mark.parametrize("lie", [-3, -1, 1, 3])
@@ -100,7 +100,7 @@ def test_garbage_is_refused_and_nothing_after_it_is_believed(garbage: bytes) -> 
         decoder.feed(garbage)
     with pytest.raises(FrameError):
         decoder.feed(encode([(1, b"fine")]))
-    assert len(decoder._tail) == 0
+    assert sum(map(len, decoder._tail)) == 0
 
 
 def test_no_more_than_a_frame_is_kept() -> None:
@@ -108,9 +108,9 @@ def test_no_more_than_a_frame_is_kept() -> None:
     data = encode([(1, bytes(BODY_BYTES_MAX))])
     for start in range(0, len(data) - 1, 65536):
         assert decoder.feed(data[start : min(start + 65536, len(data) - 1)]) == []
-        assert len(decoder._tail) < FRAME_BYTES_MAX
+        assert sum(map(len, decoder._tail)) < FRAME_BYTES_MAX
     assert decoder.feed(data[-1:] + b"\0\0\0") == [(1, bytes(BODY_BYTES_MAX))]
-    assert len(decoder._tail) == 3
+    assert sum(map(len, decoder._tail)) == 3
 
 
 def test_an_incomplete_frame_is_not_looked_at_again_for_every_byte(monkeypatch: pytest.MonkeyPatch) -> None:
