@@ -310,10 +310,6 @@ class LinkFaults:
     def has_rules(self) -> bool:
         return bool(self._rules)
 
-    def is_shaped(self) -> bool:
-        """Return whether ``cross`` may take time."""
-        return self.has_rules or self.base_delay_s(Direction.RECEIVE) > 0
-
     def is_cut(self, name: str) -> bool:
         """Return whether either direction is cut. No connection can be established then."""
         return any(self.shape(name, direction).cut for direction in Direction)

@@ -179,9 +179,10 @@ _GROUP_COUNTERS: Final = (
     ("dkv_group_proposals_applied", "Commands applied at this replica.", "proposals_applied"),
 )
 
-_OPEN_DOOR_COUNTERS: Final = (
+_REQUEST_COUNTERS: Final = (
     ("dkv_http_anonymous_requests", "Requests without a token that --anonymous allow let in.", "anonymous_requests"),
     ("dkv_http_plain_requests", "Requests without TLS that --plain-http allow let in, but probes.", "plain_requests"),
+    ("dkv_http_bundled_writes", "Forwarded writes that this node has answered on a peer link.", "bundled_writes"),
 )
 
 _GOSSIP_GAUGES: Final = (
@@ -226,6 +227,7 @@ class Metrics:
         self.queue = QueueMeter()
         self.anonymous_requests = 0
         self.plain_requests = 0
+        self.bundled_writes = 0
         self._build = {"version": version, "python": platform.python_version()}
         self._round_trips: dict[str, Distribution] = {}
         self._routes: dict[str, RouteMeter] = {}
@@ -335,7 +337,7 @@ class Metrics:
             "Unexpected exceptions that ended a connection, on any port. Each is a bug.",
             value=self.connection_errors.count,
         )
-        yield from _of(self, (), _OPEN_DOOR_COUNTERS)
+        yield from _of(self, (), _REQUEST_COUNTERS)
         yield GaugeMetricFamily(
             "dkv_http_requests_in_flight", "HTTP requests that are being served.", value=self._in_flight()
         )

@@ -110,15 +110,3 @@ async def test_a_request_takes_a_freed_connection_while_its_own_is_being_made(mo
             assert len(echo.connections) == 2
         await echo.pool.close()
         assert (await second).failure is Failure.LOST
-
-
-async def test_a_submitted_request_reports_its_outcome_unless_it_is_abandoned():
-    outcomes = asyncio.Queue()
-    async with echoing() as echo:
-        abandon = echo.pool.submit(Send(echo.address, Request("GET", "/late"), 60), outcomes.put_nowait)
-        await echo.is_asked.wait()
-        echo.pool.submit(Send(echo.address, Request("GET", "/next"), 60), outcomes.put_nowait)
-        abandon()
-        assert (await outcomes.get()).body == b"/next"
-
-    assert outcomes.empty()

@@ -1,0 +1,214 @@
+"""Forwards the small writes of one pass of the event loop as one request on the peer link: a *bundle*.
+
+Behind a load balancer most writes are forwarded, and a bundle saves writing and parsing HTTP twice more for each. It
+carries the same requests and replies as HTTP would, so callers, logs and metrics see no difference.
+``dkv.api.lane.bundled`` is the leader's side.
+
+The answer shares its link with appends and snapshots, of which megabytes may be queued. So if it is late, the link is
+*probed* with an empty bundle. If that is late too, the writes are sent again by HTTP. After any failure a leader gets
+no bundles until it answers a probe in time, which a node of an older version never does.
+
+Invariant: each write in a bundle has a stamp (``dkv.api.stamps``), so sending it again does not apply it twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final
+
+from dkv.api.admission.limits import TIMEOUT_S_MIN
+from dkv.api.exchange import Exchange
+from dkv.api.forwarding.bundle_format import Answer, Answers, Bundle, Write
+from dkv.api.forwarding.forwarder import Forwarder, Relayed, error_of, may_share
+from dkv.api.response import Response
+from dkv.client.requests.protocol import Reply
+from dkv.client.requests.steps import TIMED_OUT, Failed, Failure
+from dkv.cluster.leader_changes import LeaderChanges, replaced
+from dkv.errors import DkvError, LeaderHint, NotLeader, Outcome, Timeout
+from dkv.runtime.clock import NEVER, Clock
+from dkv.sharding.rpc import Rpc
+from dkv.sharding.tasks import Tasks
+
+WRITES_MAX: Final = 128
+"""A small write has under 11 KB with its headers, so a bundle and its answer stay far below the limit of a frame."""
+
+DEADLINE_STEP_S: Final = 0.02
+"""The deadlines in one bundle differ by less than this, which is how precisely the store keeps them too."""
+
+LATE_S: Final = 0.2
+"""An answer is late after this time, and so is a probe. It is above the round trip between most regions."""
+
+PROBE_INTERVAL_S: Final = 1.0
+"""The pause between the probes of a leader that gets no bundles, while there are writes for it."""
+
+
+class Overdue:
+    """The end of a write whose answer is held up on the link. It may have taken effect.
+
+    ``refusal`` names the leader, which is to be asked again by HTTP.
+    """
+
+    def __init__(self, refusal: NotLeader) -> None:
+        self.refusal = refusal
+
+
+LaneFailure = Relayed | Overdue | DkvError
+"""How an attempt that the lane has made has failed, at this node or at the leader."""
+
+OnEnd = Callable[[Response | LaneFailure], None]
+
+
+@dataclass(frozen=True)
+class PeerLinks:
+    """What bundles need of the node. ``identity_of`` takes a node's name, and ``host`` is this node's address."""
+
+    rpc: Rpc
+    tasks: Tasks
+    identity_of: Callable[[str], str]
+    host: str
+    scheme: str
+
+
+class Bundles:
+    """Collects one node's writes into bundles, and knows which leaders take none."""
+
+    def __init__(self, links: PeerLinks, forwarder: Forwarder, leader_changes: LeaderChanges, clock: Clock) -> None:
+        self.links = links
+        self.forwarder = forwarder
+        self.leader_changes = leader_changes
+        self.is_closed = False
+        self._clock = clock
+        self._filling: dict[tuple[int, str, int], _Pending] = {}
+        self._probe_at: dict[str, float] = {}
+        """The leaders that get no bundles, each with the time from which it may be probed again."""
+
+    def add(self, exchange: Exchange, refusal: NotLeader, node: str, deadline: float, on_end: OnEnd) -> bool:
+        """Send a write from this ``node`` to the leader that ``refusal`` names, and later call ``on_end`` once.
+
+        Returns False, with nothing sent, if the request needs HTTP.
+        """
+        leader = refusal.leader
+        body = exchange.content
+        if leader is None or body is None or exchange.work is not None or not may_share(exchange, body):
+            return False
+        remaining_s = deadline - self._clock.now()
+        if remaining_s <= TIMEOUT_S_MIN + DEADLINE_STEP_S or not self._takes_bundles(leader.id):
+            return False
+        if not self._filling:
+            asyncio.get_running_loop().call_soon(self._filling.clear)  # This runs before any of them is sent.
+        key = (refusal.group, leader.id, int(deadline / DEADLINE_STEP_S))
+        bundle = self._filling.get(key)
+        if bundle is None or len(bundle.writes) == WRITES_MAX:
+            bundle = _Pending(self, leader, refusal.group, deadline)
+            self._filling[key] = bundle
+        headers = self.forwarder.headers_of(exchange, node, remaining_s)
+        bundle.writes.append((exchange.method, exchange.onward_target, headers, body))
+        bundle.callers.append((refusal, on_end))
+        return True
+
+    async def ask(self, leader: str, group: int, writes: list[Write], deadline: float) -> Answers:
+        """Send one bundle. Raises ``DkvError``."""
+        links = self.links
+        bundle = Bundle(group, links.host, links.scheme, writes)
+        return await links.rpc.ask(links.identity_of(leader), bundle, Answers, deadline)
+
+    async def probe(self, leader: str) -> bool:
+        """Return whether the leader answers an empty bundle in time."""
+        try:
+            await self.ask(leader, 0, [], self._clock.now() + LATE_S)
+        except DkvError:
+            return False
+        return True
+
+    def avoid(self, leader: str) -> None:
+        """Send no bundles to this leader until it has answered a probe."""
+        self._probe_at[leader] = self._clock.now() + PROBE_INTERVAL_S
+
+    def _takes_bundles(self, leader: str) -> bool:
+        if leader not in self._probe_at:
+            return True
+        if self._probe_at[leader] <= self._clock.now():
+            self._probe_at[leader] = NEVER
+            self.links.tasks.spawn(self._reconsider(leader))
+        return False
+
+    async def _reconsider(self, leader: str) -> None:
+        if await self.probe(leader):
+            self._probe_at.pop(leader, None)
+        else:
+            self.avoid(leader)
+
+
+class _Pending:
+    """A bundle that is sent in the next pass of the event loop. It is the ticket of the task that sends it."""
+
+    def __init__(self, bundles: Bundles, leader: LeaderHint, group: int, deadline: float) -> None:
+        self.writes: list[Write] = []
+        self.callers: list[tuple[NotLeader, OnEnd]] = []
+        self._bundles = bundles
+        self._leader = leader
+        self._has_ended = False
+        self._task = bundles.links.tasks.spawn(bundles.ask(leader.id, group, self.writes, deadline), self)
+        self._wait = bundles.leader_changes.watch(group, leader.id, self._on_replaced)
+        self._timer = asyncio.get_running_loop().call_later(LATE_S, self._on_late)
+
+    def complete(self, value: Any) -> None:
+        if not self._end():
+            return
+        answers: Answers = value
+        self._bundles.forwarder.note_reply(self._leader)
+        for (refusal, on_end), answer in zip(self.callers, answers, strict=True):
+            on_end(refusal if answer is None else _end_of(answer))
+
+    def fail(self, error: DkvError) -> None:
+        if not self._end():
+            return
+        self._bundles.avoid(self._leader.id)
+        for refusal, on_end in self.callers:
+            if error.outcome is Outcome.NOT_APPLIED:
+                on_end(refusal)  # So the write is forwarded as if for the first time.
+            elif isinstance(error, Timeout):
+                on_end(error_of(Failed(Failure.SILENT, TIMED_OUT), self._leader))
+            else:
+                on_end(error_of(Failed(Failure.LOST, "the peer link ended"), self._leader))
+
+    def _on_replaced(self) -> None:
+        if self._end():
+            for _, on_end in self.callers:
+                on_end(replaced(self._leader.id))
+
+    def _on_late(self) -> None:
+        self._bundles.links.tasks.spawn(self._watch_link())
+
+    async def _watch_link(self) -> None:
+        """Go on waiting for a slow commit, but not for a slow link. The bundle's deadline ends this loop."""
+        while not self._has_ended and await self._bundles.probe(self._leader.id):
+            await asyncio.wait([self._task], timeout=LATE_S)
+        if not self._task.done() and self._end():
+            self._bundles.avoid(self._leader.id)
+            for refusal, on_end in self.callers:
+                on_end(Overdue(refusal))
+
+    def _end(self) -> bool:
+        """Stop waiting, and return whether the callers are still to be told."""
+        if self._has_ended:
+            return False
+        self._has_ended = True
+        self._task.cancel()
+        self._timer.cancel()
+        self._wait.end()
+        return not self._bundles.is_closed
+
+
+def _end_of(answer: Answer) -> Response | Relayed:
+    """Pass a success on as it is. An error is parsed, because it may lead to a retry."""
+    status, head, body = answer
+    if status == 200:
+        return Response(status, head, body)
+    headers = {}
+    for line in head.splitlines():
+        name, _, text = line.partition(": ")
+        headers[name.lower()] = text
+    return Relayed(Reply(status, headers, body))
