@@ -27,6 +27,10 @@ OTHERS_SHARE_MIN = 0.25
 """The share of all cores from which other programs can distort a test. The counters are exact to about 0.05."""
 SATURATED_SHARE_MIN = 0.85
 """A node is saturated if it uses this share of its CPU limit, or of the one core that its event loop can use."""
+THROTTLED_SHARE_MIN = 1 / 3
+"""A node that is throttled for this share of the time is short of CPU too. Its mean use can be well below its limit,
+as when it leads for only a part of the test.
+"""
 BLOCKED_SHARE_MAX = 0.1
 """The share of the time by which the timers of Locust's event loop may be late. An idle one has about 0.01."""
 LATENCY_SHARE_MIN = 1 / 3
@@ -146,6 +150,7 @@ def diagnose(profile: Profile, *, read_ms: float | None, write_ms: float | None,
         or _other_programs(profile)
         or _load_generator(profile, mean_ms)
         or _saturated_node(profile)
+        or _throttled_node(profile)
         or _full_machine(profile)
         or _delay(profile, read_ms, write_ms, DELAY_MS_MIN)
         or _hypervisor(profile)
@@ -191,6 +196,13 @@ def _saturated_node(profile: Profile) -> Diagnosis | None:
     if node.utilization < SATURATED_SHARE_MIN:
         return None
     return Diagnosis(Limiter.NODE_CPU, f"{name} used {node.cpu:.0%} of a core, and can use {node.cpu_available:.0%}")
+
+
+def _throttled_node(profile: Profile) -> Diagnosis | None:
+    share, name = max(((node.throttled or 0, name) for name, node in profile.nodes.items()), default=(0, ""))
+    if share < THROTTLED_SHARE_MIN:
+        return None
+    return Diagnosis(Limiter.NODE_CPU, f"{name} was throttled by its CPU limit {share:.0%} of the time")
 
 
 def _full_machine(profile: Profile) -> Diagnosis | None:

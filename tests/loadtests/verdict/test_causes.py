@@ -42,6 +42,8 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
         pytest.param(50, {}, {"locust_blocked": 0.3}, "load-generator", id="blocked in a closed loop"),
         pytest.param(50, {}, {"locust_cpu": 0.95}, "load-generator", id="Locust uses its core"),
         pytest.param(60, AT_QUOTA, {}, "node-cpu", id="throttling inflates the fsync"),
+        pytest.param(60, AT_QUOTA | {"cpu": 0.11, "throttled": 0.5}, {}, "node-cpu", id="the leadership has moved"),
+        pytest.param(60, AT_QUOTA | {"cpu": 0.07, "throttled": 0.1}, {}, "disk", id="seldom throttled"),
         pytest.param(60, AT_QUOTA, BUSY_LOOPS | {"locust_core_wait": 0.3}, "node-cpu", id="the quota was used in full"),
         pytest.param(60, {"cpu": 0.95, "cpu_limit": 2}, {}, "node-cpu", id="a node uses one core"),
         pytest.param(18, STARVED, {"machine_busy": 0.97}, "node-cpu", id="the test fills the machine"),
