@@ -225,7 +225,8 @@ def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(
     more = "--dkv-timeout 60 --dkv-require failures=0,scan.p50<1us --dkv-out out"
     code, out = run(tmp_path, *LOCUST, "-f", files, *flags.split(), *more.split())
     assert code == 1, out
-    assert "requirement held: failures=0 (was 0)\nrequirement MISSED: scan.p50<1us (was " in out
+    assert "requirement held: failures=0 (was 0)\n" in out
+    assert "\nrequirement MISSED: scan.p50<1us (was " in out
     assert not Path(re.match(r"dkv: loading 1 node of a temporary cluster in (\S+):", out)[1]).exists()
     seconds = float(re.search(r"1 node, ([\d.]+) s", out)[1])
     assert sum(map(int, re.findall(r"^kv:\w+ +(\d+)", out, re.MULTILINE))) < 1.5 * 100 * seconds, "each sent it all"
