@@ -645,8 +645,13 @@ class Host:
         frames: dict[NodeId, list[tuple[GroupId, bytes]]] = {}
         for hosted in groups:
             replica = hosted.replica
+            previous: Message | None = None
+            body = b""
             for node, message in replica.take_early_messages() if early else replica.take_messages():
-                frames.setdefault(node, []).append((replica.group, encode(message)))
+                if message != previous:  # The followers mostly get the same append, which may have megabytes.
+                    previous = message
+                    body = encode(message)
+                frames.setdefault(node, []).append((replica.group, body))
         for node, batch in frames.items():
             self.hit("send.before")
             self._send(node, batch)
