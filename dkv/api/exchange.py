@@ -108,15 +108,17 @@ class Attempt(Progress):
 
     Invariant: all that an attempt learns is here, and the next attempt gets only the ``stamp``: the id and mark that
     this node, or the forwarding one, has given the write. ``has_lost_value`` says that a transaction got its stored
-    answer, which lacks a value that it had read.
+    answer, which lacks a value that it had read. ``is_marked`` says that the write is one command with its caller's
+    own id and mark, which make it safe to send again, as a stamp does.
     """
 
-    __slots__ = ("has_lost_value", "stamp")
+    __slots__ = ("has_lost_value", "is_marked", "stamp")
 
     def __init__(self, stamp: Stamp | None) -> None:
         super().__init__()
         self.stamp = stamp
         self.has_lost_value = False
+        self.is_marked = False
 
 
 class Exchange:

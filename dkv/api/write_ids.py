@@ -70,6 +70,7 @@ class WriteIds:
         if header is not None and any([each.id for each in commands]):  # noqa: C419 - faster for a single command
             mark = self._mark_in(header)
             if self._takes_marks:
+                exchange.attempt.is_marked = len(commands) == 1
                 return [_marked(each, name, mark) for each in commands]
         elif len(commands) > 1 and self._takes_marks and (commands[0].id or commands[-1].id):
             return [_marked(each, name, NO_MARK) for each in commands]  # A ``MarkedId`` may be stored packed.

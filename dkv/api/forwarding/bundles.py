@@ -8,7 +8,8 @@ The answer shares its link with appends and snapshots, of which megabytes may be
 *probed* with an empty bundle. If that is late too, the writes are sent again by HTTP. After any failure a leader gets
 no bundles until it answers a probe in time, which a node of an older version never does.
 
-Invariant: each write in a bundle has a stamp (``dkv.api.stamps``), so sending it again does not apply it twice.
+Invariant: each write in a bundle has an id and a mark, so sending it again does not apply it twice. They are its
+caller's, or those of a stamp (``dkv.api.stamps``).
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ from typing import Any, Final
 from dkv.api.admission.limits import TIMEOUT_S_MIN
 from dkv.api.exchange import Exchange
 from dkv.api.forwarding.bundle_format import Answer, Answers, Bundle, Write
-from dkv.api.forwarding.forwarder import Forwarder, Relayed, error_of, may_share
+from dkv.api.forwarding.forwarder import Forwarder, Relayed, error_of, is_for_one_key
 from dkv.api.response import Response
 from dkv.client.requests.protocol import Reply
 from dkv.client.requests.steps import TIMED_OUT, Failed, Failure
-from dkv.cluster.leader_changes import LeaderChanges, replaced
+from dkv.cluster.leader_changes import LeaderChanges, LeaderWait, replaced
 from dkv.errors import DkvError, LeaderHint, NotLeader, Outcome, Timeout
 from dkv.runtime.clock import NEVER, Clock
 from dkv.sharding.rpc import Rpc
@@ -80,7 +81,7 @@ class Bundles:
         self.leader_changes = leader_changes
         self.is_closed = False
         self._clock = clock
-        self._filling: dict[tuple[int, str, int], _Pending] = {}
+        self._filling: dict[tuple[int, str, bool, int], _Pending] = {}
         self._probe_at: dict[str, float] = {}
         """The leaders that get no bundles, each with the time from which it may be probed again."""
 
@@ -91,18 +92,23 @@ class Bundles:
         """
         leader = refusal.leader
         body = exchange.content
-        if leader is None or body is None or exchange.work is not None or not may_share(exchange, body):
+        if leader is None or body is None or exchange.work is not None or not is_for_one_key(exchange, body):
+            return False
+        is_stamped = exchange.attempt.stamp is not None
+        if not is_stamped and not exchange.attempt.is_marked:
             return False
         remaining_s = deadline - self._clock.now()
         if remaining_s <= TIMEOUT_S_MIN + DEADLINE_STEP_S or not self._takes_bundles(leader.id):
             return False
         if not self._filling:
             asyncio.get_running_loop().call_soon(self._filling.clear)  # This runs before any of them is sent.
-        key = (refusal.group, leader.id, int(deadline / DEADLINE_STEP_S))
+        key = (refusal.group, leader.id, is_stamped, int(deadline / DEADLINE_STEP_S))
         bundle = self._filling.get(key)
         if bundle is None or len(bundle.writes) == WRITES_MAX:
             bundle = _Pending(self, leader, refusal.group, deadline)
             self._filling[key] = bundle
+            if is_stamped:  # Other writes are retried by their callers, and not by this node.
+                bundle.end_if_replaced(refusal.group)
         headers = self.forwarder.headers_of(exchange, node, remaining_s)
         bundle.writes.append((exchange.method, exchange.onward_target, headers, body))
         bundle.callers.append((refusal, on_end))
@@ -151,8 +157,12 @@ class _Pending:
         self._leader = leader
         self._has_ended = False
         self._task = bundles.links.tasks.spawn(bundles.ask(leader.id, group, self.writes, deadline), self)
-        self._wait = bundles.leader_changes.watch(group, leader.id, self._on_replaced)
+        self._wait: LeaderWait | None = None
         self._timer = asyncio.get_running_loop().call_later(LATE_S, self._on_late)
+
+    def end_if_replaced(self, group: int) -> None:
+        """Wait for the answer only until the group has another leader."""
+        self._wait = self._bundles.leader_changes.watch(group, self._leader.id, self._on_replaced)
 
     def complete(self, value: Any) -> None:
         if not self._end():
@@ -198,7 +208,8 @@ class _Pending:
         self._has_ended = True
         self._task.cancel()
         self._timer.cancel()
-        self._wait.end()
+        if self._wait is not None:
+            self._wait.end()
         return not self._bundles.is_closed
 
 

@@ -19,7 +19,9 @@ from tests.zoo.mutant import Mutant, edit
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], ids=["lane"], indirect=True)]
 
 INCR = {"cmd": "incr", "key": "n"}
+MARKED = {"Idempotency_Key": "marked", "X_DKV_Mark": "100"}
 REQUESTS = [
+    ("PUT", "/v1/kv/m", "v", MARKED),
     ("PUT", "/v1/kv/a%2F%C3%A9", "é", {}),
     ("PUT", "/v1/kv/k?raw&ttl=60", b"\xff\x00", {"If_None_Match": "*"}),
     ("PUT", "/v1/kv/k", "v", {"If_Match": '"1"'}),
@@ -131,11 +133,11 @@ async def test_a_timeout_at_the_leader_stays_a_timeout(start_edge):
         assert (error["code"], error["outcome"], bundled(leader)) == ("TIMEOUT", "unknown", 1)
 
 
-async def with_held_answer(leader, follower, link):
+async def with_held_answer(leader, follower, link, **headers):
     """Return the task of an increment that was applied, and whose answer stays on the link."""
     await follower.ask("PUT", "/v1/kv/greeting", "")
     link.holds_answers = True
-    asking = asyncio.create_task(follower.ask("POST", "/", INCR))
+    asking = asyncio.create_task(follower.ask("POST", "/", INCR, **headers))
     await until(lambda: leader.store.machine.get("n"))
     return asking
 
@@ -147,10 +149,17 @@ async def test_a_write_on_a_lost_link_takes_effect_once(start_edge):
         assert ((await asking).body["val"], leader.store.machine.get("n").value) == ("1", "1")
 
 
-async def test_a_congested_link_is_bypassed_until_it_answers_again(start_edge):
+async def test_a_write_that_is_not_safe_to_send_again_is_not_bundled(start_edge):
+    async with linked_edges(start_edge) as (_, follower, link):
+        assert (await follower.ask("POST", "/", INCR, X_DKV_Mark="100")).status == 200
+        assert link.sizes == []
+
+
+@pytest.mark.parametrize("headers", [{}, MARKED])
+async def test_a_congested_link_is_bypassed_until_it_answers_again(start_edge, headers):
     clock = standing_clock()
     async with linked_edges(start_edge, clock=clock) as (leader, follower, link):
-        asking = await with_held_answer(leader, follower, link)
+        asking = await with_held_answer(leader, follower, link, **headers)
         await until(lambda: link.probes)
         clock.now = lambda: 1001.0
         assert (await asking).body["val"] == "1"
@@ -201,6 +210,10 @@ PLANTED = {
     "applied twice": (
         edit(Forwarder, "headers_of", ("exchange.attempt.stamp is not None", "False")),
         test_a_write_on_a_lost_link_takes_effect_once,
+    ),
+    "bundled without an id": (
+        edit(bundles.Bundles, "add", ("not exchange.attempt.is_marked", "False")),
+        test_a_write_that_is_not_safe_to_send_again_is_not_bundled,
     ),
     "doubt forgotten": (
         edit(Failover, "serve", ("repeats.is_in_doubt = True", "pass")),
