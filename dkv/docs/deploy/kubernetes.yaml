@@ -124,7 +124,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 3
-          # Keys and values may take a third of the memory. A limit on the processor would delay heartbeats.
+          # Keys and values may take a third of the memory. A CPU limit would delay heartbeats.
           resources:
             requests: {cpu: 500m, memory: 1Gi}
             limits: {memory: 1Gi}

@@ -182,16 +182,16 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.instance }} has damaged data, and finds no healthy majority from which to mend itself."
-          runbook_url: dkv/docs/disks.md#a-node-cannot-mend-itself
+          summary: "{{ $labels.instance }} has damaged data, and finds no healthy majority from which to repair itself."
+          runbook_url: dkv/docs/disks.md#a-node-cannot-repair-itself
 
       - alert: DkvDamageMended
         expr: changes(dkv_disk_mended_timestamp_seconds[15m]) > 0 or increase(dkv_disk_repairs_total[15m]) > 0
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} has found damage and mended it. Nothing is lost, but its disk may be failing."
-          runbook_url: dkv/docs/disks.md#a-node-has-mended-itself
+          summary: "{{ $labels.instance }} has found damage and repaired it. Nothing is lost, but its disk may be failing."
+          runbook_url: dkv/docs/disks.md#a-node-has-repaired-itself
 
       - alert: DkvDigestsDiffer
         expr: max by (job) (max_over_time(dkv_server_trouble{code="digests_differ"}[5m])) == 1

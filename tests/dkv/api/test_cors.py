@@ -147,7 +147,7 @@ async def test_names_in_host(start_edge: Any) -> None:
 @pytest.mark.asyncio
 async def test_a_page_may_use_every_header_of_the_manual(start_edge: Any) -> None:
     manual = (Path(dkv.__file__).parent / "docs" / "http-api.md").read_text()
-    tables = manual.partition("\n## Headers\n")[2].partition("\n## ")[0].split("| answer | meaning |")
+    tables = manual.partition("\n## Headers\n")[2].partition("\n## ")[0].split("| response | meaning |")
     sent, read = (set(re.findall(r"`([A-Z][\w-]+)`", "".join(re.findall(r"(?m)^\|[^|]*", each)))) for each in tables)
     async with start_edge(cors_origins=[APP]) as edge:
         answer = await edge.ask("OPTIONS", "/", Origin=APP, Access_Control_Request_Method="POST")
