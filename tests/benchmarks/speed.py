@@ -12,22 +12,38 @@ import statistics
 import subprocess
 import sys
 from pathlib import Path
+from random import Random
 
-from dkv_harness.bench.overview import LOADS
+from dkv_harness.bench.comparison import MATTERS
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.results import recording, wording
+from dkv_harness.results.statistics import figure_ratios, of_median
 from dkv_harness.results.wording import ETCD_GRPC, OURS
 
 from tests.paths import ROOT
 
 SITES = {"loopback": [], "zones": ["--round-trip", "1ms", "--flush", "2ms"]}
-UNITS = {"rate": "per s", "mean": "mean ms", "p99": "p99 ms"}
+ROWS = {
+    "lone-set-mean": "Write latency, 1 client (mean, ms)",
+    "lone-get-mean": "Read latency, 1 client (mean, ms)",
+    "get-among-sets-mean": "Read latency under 8 writers (mean, ms)",
+    "get-among-sets-p99": "Read latency under 8 writers (p99, ms)",
+    "busy-set-rate": "Write throughput (requests/s)",
+    "busy-set-p99": "Write latency (p99, ms)",
+    "busy-get-rate": "Read throughput (requests/s)",
+    "busy-get-p99": "Read latency (p99, ms)",
+    "follower-set-rate": "Write throughput via a follower (requests/s)",
+    "follower-set-p99": "Write latency via a follower (p99, ms)",
+    "large-set-rate": "Write throughput, 64 KiB values (requests/s)",
+    "large-set-p99": "Write latency, 64 KiB values (p99, ms)",
+}
 TIMEOUT_S = 3600
-PAGE = """# How fast is dkv beside etcd?
+PAGE = """# How fast is dkv compared with etcd?
 
-> With 64 clients on loopback, {ours} made {our_rate} sets a second, and {theirs} made {their_rate}.
+> With 64 clients on loopback, {ours} served {our_rate} writes per second, and {theirs} served {their_rate}.
 
-Each figure is the median of its rounds, and is bold where dkv is behind.
+Each result is the median of its rounds, with 64 clients and 1 KiB values unless noted. **Bold** marks where dkv is
+behind. ≈ marks a difference within the noise: it is under {matters:.0%}, or the ratio's confidence interval includes 1.
 
 {table}
 The command is `python -m tests.benchmarks.speed`. The runs [on loopback](loopback/summary.md) and
@@ -52,18 +68,25 @@ def bench(site, options):
     return run
 
 
-def median(run, system, name):
-    return statistics.median(each.value for each in run.figures if (each.system, each.name) == (system, name))
+def rounds(run, system, name):
+    return [each for each in run.figures if (each.system, each.name) == (system, name)]
 
 
-def shown(run, system, name):
-    """Return a figure with three digits, in bold if it is worse than etcd's."""
-    value = median(run, system, name)
-    lead = value - median(run, ETCD_GRPC, name)
-    if not wording.figure_name(name).more_is_better:
-        lead = -lead
-    text = wording.number(float(f"{value:.3g}"))
-    return f"**{text}**" if lead < 0 else text
+def median(figures):
+    """Format the median with three significant digits."""
+    value = statistics.median(each.value for each in figures)
+    return wording.number(float(f"{value:.3g}"))
+
+
+def marked(ours, theirs):
+    """Format dkv's median: with ≈ if the difference from etcd is within the noise, or else in bold if it is worse."""
+    text = median(ours)
+    ratios = figure_ratios(ours, theirs)
+    if ratios is None or abs(ratios.median - 1) < MATTERS or of_median(ratios.values, Random(0)).holds(1):
+        return f"≈ {text}"
+    is_higher = ratios.median > 1
+    is_better = is_higher == wording.figure_name(ours[0].name).more_is_better
+    return text if is_better else f"**{text}**"
 
 
 def table(runs):
@@ -71,13 +94,11 @@ def table(runs):
     for site in runs:
         head += [f" {site}: dkv", " etcd"]
     rows = []
-    for name, load in LOADS.items():
-        units = "; ".join(UNITS[figure] for figure in load.figures)
-        row = [f"{wording.OVERVIEW[name]} ({units})"]
+    for name, label in ROWS.items():
+        row = [label]
         for run in runs.values():
-            for system in (OURS, ETCD_GRPC):
-                figures = [shown(run, system, f"{name}-{figure}") for figure in load.figures]
-                row.append("; ".join(figures))
+            ours, theirs = rounds(run, OURS, name), rounds(run, ETCD_GRPC, name)
+            row += [marked(ours, theirs), median(theirs)]
         rows.append(row)
     return markdown_table(head, rows)
 
@@ -88,8 +109,9 @@ def page(runs):
     return PAGE.format(
         ours=versions[OURS].partition(",")[0],
         theirs=versions[ETCD_GRPC],
-        our_rate=shown(run, OURS, "busy-set-rate"),
-        their_rate=shown(run, ETCD_GRPC, "busy-set-rate"),
+        our_rate=median(rounds(run, OURS, "busy-set-rate")),
+        their_rate=median(rounds(run, ETCD_GRPC, "busy-set-rate")),
+        matters=MATTERS,
         table=table(runs),
     )
 
@@ -99,7 +121,7 @@ def main():
     parser.add_argument("--out", type=Path, required=True, help="the folder of the runs and their table")
     parser.add_argument("--plain", action="store_true", help="to learn what a compiled installation gains")
     parser.add_argument("--rounds", default="4")
-    parser.add_argument("--seconds", default="1", help="of each round")
+    parser.add_argument("--seconds", default="5", help="of each round")
     options = parser.parse_args()
     text = page({site: bench(site, options) for site in SITES})
     (options.out / "summary.md").write_text(text)
