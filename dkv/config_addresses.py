@@ -27,7 +27,7 @@ def address_setting(where: str, value: Any) -> Address:
 def rpc_address(where: str, value: Any) -> Address:
     address = address_setting(where, value)
     if is_wildcard(address.host):
-        raise StartupError(f"{where} {address}: whoever reaches it can send this node away, so it must name one host.")
+        raise StartupError(f"{where} {address}: anyone who reaches it can remove this node, so it must name one host.")
     return address
 
 

@@ -475,9 +475,9 @@ class ExitCode(IntEnum):
 class NodeExit(ExitCode):
     """The exit codes of ``dkv serve``. ``BROKEN`` is EX_SOFTWARE of sysexits.h, distinct from a crash or a refusal."""
 
-    STOPPED = 0, "told to stop, or no member any more"
+    STOPPED = 0, "told to stop, or no longer a member"
     REFUSED = 2, "it cannot start"
-    BROKEN = 70, "a broken invariant, or a disk that did not keep its word"
+    BROKEN = 70, "a broken invariant, or a disk error"
     INTERRUPTED = 130, "interrupted before it served, or twice"
 
 
@@ -512,7 +512,7 @@ class VerdictExit(ExitCode):
     VALID = 0, "valid"
     INVALID = 1, "invalid"
     UNKNOWN = 2, "unknown"
-    TROUBLE = 3, "trouble with the testbed itself"
+    TROUBLE = 3, "the testbed itself failed"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"
 
@@ -531,7 +531,7 @@ class BenchExit(ExitCode):
     """The exit codes of the benchmarks. Results measured before an error or Ctrl-C are kept."""
 
     DONE = 0, "done"
-    TROUBLE = 3, "trouble"
+    TROUBLE = 3, "error"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"
 
@@ -541,7 +541,7 @@ class MeasureExit(ExitCode):
 
     DONE = 0, "every value was measured"
     FAILED = 1, "a value failed"
-    TROUBLE = 3, "trouble"
+    TROUBLE = 3, "error"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"
 
@@ -549,10 +549,10 @@ class MeasureExit(ExitCode):
 class CompareExit(ExitCode):
     """The exit codes of ``dkv-harness compare``, which compares two benchmark runs."""
 
-    FINE = 0, "nothing of dkv is slower"
-    SLOWER = 1, "something is"
-    UNDECIDED = 2, "nothing could be judged, or an event or a large but noisy loss could not be"
-    TROUBLE = 3, "a directory is no run of `bench`"
+    FINE = 0, "no regression"
+    SLOWER = 1, "regression"
+    UNDECIDED = 2, "inconclusive"
+    TROUBLE = 3, "a directory does not hold a run"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"
 

@@ -145,7 +145,7 @@ def parse_duration(name: str, text: str, wanted: str = "a time") -> float:
 
 def parse_wait(name: str, text: str, wait_s_max: float) -> float:
     """Parse how long a request may wait for a key or a lock. Raises ``BadRequest``."""
-    wanted = f"from 0 to {wait_s_max:g} seconds; to wait longer, ask again"
+    wanted = f"from 0 to {wait_s_max:g} seconds; to wait longer, retry"
     wait_s = parse_duration(name, text, wanted)
     if wait_s > wait_s_max:
         raise BadRequest(f"{name} is {text!r}; it must be {wanted}.")

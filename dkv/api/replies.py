@@ -97,7 +97,7 @@ def not_text() -> BadRequest:
     It is not retryable, so that a client of the first release shows this message at once instead of retrying.
     """
     error = BadRequest(
-        "The value is bytes, which JSON cannot carry as they are. Ask with encoding=base64, or with ?raw."
+        "The value is bytes, which JSON cannot carry as they are. Read it with encoding=base64, or with ?raw."
     )
     error.details["encoding"] = BASE64
     return error
@@ -131,7 +131,7 @@ def error_of(command: Command, result: Result) -> DkvError | None:
 def _refusal_of_increment(command: Command, result: Result) -> DkvError:
     if result.code is Code.NOT_AN_INTEGER:
         return NotAnInteger(
-            f"The value of key {quoted(command.key)} is no integer of 64 bits, written like 42 or -7, without "
+            f"The value of key {quoted(command.key)} is not a 64-bit integer, written like 42 or -7, without "
             "blanks or a line break. Nothing was changed; set it to one, or delete it."
         )
     by, least, most = counters.increment_of(command)

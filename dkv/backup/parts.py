@@ -40,7 +40,7 @@ PINS_MAX: Final = 256
 maximum number of groups.
 """
 
-ASK_ANOTHER: Final = "No backup was made; try again, or ask another node."
+ASK_ANOTHER: Final = "No backup was made; try again, or try another node."
 
 BackupId = tuple[int, int]
 """The id of the process that takes the backup (``Rpc.life``), and the backup's number in that process."""

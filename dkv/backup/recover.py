@@ -96,7 +96,7 @@ def objection(stopped: Collection[str], groups: Sequence[tuple[str, ...]], signs
     if len(left) > 1 and all(2 * len(left.intersection(voters)) > len(voters) for voters in groups):
         return (
             f"the majority is not lost: {', '.join(sorted(map(name_in, left)))} still form one, which a recovery would "
-            "stop for good. Start them, and take dead members out with dkv remove"
+            "stop permanently. Start them, and remove dead members with dkv remove"
         )
     if running and len(groups) > 1:
         return (

@@ -72,7 +72,7 @@ class Authority:
         """
         ends = min(now + timedelta(days=days), *(each.not_valid_after_utc for each in self._chain))
         if ends < now:
-            raise ValueError(f"the authority expired on {ends:%Y-%m-%d}")
+            raise ValueError(f"the CA certificate expired on {ends:%Y-%m-%d}")
         key = ec.generate_private_key(ec.SECP256R1())
         builder = _builder(_name(node), key, now, ends, is_authority=False).issuer_name(self._chain[0].subject)
         for extension in (
@@ -99,7 +99,7 @@ class Authority:
         except x509.ExtensionNotFound:
             return x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key())
         except (x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
-            raise ValueError(f"the authority's extensions cannot be read: {error}") from None
+            raise ValueError(f"the CA certificate's extensions cannot be read: {error}") from None
         return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(stated)
 
 

@@ -78,17 +78,17 @@ def working() -> Iterator[StatusLine]:
 
 @client_command("backup")
 @click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
-@click.option("--check", is_flag=True, help="Only verify FILE, without asking a node.")
-@click.option("--direct", is_flag=True, help="Ask --nodes in their order, instead of finding a follower.")
+@click.option("--check", is_flag=True, help="Only verify FILE, without contacting a node.")
+@click.option("--direct", is_flag=True, help="Try --nodes in order, instead of finding a follower.")
 def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
     """Save the state of a running cluster in FILE, for "dkv restore".
 
-    FILE holds all that was acknowledged before the command began. It gets its name only when it is whole, checked and
-    on disk, so an earlier FILE outlives a failure. A follower makes it, or else any other node. Without --timeout the
-    command waits for as long as that node works. If the cluster requires tokens, it needs an admin's.
+    The backup has every write acknowledged before the command began. FILE is replaced atomically, so a failure leaves
+    an earlier backup intact. A follower serves the backup if possible. Without --timeout, the command waits as long as
+    that node makes progress. A secured cluster requires an admin token.
 
-    FILE "-" is standard output, and with --check standard input. What a failure leaves in a pipe is cut short, so
-    --check and "dkv restore" refuse it.
+    FILE "-" is standard output, or standard input with --check. A failure leaves truncated output, which --check and
+    "dkv restore" reject.
 
     \b
     Examples:

@@ -42,7 +42,7 @@ def _parse_nodes(context: click.Context, parameter: click.Parameter, texts: Sequ
                 f"{quoted(name)} is not a valid node name; write hosts after it, as in n1=db1.example."
             )
         if name == "ca" or name.endswith("-key"):
-            raise click.BadParameter(f"{name}.pem would be taken for the authority or a key; choose another name.")
+            raise click.BadParameter(f"{name}.pem would be mistaken for the CA or a key; choose another name.")
         nodes.setdefault(name, []).extend(_parse_host(host) for host in hosts.split(",") if host)
     return nodes
 
@@ -61,11 +61,11 @@ def _parse_host(text: str) -> str:
 @click.argument("nodes", metavar="NAME[=HOST,...]...", nargs=-1, required=True, callback=_parse_nodes)
 @click.option("--days", type=float, default=365, metavar="DAYS", help="How long the certificates are valid. [365]")
 def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None:
-    """Make a certificate for each node, and the authority that signs them.
+    """Create a certificate for each node, and a CA that signs them.
 
-    NAME is the node's --id, and the HOSTs are the names and addresses by which clients reach it; loopback is always
-    among them. If DIR already has an authority, it is reused, so the same command renews certificates or adds a node.
-    That authority may be another tool's, also an intermediate: put it there as ca.pem and ca-key.pem.
+    NAME is the node's --id, and the HOSTs are the names and addresses that clients use; loopback is always included. An
+    existing CA in DIR is reused, so the same command renews certificates or adds a node. To use your own root or
+    intermediate CA, put it there as ca.pem and ca-key.pem.
 
     \b
     Examples:
@@ -77,7 +77,7 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
     try:
         pairs = _issue(directory, nodes, days)
     except (OSError, ValueError) as error:
-        complain(f"{directory}: {error}. Mend that and run this again, or begin in an empty directory.")
+        complain(f"{directory}: {error}. Fix that and retry, or use an empty directory.")
         raise click.exceptions.Exit(ClientExit.REFUSED) from None
     rows = [
         {

@@ -129,7 +129,7 @@ def _counted(members: Mapping[str, int]) -> str:
 def _status(options: Options) -> None:
     """Show the health of nodes, and how many the cluster can lose.
 
-    Each of --nodes is shown as it sees itself: role, indices, memory, version and troubles. The command fails if they
+    Each of --nodes is shown as it sees itself: role, indices, memory, version and problems. The command fails if they
     belong to different clusters.
 
     \b
@@ -171,8 +171,7 @@ def _status(options: Options) -> None:
 def _nodes(options: Options) -> None:
     """List the members and voters of the cluster.
 
-    They are shown as one node sees them, with versions and limits on memory. Of --nodes, one that hears a leader is
-    preferred.
+    The list includes versions and memory limits. It comes from one of --nodes, preferably one that has a leader.
 
     \b
     Example:
@@ -215,7 +214,7 @@ def _leave(options: Options, name: str) -> None:
 @client_command("remove")
 @click.argument("name")
 def _remove(options: Options, name: str) -> None:
-    """Take the node NAME, which may be dead, out of the cluster. It counts towards no quorum any more.
+    """Remove the node NAME, which may be dead, from the cluster. It no longer counts towards a quorum.
 
     \b
     Example:
@@ -228,7 +227,7 @@ def _remove(options: Options, name: str) -> None:
 @client_command("transfer")
 @click.argument("name", required=False)
 def _transfer(options: Options, name: str | None) -> None:
-    """Hand the leadership to the node NAME, or to the most up-to-date one.
+    """Transfer leadership to the node NAME, or to the most up-to-date one.
 
     \b
     Example:

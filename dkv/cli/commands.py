@@ -369,7 +369,7 @@ _COMMON = (
         show_envvar=True,
         metavar="HOST:PORT[,...]",
         callback=_check_nodes,
-        help="Any nodes of the cluster, or the URL of a proxy; several let the command survive the loss of one.",
+        help="Node addresses, or the URL of a load balancer. Give several to tolerate a node failure.",
     ),
     click.option(
         "--timeout",
@@ -391,7 +391,7 @@ _COMMON = (
         envvar="DKV_TLS_CA",
         show_envvar=True,
         metavar="FILE",
-        help="Use TLS, and trust the authorities in this file.",
+        help="Use TLS, and trust the CA certificates in this file.",
     ),
     output_option,
     click.option("--no-color", is_flag=True, help="Plain text (NO_COLOR does the same)."),

@@ -122,7 +122,7 @@ class Download:
                     error.node = node
                     error.outcome = Outcome.NOT_APPLIED
                     if self._has_piped:  # Output cannot be undone, and another node's backup would differ.
-                        error.message += " What went to standard output is cut short: discard it, and begin again."
+                        error.message += " What went to standard output is truncated: discard it, and retry."
                         raise
                     errors.append(error)
                     if not error.retryable:

@@ -44,7 +44,7 @@ _cas = click.option(
 @client_command("get", answers_no=True)
 @click.argument("key")
 @level_option
-@click.option("--meta", is_flag=True, help="With -o json: also when the key was created, and how long it has to live.")
+@click.option("--meta", is_flag=True, help="With -o json: include the creation revision and the remaining TTL.")
 def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool) -> None:
     """Print the value of KEY. Exit code 1 if it has none, and 4 if the cluster cannot tell.
 
@@ -118,7 +118,7 @@ def _from_stdin(options: Options) -> str | bytes:
 
 @client_command("renew", answers_no=True)
 @click.argument("key")
-@click.option("--ttl", type=_TTL, required=True, help="From now on.")
+@click.option("--ttl", type=_TTL, required=True, help="The new TTL, counted from now.")
 @_cas
 def _renew(options: Options, key: str, ttl: float, cas: int | None) -> None:
     """Give KEY a new time to live. Its value and revision stay. Exit code 1 if it has no value.
@@ -140,7 +140,7 @@ def _renew(options: Options, key: str, ttl: float, cas: int | None) -> None:
 @_cas
 @click.option("--prefix", is_flag=True, help="Atomically delete all keys that begin with KEY.")
 def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
-    """Delete KEY. A key that was not there is no error.
+    """Delete KEY. A missing key is not an error.
 
     \b
     Examples:
@@ -161,7 +161,7 @@ def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
 @client_command("incr", answers_no=True)
 @click.argument("key")
 @click.option("--by", type=int, default=1, metavar="NUMBER", help="What to add; may be negative. [1]")
-@click.option("--ttl", type=_TTL, help="Only for a key that this makes.")
+@click.option("--ttl", type=_TTL, help="The TTL, if this creates the key.")
 @click.option("--min", "least", type=int, metavar="NUMBER", help="Refuse a sum below this.")
 @click.option("--max", "most", type=int, metavar="NUMBER", help="Refuse a sum above this.")
 def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | None, most: int | None) -> None:
@@ -171,7 +171,7 @@ def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | N
     Examples:
       dkv incr visits
       dkv incr stock --by -3 --min 0 && ./ship.sh       only if three are left
-      dkv incr calls/alice --ttl 1m --max 100           a hundred a minute
+      dkv incr calls/alice --ttl 1m --max 100           at most 100 per minute
     """
     try:
         with options.changing() as client:
@@ -185,7 +185,7 @@ def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | N
     options.say(str(total), {"key": key, "val": str(total)})
 
 
-@client_command("wait", answers_no=True, timeout_help="How long to wait, also through an outage. [for ever]")
+@client_command("wait", answers_no=True, timeout_help="How long to wait, even through an outage. [forever]")
 @click.argument("key")
 @click.option("--gone", is_flag=True, help="Wait until the key has no value.")
 @click.option(
@@ -197,7 +197,7 @@ def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | N
 def _wait(options: Options, key: str, gone: bool, revision: int | None) -> None:
     """Wait until KEY has a value, and print it as get does.
 
-    Without --timeout it waits for ever, also through outages. Exit code 1 if the time is over first.
+    Without --timeout it waits forever, even through outages. Exit code 1 on timeout.
 
     \b
     Examples:

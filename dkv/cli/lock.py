@@ -78,25 +78,25 @@ NAME = "DKV_LOCK_NAME"
     "--wait",
     "wait_s",
     type=Time(0, arguments.TIMEOUT_S_MAX),
-    help="How long to wait for the lock, also through an outage; 0: not at all. [for ever]",
+    help="How long to wait for the lock, even through an outage; 0: do not wait. [forever]",
 )
 @click.option("--label", metavar="TEXT", help="The holder's name, which others see. [host:pid]")
 def lock_command(
     options: Options, name: str, command: Sequence[str], ttl: float, wait_s: float | None, label: str | None
 ) -> None:
-    """Run COMMAND while holding the lock NAME. End with its exit code.
+    """Run COMMAND while holding the lock NAME. Return its exit code.
 
-    The command finds the fencing token in DKV_LOCK_TOKEN; whatever it changes should refuse a token that is lower than
-    one it has seen. If the lock cannot be renewed, or this process is killed, the command and its children are ended
-    (SIGTERM, then SIGKILL) before the lock can pass on. The exit code is 1 then, as it is when somebody else keeps the
-    lock for longer than --wait. Signals are passed on. Without a command, print the token and hold the lock until
-    interrupted. A command with options of its own stands after --.
+    The command gets the fencing token in DKV_LOCK_TOKEN; the protected resource should reject a token lower than one it
+    has seen. If the lock cannot be renewed, or this process is killed, the command and its children are terminated
+    (SIGTERM, then SIGKILL) before the lock expires. The exit code is then 1, as it is when --wait times out. Signals
+    are forwarded. Without a command, print the token and hold the lock until interrupted. Put -- before a command that
+    has its own options.
 
     \b
     Examples:
       dkv lock backup -- pg_dump -f all.sql
       dkv lock backup --wait 0 -- ./nightly.sh      only if nobody else does it
-      dkv lock migration                            hold it by hand; Ctrl-C gives it back
+      dkv lock migration                            hold it until Ctrl-C
     """
     run = Run(command, ttl)
     with (
@@ -125,13 +125,15 @@ def _advising_wait() -> Iterator[None]:
 @click.option(
     "--token", type=click.IntRange(1, arguments.REVISION_MAX), metavar="N", help="Only if it is held by this token."
 )
-@click.option("--now", "at_once", is_flag=True, help="Pass it on at once, though its holder may still be at work.")
+@click.option(
+    "--now", "at_once", is_flag=True, help="Release it immediately, although its holder may still be running."
+)
 def unlock_command(options: Options, name: str, token: int | None, at_once: bool) -> None:
-    """Take the lock NAME from its holder; for admins.
+    """Revoke the lock NAME; for admins.
 
-    The holder's renewals are refused from now on, which stops a job under "dkv lock". The lock passes on when the
-    holder gives it back or its time is over, so that two never hold it at once. --now does not wait for that, and needs
-    the --token that this command prints. A lock that is free is no error.
+    The holder's next renewal fails, which stops a job under "dkv lock". The next waiter gets the lock once it is
+    released or expires, so there are never two holders. --now skips that wait, and needs the --token that this command
+    prints. Revoking a free lock is not an error.
 
     \b
     Examples:
@@ -145,7 +147,7 @@ def unlock_command(options: Options, name: str, token: int | None, at_once: bool
     if done.token is None:
         sentence = "ok, the lock was free"
     elif at_once:
-        complain(f"the holder of token {done.token} may still be at work; only what checks the token refuses it")
+        complain(f"the holder of token {done.token} may still be running; only a fencing check stops it")
         sentence = f"ok, token {done.token} no longer holds the lock"
     else:
         sentence = f"ok, token {done.token} is not renewed any more; the lock passes on within {done.ttl:.1f} s"

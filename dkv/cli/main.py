@@ -108,11 +108,11 @@ def program() -> None:
 
 @program.command(cls=_Serve, epilog=exit_codes("dkv serve"))
 @click.option("--id", metavar="NAME", help="The node's name: letters, digits, '_' and '-'.")
-@click.option("--rest", metavar="HOST:PORT", help="Where HTTP is served; port 0: any. [127.0.0.1:30000]")
-@click.option("--gossip", metavar="HOST:PORT", help="Where nodes find each other; port 0: any. [127.0.0.1:40000]")
-@click.option("--raft", metavar="HOST:PORT", help="Where the other nodes connect; port 0: any. [127.0.0.1:50000]")
-@click.option("--advertise", metavar="HOST", help="Where others reach this node; needed with 0.0.0.0 and [::].")
-@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The same for --rest alone; redirects name it.")
+@click.option("--rest", metavar="HOST:PORT", help="HTTP listen address; port 0: any. [127.0.0.1:30000]")
+@click.option("--gossip", metavar="HOST:PORT", help="Gossip listen address; port 0: any. [127.0.0.1:40000]")
+@click.option("--raft", metavar="HOST:PORT", help="Peer listen address; port 0: any. [127.0.0.1:50000]")
+@click.option("--advertise", metavar="HOST", help="The advertised host; required with 0.0.0.0 and [::].")
+@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The same for --rest alone; used in redirects.")
 @click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The same for --gossip alone.")
 @click.option("--advertise-raft", metavar="HOST[:PORT]", help="The same for --raft alone.")
 @click.option("--data-dir", metavar="DIR", help="The data directory; created if it is missing.")
@@ -120,22 +120,22 @@ def program() -> None:
 @click.option(
     "--initial-members",
     metavar="NAME,...",
-    help="With --join at all nodes: the first of these founds the cluster once all run and are empty.",
+    help="With --join on all nodes: the first of these bootstraps the cluster once all are running and empty.",
 )
 @click.option("--secret-file", metavar="FILE", help="The secret that the cluster's nodes share.")
-@click.option("--gossip-key", metavar="FILE", help="Keys in base64, one a line: all gossip is encrypted.")
-@click.option("--gossip-profile", metavar="local|lan|wan", help="Timeouts of gossip; the same for all. [lan]")
+@click.option("--gossip-key", metavar="FILE", help="Gossip encryption keys in base64, one per line.")
+@click.option("--gossip-profile", metavar="local|lan|wan", help="Gossip timeouts, the same on all nodes. [lan]")
 @click.option("--gossip-label", metavar="TEXT", help="Keeps the gossip of several clusters apart.")
-@click.option("--gossip-rpc", metavar="HOST:PORT", help="For `serf ... -rpc-addr`; closed unless given.")
+@click.option("--gossip-rpc", metavar="HOST:PORT", help="For `serf ... -rpc-addr`; disabled by default.")
 @click.option("--gossip-rpc-auth", metavar="FILE", help="The token that clients of --gossip-rpc must send.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
-@click.option("--shutdown-delay", metavar="TIME", help="Before a stop or a leave, fail /readyz but serve on. [0]")
-@click.option("--connections-max", metavar="COUNT", help="How many clients may be connected at once. [10000]")
-@click.option("--on-damage", metavar="mend|stop", help="With damaged data: join anew by itself, or exit. [mend]")
+@click.option("--shutdown-delay", metavar="TIME", help="Fail /readyz but keep serving before shutdown. [0]")
+@click.option("--connections-max", metavar="COUNT", help="Maximum number of client connections. [10000]")
+@click.option("--on-damage", metavar="mend|stop", help="With damaged data: repair it from peers, or exit. [mend]")
 @click.option(
     "--on-slow-leader", metavar="transfer|stay", help="What a leader does if it is much slower than others. [transfer]"
 )
-@click.option("--value-bytes-max", metavar="BYTES", help="The largest value, at all nodes. [1048576]")
+@click.option("--value-bytes-max", metavar="BYTES", help="Maximum value size, cluster-wide. [1048576]")
 @click.option(
     "--cors-origin",
     metavar="ORIGIN",
@@ -146,7 +146,7 @@ def program() -> None:
     "--allowed-hosts",
     metavar="NAME,...",
     multiple=True,
-    help="Refuse requests that call this node by another name, as pages can after DNS rebinding. [any name]",
+    help="Reject requests with any other name in Host, to prevent DNS rebinding. [any name]",
 )
 @click.option(
     "--trusted-proxies",
@@ -156,10 +156,10 @@ def program() -> None:
 )
 @click.option("--tls-cert", metavar="FILE", help="This node's certificate, in PEM: HTTPS, and TLS between nodes.")
 @click.option("--tls-key", metavar="FILE", help="The certificate's key.")
-@click.option("--tls-ca", metavar="FILE", help="The authorities that sign the nodes' certificates.")
-@click.option("--plain-http", metavar="allow|refuse", help="HTTP without TLS, where there is a certificate. [allow]")
-@click.option("--plain-peers", metavar="allow|refuse", help="Nodes without TLS, while it is switched on. [refuse]")
-@click.option("--token-file", metavar="FILE", help="The root token, the same at all nodes: requests need a token.")
+@click.option("--tls-ca", metavar="FILE", help="The CA certificates used to verify other nodes.")
+@click.option("--plain-http", metavar="allow|refuse", help="Plain HTTP on a node that has a certificate. [allow]")
+@click.option("--plain-peers", metavar="allow|refuse", help="Peers without TLS, during a migration. [refuse]")
+@click.option("--token-file", metavar="FILE", help="The root token, shared by all nodes. Enables authentication.")
 @click.option(
     "--anonymous", metavar="allow|refuse", help="Requests without a token, while tokens are introduced. [refuse]"
 )
@@ -167,7 +167,7 @@ def program() -> None:
 @click.option(
     "--state-bytes-max",
     metavar="SIZE|SHARE%",
-    help="How much the keys may take in memory, as 2GiB or 33%; beyond it sets are refused. [33%]",
+    help="Memory quota for the data, such as 2GiB or 33%. Sets are rejected above it. [33%]",
 )
 @click.option(
     "--groups",
@@ -185,8 +185,8 @@ def program() -> None:
 def serve(**flags: Any) -> None:
     """Run a node until SIGTERM. SIGHUP reloads its certificate and root token.
 
-    With an empty data directory it founds a new cluster, or joins one with --join; afterwards its own disk says where
-    it belongs. Each setting may also come from the environment (DKV_DATA_DIR, ...).
+    With an empty data directory it bootstraps a new cluster, or joins one with --join. After that, the data directory
+    determines its cluster. Each setting may also come from the environment (DKV_DATA_DIR, ...).
 
     \b
     Example:

@@ -20,8 +20,8 @@ class TakesData(click.Command):
         has_help = self.get_help_option(context) in given and not context.resilient_parsing
         if has_help and self._may_be_data(values, args):
             context.fail(
-                "-h or --help stands in the place of an argument; nothing was done. An argument that begins with a "
-                "dash stands after --, as in: dkv set -- KEY -h"
+                "-h or --help was given in place of an argument; nothing was done. An argument that begins with a "
+                "dash must follow --, as in: dkv set -- KEY -h"
             )
         return super().parse_args(context, args)
 
@@ -42,7 +42,7 @@ class TakesNegativeNumbers(TakesData):
         try:
             self.make_parser(context).parse_args(["0" if self._NEGATIVE.fullmatch(word) else word for word in args])
         except click.NoSuchOption as error:
-            advice = "A key or value that begins with a dash stands after --, as in: dkv set -- KEY -x"
+            advice = "A key or value that begins with a dash must follow --, as in: dkv set -- KEY -x"
             raise click.UsageError(f"{error.format_message()} {advice}", context) from None
         context.ignore_unknown_options = True
         return super().parse_args(context, args)

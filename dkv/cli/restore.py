@@ -56,12 +56,14 @@ _above = click.option(
     metavar="REVISION",
     help="New revisions and fencing tokens exceed this one too. They skip a billion or more in any case.",
 )
-_partial = click.option("--partial", is_flag=True, help="Go on though keys or log entries may be missing.")
+_partial = click.option("--partial", is_flag=True, help="Continue even if keys or log entries may be missing.")
 
 
 @click.command("restore", epilog=exit_codes("dkv"))
 @click.argument("sources", metavar="FILE", nargs=-1, required=True, type=click.Path(readable=False, allow_dash=True))
-@click.option("--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty directory; made if absent.")
+@click.option(
+    "--data-dir", type=_DIRECTORY, required=True, metavar="DIR", help="An empty directory; created if missing."
+)
 @click.option(
     "--id",
     "name",
@@ -76,13 +78,13 @@ _partial = click.option("--partial", is_flag=True, help="Go on though keys or lo
 def _restore(
     sources: tuple[str, ...], data_dir: Path, name: str, partial: bool, above: int, output: str | None
 ) -> None:
-    """Make the first node of a new cluster from the backup FILE.
+    """Create the first node of a new cluster from the backup FILE.
 
-    Restore on one node only and start it; the others join it with empty directories. The new cluster never mixes with
-    the one that FILE came from, which may go on running. A FILE that is cut short or changed is refused.
+    Restore on one node only and start it; the others join it with empty directories. The new cluster is independent of
+    the original, which may keep running. A truncated or modified FILE is rejected.
 
-    FILE "-" is standard input. Instead of FILE you may name the data directories of stopped nodes, whose data stay as
-    they are. From damaged ones it takes the newest intact checkpoint and the unbroken log after it.
+    FILE "-" is standard input. Instead of FILE you may give the data directories of stopped nodes, which are not
+    modified. From a damaged directory, the newest intact checkpoint and the log up to the first gap are used.
 
     \b
     Example:
@@ -130,19 +132,20 @@ def _restore(
     help="A stopped survivor's directory; repeatable. The first gets the data of all.",
 )
 @click.option("--dry-run", is_flag=True, help="Only say what the survivors have, and what may be lost.")
-@click.option("--yes", "-y", is_flag=True, help="Do not ask.")
-@click.option("--force", is_flag=True, help="Go on though a majority, or another cluster, seems to run.")
+@click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
+@click.option("--force", is_flag=True, help="Continue even if a majority, or another cluster, seems to run.")
 @_partial
 @_above
 @output_option
 def _recover(
     data_dirs: tuple[Path, ...], dry_run: bool, yes: bool, force: bool, partial: bool, above: int, output: str | None
 ) -> None:
-    """Make one survivor a cluster of its own, after a majority is lost for good.
+    """Recover a cluster that has permanently lost its majority.
 
-    Name the data directories of all survivors, or copies of them. The first gets the newest copy of each key; the other
-    nodes then join it with empty directories. What only the lost nodes had is lost. The command says first what that
-    may be, asks, and keeps the old data. Nodes of the old cluster stop for good when they meet the new one.
+    Give the data directories of all surviving nodes, or copies of them. The first gets the newest copy of each key; the
+    other nodes then join it with empty directories. Writes that only the lost nodes had are lost. The command shows the
+    possible loss, asks for confirmation, and keeps the old data. Nodes of the old cluster stop permanently when they
+    contact the new one.
 
     \b
     Example:
@@ -190,7 +193,7 @@ def _recover(
 def _require_whole(found: Survivors, partial: bool) -> None:
     if (lacking := "; ".join(filter(None, map(str, (found.gaps, *found.losses))))) and not partial:
         raise StartupError(
-            f"{lacking}. Name the data directories of more nodes, or restore a backup. To go on with what is here, "
+            f"{lacking}. Name the data directories of more nodes, or restore a backup. To continue with what is here, "
             "add --partial."
         )
 
@@ -260,7 +263,7 @@ def _warn(found: Survivors, node: Mapping[str, Any], kept: str) -> None:
         print_line("The survivors' last entries are kept, though they may never have been committed.")
     if not node["voter"]:
         print_line("No survivor had a vote, so they may be far behind. Prefer another one, or a backup.")
-    print_line(f"The other members stop for good. The old data are kept in {kept}.")
+    print_line(f"The other members stop permanently. The old data is kept in {kept}.")
 
 
 def _warn_of_losses(found: Survivors) -> None:
@@ -294,9 +297,9 @@ def _warn_of_groups(found: Survivors) -> None:
 
 def _confirm(*, is_possible: bool) -> None:
     if not is_possible or sys.stdin is None or not sys.stdin.isatty():
-        raise StartupError("there is no terminal to ask for confirmation. To go on, add --yes.")
+        raise StartupError("there is no terminal to ask for confirmation. To continue, add --yes.")
     try:
-        if not click.confirm("Recover from these data?", err=True):
+        if not click.confirm("Recover from this data?", err=True):
             raise StartupError("you said no.")
     except click.Abort:
         raise KeyboardInterrupt from None

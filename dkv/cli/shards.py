@@ -180,7 +180,7 @@ def _parse_groups(context: click.Context, parameter: click.Parameter, text: str 
 def _set(options: Options, groups: int | str | None, replicas: int | None, balance: str | None) -> None:
     """Shard a running cluster, or change its settings. The number of groups can only grow.
 
-    The command ends at once. Slots and replicas then move while the cluster serves, until "dkv shards" says settled.
+    The command returns immediately. Slots and replicas then move in the background, until "dkv shards" says settled.
 
     \b
     Example:
@@ -212,7 +212,7 @@ def _parse_slots(context: click.Context, parameter: click.Parameter, text: str) 
 @click.argument("slots", callback=_parse_slots)
 @_GROUP
 def _move_slots(options: Options, slots: list[int], group: int) -> None:
-    """Move SLOTS with their keys to GROUP, and wait until they are there. Reads and writes go on.
+    """Move SLOTS with their keys to GROUP, and wait until they are there. Reads and writes continue.
 
     \b
     Example:
@@ -228,7 +228,7 @@ def _move_slots(options: Options, slots: list[int], group: int) -> None:
 @click.argument("source", metavar="FROM")
 @click.argument("target", metavar="TO")
 def _move_replica(options: Options, group: int, source: str, target: str) -> None:
-    """Move a replica of GROUP from the node FROM to the node TO. The new one votes before the old one goes.
+    """Move a replica of GROUP from the node FROM to the node TO. The new replica is added before the old is removed.
 
     \b
     Example:
@@ -243,7 +243,7 @@ def _move_replica(options: Options, group: int, source: str, target: str) -> Non
 @_GROUP
 @click.argument("name")
 def _transfer(options: Options, group: int, name: str) -> None:
-    """Hand the leadership of GROUP to the node NAME, which must have a replica of it.
+    """Transfer leadership of GROUP to the node NAME, which must have a replica of it.
 
     \b
     Example:

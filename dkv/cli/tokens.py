@@ -52,7 +52,7 @@ def _with_rights(command: F) -> F:
 
 @click.command("generate", epilog=exit_codes("dkv"))
 def _generate() -> None:
-    """Print a new root token, for the nodes' --token-file. No node is asked.
+    """Print a new root token, for the nodes' --token-file. No node is contacted.
 
     \b
     Example:
@@ -65,9 +65,9 @@ def _generate() -> None:
 @client_command("create")
 @_with_rights
 def _create(options: Options, name: str, read: Sequence[str], write: Sequence[str], admin: bool) -> None:
-    """Make a token and print it, this once: the cluster keeps only its hash.
+    """Create a token and print it once: the cluster keeps only its hash.
 
-    A token without rights may look at the status and the metrics.
+    A token without permissions may read the status and the metrics.
 
     \b
     Examples:
@@ -81,7 +81,7 @@ def _create(options: Options, name: str, read: Sequence[str], write: Sequence[st
 
 @client_command("list")
 def _list(options: Options) -> None:
-    """Show the tokens' names and rights.
+    """Show the tokens' names and permissions.
 
     \b
     Example:
@@ -103,7 +103,7 @@ def _row(token: TokenInfo) -> dict[str, Any]:
 @client_command("update", answers_no=True)
 @_with_rights
 def _update(options: Options, name: str, read: Sequence[str], write: Sequence[str], admin: bool) -> None:
-    """Give a token these rights in place of all that it had.
+    """Replace all permissions of a token.
 
     \b
     Example:
@@ -117,7 +117,7 @@ def _update(options: Options, name: str, read: Sequence[str], write: Sequence[st
 @client_command("revoke", answers_no=True)
 @click.argument("name")
 def _revoke(options: Options, name: str) -> None:
-    """Take a token back, and end its watches. Exit code 1 if there is none of this name.
+    """Revoke a token, and end its watches. Exit code 1 if it does not exist.
 
     \b
     Example:

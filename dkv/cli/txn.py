@@ -104,10 +104,10 @@ def _json_at_start(text: str) -> str:
     "--else", "otherwise", multiple=True, metavar="COMMAND", help="Repeatable: what is done if a condition fails."
 )
 def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str], otherwise: Sequence[str]) -> None:
-    """Compare keys, then change others: all of it at one moment, or nothing.
+    """Compare and change keys in one atomic transaction.
 
-    Exit code 0 if all conditions held, 1 if one did not. A key or value with blanks, quotes or backslashes needs quotes
-    of its own around it. A JSON object or array needs none, and is taken as it is typed.
+    Exit code 0 if all conditions held, 1 if one did not. A key or value with spaces, quotes or backslashes needs its
+    own quotes. A JSON object or array needs none, and is taken literally.
 
     \b
     Examples:

@@ -28,16 +28,16 @@ POLL_INTERVAL_S = 0.5
 """How often ``Watch.trouble`` is checked, to report a watch that no node is serving."""
 
 
-@client_command("watch", timeout_help="How long to watch. [for ever]")
+@client_command("watch", timeout_help="How long to watch. [forever]")
 @click.argument("prefix", default="")
 @click.option("--from", "token", metavar="TOKEN", help="Begin after this token instead of now.")
 @click.option("--key", "is_key", is_flag=True, help="Only the key that equals PREFIX.")
 def watch_command(options: Options, prefix: str, token: str | None, is_key: bool) -> None:
-    """Print every change of the keys that begin with PREFIX, or of all keys, a line each, from now on.
+    """Print every change of the keys that begin with PREFIX, one per line.
 
-    It goes on by itself when a node is lost, and says on standard error when it finds no other for some seconds. It
-    ends with Ctrl-C, after --timeout if that is given, or with an error if changes were missed or the cluster was
-    replaced. With -o json each line has the token after its event, from which another watch can go on.
+    The watch reconnects automatically, and warns on standard error if no node is available. It ends on Ctrl-C, after
+    --timeout, or with an error if changes were missed or the cluster was replaced. With -o json each line has a token,
+    from which --from resumes.
 
     \b
     Examples:

@@ -57,7 +57,7 @@ class Waits:
     def check(self) -> None:
         """Raises ``ClientClosed`` if these waits must end."""
         if self.is_closed:
-            raise ClientClosed("The client was closed during this wait. To go on waiting, call again.")
+            raise ClientClosed("The client was closed during this wait. To keep waiting, call again.")
 
     def key_poll_s(self) -> float:
         return min(max(len(self.open) / KEY_POLLS_PER_S, KEY_POLL_S_MIN), KEY_POLL_S_MAX)

@@ -255,7 +255,7 @@ class Membership:
 
     def _record_multi_node(self) -> None:
         if self._gives_way:
-            raise NotReady("This node is about to join another cluster. Nothing was changed; ask again in a moment.")
+            raise NotReady("This node is about to join another cluster. Nothing was changed; retry in a moment.")
         if self._record_not_alone is not None:
             self._record_not_alone()
             self._record_not_alone = None
@@ -375,11 +375,11 @@ class Membership:
                     progress.took_effect("An earlier attempt may yet remove this node; GET /nodes lists the members.")
                 log.info("leaving takes another attempt: %s", error)
             if self._clock.now() + RETRY_S > deadline:
-                raise Timeout("This node found no leader to let it go within its deadline; ask again.")
+                raise Timeout("This node timed out waiting for a leader to remove it; retry.")
             await asyncio.sleep(RETRY_S)
 
     async def _drop(self, identity: NodeId, deadline: float, progress: Progress) -> None:
-        effect = f"The removal of {identity} has begun; ask again to finish."
+        effect = f"The removal of {identity} has begun; retry to finish."
         voters = self._replica.status().voters
         if identity in voters:
             if identity == self._replica.me and len(voters) > 1:

@@ -121,7 +121,7 @@ def judge(ours: Ours, theirs: Nodes) -> Judgement:
             f"Until then it goes on with its own cluster, {ours.cluster}, of which the others know nothing."
             if ours.cluster
             else "If it never will, because too many disks are lost: stop the others and start this node again; it "
-            "founds a new cluster then."
+            "bootstraps a new cluster then."
         )
         return Judgement(
             Step.WAIT,

@@ -23,7 +23,7 @@ _RESTORE: Final = (
     "NEW_DIR goes back to a backup"
 )
 _RECOVER: Final = (
-    "If a majority is damaged or lost for good, writes that only those nodes had may be gone: stop all nodes, and run "
+    "If a majority is damaged or permanently lost, writes that only it had may be gone: stop all nodes, and run "
     f"dkv recover --data-dir DIR on the data of the healthy ones. If none is healthy, {_RESTORE}"
 )
 

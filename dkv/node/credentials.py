@@ -60,7 +60,7 @@ class Renewal:
             except StartupError as error:
                 if are_complete or self._seen == before:
                     if not self.problem:
-                        log.warning("the new files are not used, and the node goes on with the old ones: %s", error)
+                        log.warning("the new files are not used, and the node keeps the old ones: %s", error)
                     self.problem = str(error)
                 return
             log.info("renewed from %s", ", ".join(map(str, self._files)))

@@ -90,7 +90,7 @@ class OlderClusterFinder:
         heard = dict(await callers())
         if heard:
             log.warning(
-                "%s took this node for a member of cluster %s: asking there before anything is founded",
+                "%s took this node for a member of cluster %s: checking that cluster before bootstrapping",
                 *next(iter(heard.items())),
             )
         give_up = self._clock.now() + INTRODUCTION_S
@@ -103,7 +103,7 @@ class OlderClusterFinder:
                 if set(heard.values()) <= {older.cluster for older in judged}:
                     return None
                 if self._clock.now() > give_up:
-                    log.warning("nobody of cluster %s can be asked: founding another", ", ".join({*heard.values()}))
+                    log.warning("cluster %s is unreachable: bootstrapping another", ", ".join({*heard.values()}))
                     return None
             await asyncio.sleep(POLL_INTERVAL_S if self._clock.now() < give_up else WATCH_S)
             heard |= await callers()
@@ -182,7 +182,7 @@ async def warn_of_founding_anew(me: str, gossip: Gossip, voters: Callable[[], Se
     others = {name_in(voter) for voter in voters()} - {me}
     addresses = [str(Address(*view.address)) for view in gossip.members() if view.name in others]
     log.warning(
-        "this node has no --join, so it may found a second cluster if it loses its disk. To prevent that, add "
+        "this node has no --join, so it may bootstrap a second cluster if it loses its disk. To prevent that, add "
         "--join %s to its command line. A new cluster is best started with --initial-members",
         ",".join(sorted(addresses)) or "GOSSIP_ADDRESS",
     )

@@ -128,7 +128,7 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
 
 def damaged(name: str, what: str, waiting_for: str) -> Trouble:
     """Return the trouble of a damaged node that waits to rejoin. Such a node reports no other."""
-    return Trouble("damaged", f"{name} is damaged ({what}), and waits to join anew: {waiting_for}", "started")
+    return Trouble("damaged", f"{name} is damaged ({what}), and waits to rejoin: {waiting_for}", "started")
 
 
 def troubles(node: Condition) -> list[Trouble]:
@@ -157,7 +157,7 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield from _certificate_troubles(node.name, node.certificate)
     if node.stragglers:
         names = ", ".join(sorted(map(name_in, node.stragglers)))
-        cause = "the link is too narrow for the rate of writes, or the follower too slow"
+        cause = "the link or the follower is too slow for the write throughput"
         yield Trouble("falling_behind", f"{node.name} has waited over a minute for {names} to catch up: {cause}")
     if node.snapshots:
         arrived_bytes, size_bytes = map(sum, zip(*node.snapshots, strict=True))
@@ -214,7 +214,7 @@ def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
 
 def _certificate_troubles(name: str, certificate: Certificate) -> Iterator[Trouble]:
     left_s = certificate.left_s
-    whose = f"{name}'s certificate, or its authority's,"
+    whose = f"{name}'s certificate, or its CA's,"
     if left_s <= 0:
         yield Trouble("certificate_expired", f"{whose} expired {_span(-left_s)} ago: new connections fail")
     elif left_s < min(RENEWAL_S, certificate.lifetime_s * RENEWAL_SHARE):

@@ -54,7 +54,7 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
         names = ", ".join(node.member.name for node in nodes)
         return Found(
             problem=f"gossip knows {names}, but they belong to no cluster yet either: one node has to be started "
-            "without --join, and founds it; or else all of --initial-members have to run."
+            "without --join, and bootstraps it; or else all of --initial-members have to run."
         )
     named = {view.name for view in others if tuple(view.address) in {tuple(target) for target in targets}}
     cluster = _one_cluster([node for node in settled if node.member.name in named]) or _one_cluster(settled)
@@ -170,7 +170,7 @@ class Joiner:
         warnings = _Warnings(self._clock)
         while missing := awaited(self._gossip.members(), initial_members):
             warnings.make(
-                f"no cluster is founded until all of --initial-members are there: waiting for {', '.join(missing)}"
+                f"no cluster is created until all of --initial-members are there: waiting for {', '.join(missing)}"
             )
             await asyncio.sleep(RETRY_S)
         return missing is not None

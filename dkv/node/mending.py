@@ -102,7 +102,7 @@ class Mending:
                     return found.step
             self.waiting_for = found.reason
             if self._reminders.is_due(found.reason, self._clock.now()):
-                log.error("this node cannot mend itself yet: %s", found.reason)
+                log.error("this node cannot repair itself yet: %s", found.reason)
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _ask_around(self, gossip: Gossip) -> tuple[Nodes | None, Others]:

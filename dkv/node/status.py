@@ -67,7 +67,7 @@ READ_S = 0.7
 never sees why the node is not ready.
 """
 
-DAMAGED = "This node's data are damaged, and it serves nothing until it has joined anew."
+DAMAGED = "This node's data is damaged, and it serves nothing until it has rejoined."
 
 
 class Components(msgspec.Struct, frozen=True):
@@ -140,9 +140,9 @@ class NodeOperations:
 
     def _require_components(self) -> Components:
         if self._mending is not None:
-            raise NotReady(f"{DAMAGED} Nothing was done; ask another node.", retry_after_s=1.0)
+            raise NotReady(f"{DAMAGED} Nothing was done; try another node.", retry_after_s=1.0)
         if self._components is None:
-            raise NotReady("This node is still starting. Nothing was done; ask again in a moment.", retry_after_s=1.0)
+            raise NotReady("This node is still starting. Nothing was done; retry in a moment.", retry_after_s=1.0)
         return self._components
 
     # ---- Queries

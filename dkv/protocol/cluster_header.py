@@ -43,7 +43,7 @@ def refusal(held: str, met: str) -> WrongCluster:
         "One of them was restored or recovered, so their data differ. Make a new client with the addresses of the "
         "cluster that goes on."
         if has_origin(held, met)
-        else "Its address may have been a member's before. Ask another node."
+        else "Its address may have been a member's before. Try another node."
     )
     return WrongCluster(f"This client has used cluster {held[:100]!r}, and this node is of {met[:100]!r}. {advice}")
 

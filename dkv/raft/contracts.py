@@ -244,7 +244,7 @@ class Damaged(StartupError):
 
     def __init__(self, what: str, group: GroupId | None = None) -> None:
         super().__init__(
-            f"this node's data are damaged: {what}. Nothing was changed; if the other nodes of the cluster are well, "
+            f"this node's data are damaged: {what}. Nothing was changed; if the cluster's other nodes are healthy, "
             "start it with --on-damage mend, or move its whole data directory away and start it with --join: it comes "
             "back under a new identity and fetches everything from them"
         )

@@ -176,7 +176,7 @@ class Slowness(NamedTuple):
 _FIGURES: Final = {
     Cause.DISK: "a flush takes",
     Cause.NETWORK: "a round trip to a majority takes",
-    Cause.CPU: "the wait for a processor takes",
+    Cause.CPU: "the wait for a CPU takes",
 }
 
 

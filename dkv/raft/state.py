@@ -559,7 +559,7 @@ class State(Generic[M]):
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:
         """Have the damaged checkpoint at ``index`` replaced with one written from memory, if it is still the newest."""
         if index == self._checkpointing.index and not self._checkpointing.is_bad:
-            log.warning("%s; nothing is lost, and it is written anew", error)
+            log.warning("%s; nothing is lost, and it is being rewritten", error)
             self._checkpointing.is_bad = True
             self.repairs += 1
             self._sender.close_idle(float("inf"))

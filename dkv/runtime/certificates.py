@@ -26,10 +26,10 @@ from dkv.runtime.user_files import pem_encoding_hint
 _EXPIRED = 10
 _NOT_YET_VALID = 9
 _UNKNOWN_ISSUER: Final = frozenset({2, 7, 18, 19, 20, 21})
-_NO_AUTHORITY: Final = "an authority above it lacks CA:TRUE in basicConstraints, or keyCertSign in keyUsage"
-_OUTSIDE_CONSTRAINTS: Final = "it has a name or an address that the nameConstraints of an authority above it forbid"
+_NO_AUTHORITY: Final = "a CA in its chain lacks CA:TRUE in basicConstraints, or keyCertSign in keyUsage"
+_OUTSIDE_CONSTRAINTS: Final = "it has a name or an address that the nameConstraints of a CA in its chain forbid"
 _FLAWS: Final = {
-    26: "it, or an authority above it, lacks serverAuth or clientAuth in extendedKeyUsage, or the keyUsage for them",
+    26: "it, or a CA in its chain, lacks serverAuth or clientAuth in extendedKeyUsage, or the keyUsage for them",
     32: _NO_AUTHORITY,
     47: _OUTSIDE_CONSTRAINTS,
     48: _OUTSIDE_CONSTRAINTS,
@@ -41,7 +41,7 @@ _NO_TLS: Final = "the other side speaks no TLS"
 _REASONS: Final = {
     "CERTIFICATE_EXPIRED": "the other side says that our certificate has expired: renew it, or set that side's clock",
     "BAD_CERTIFICATE": "the other side refuses our certificate: it is for another name, or not valid yet by its clock",
-    "UNKNOWN_CA": "the other side does not know the authority that signed our certificate: see its --tls-ca",
+    "UNKNOWN_CA": "the other side does not trust the CA that signed our certificate: see its --tls-ca",
     "DID_NOT_RETURN_A_CERTIFICATE": "the other side showed no certificate, which every node must",
     "KEY_VALUES_MISMATCH": "the key is not the certificate's",
     "WRONG_VERSION_NUMBER": _NO_TLS,
@@ -55,12 +55,12 @@ def explain(error: BaseException) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
         clock = f"by this machine's clock, which says {datetime.now(UTC):%Y-%m-%d %H:%M} UTC"
         if error.verify_code == _EXPIRED:
-            return f"the certificate has expired {clock}: renew it or the authority above it, or set the clock"
+            return f"the certificate has expired {clock}: renew it or its CA certificate, or set the clock"
         if error.verify_code == _NOT_YET_VALID:
             return f"the certificate is not valid yet {clock}: set the clock, here or where it was made"
         if error.verify_code in _UNKNOWN_ISSUER:
             advice = "see --tls-ca, and that intermediates follow the certificate in its file"
-            return f"the certificate was signed by no authority that is trusted here: {advice}"
+            return f"the certificate was not signed by a trusted CA: {advice}"
         return f"the certificate is refused: {_FLAWS.get(error.verify_code) or error.verify_message.rstrip('.')}"
     if isinstance(error, ssl.SSLError):
         reason = getattr(error, "reason", None) or ""

@@ -131,7 +131,7 @@ _GAUGES: Final = (
     ("dkv_disk_reserve_bytes", "The free room below which sets are refused.", "disk_reserve_bytes"),
     (
         "dkv_tls_certificate_expiry_timestamp_seconds",
-        "When the certificate in use or its authority expires, in Unix time.",
+        "When the certificate in use or its CA certificate expires, in Unix time.",
         "certificate_expires_at_s",
     ),
     (
@@ -149,7 +149,7 @@ _COUNTERS: Final = (
     ("dkv_server_slow_leader_transfers", "Leaderships that this node gave up as it was slow.", "slow_leader_transfers"),
     ("dkv_tls_handshakes_failed", "TLS handshakes that failed, with clients and nodes.", "failed_handshakes"),
     ("dkv_disk_scrubs", "Times that this node has read all its files again.", "scrubs"),
-    ("dkv_disk_repairs", "Files that were found bad and written anew, with nothing lost.", "repairs"),
+    ("dkv_disk_repairs", "Damaged files that were rewritten, with nothing lost.", "repairs"),
     (
         "dkv_server_digests_compared",
         "Digests of other replicas that were held against this node's.",
@@ -301,7 +301,7 @@ class Metrics:
         for peer, index in figures.peer_match_index.items():
             matches.add_metric([peer], index)
         yield matches
-        troubles = GaugeMetricFamily("dkv_server_trouble", "1 while /status tells of this trouble.", labels=["code"])
+        troubles = GaugeMetricFamily("dkv_server_trouble", "1 while /status reports this problem.", labels=["code"])
         for code, is_present in figures.troubles.items():
             troubles.add_metric([code], is_present)
         yield troubles

@@ -218,7 +218,7 @@ class Balancer:
                     if routing.table.move is None and routing.table.slots[slots[0]] != group:
                         move = shares.move_of(routing.table, report, slots, group, orders.BY_HAND)
                         await self._write(planner.with_move(routing.table, move, report), deadline)
-                        progress.took_effect("Some of the slots have moved or are moving; ask again to finish.")
+                        progress.took_effect("Some of the slots have moved or are moving; retry to finish.")
         finally:
             self._slot_orders -= 1
 
@@ -237,5 +237,5 @@ class Balancer:
     async def _until(self, is_done: Callable[[], bool], what: str, deadline: float) -> None:
         while not is_done():
             if self._clock.now() + BUSY_POLL_INTERVAL_S > deadline:
-                raise Timeout(f"{what} is still being moved. dkv shards shows the progress; ask again to finish.")
+                raise Timeout(f"{what} is still being moved. dkv shards shows the progress; retry to finish.")
             await asyncio.sleep(BUSY_POLL_INTERVAL_S / 2)

@@ -67,8 +67,8 @@ class Revocation:
         """Raise ``NoLeader`` if this node may have missed the revocation of a token."""
         if self._has_tokens and (self._is_behind or self._routing.clock.now() - self._heard_at > self._gap_s):
             raise NoLeader(
-                "This node has lost touch with group 1, so it cannot know which tokens hold. Nothing was done; ask "
-                "another node, or again shortly.",
+                "This node cannot reach group 1, so it cannot validate tokens. Nothing was done; try "
+                "another node, or retry shortly.",
                 retry_after_s=0.1,
             )
 

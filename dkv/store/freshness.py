@@ -125,6 +125,6 @@ class _Confirmation:
 def _too_old(freshness_s: float) -> Timeout:
     return Timeout(
         f"This node is catching up, or has not heard from a leader lately; its state may be older than the "
-        f"{freshness_s} s that the read allows. Ask another node, or allow more.",
+        f"{freshness_s} s that the read allows. Try another node, or allow more.",
         outcome=Outcome.NOT_APPLIED,
     )

@@ -18,7 +18,7 @@ PLACE_S: Final = 5.0
 for reaching the next leader.
 """
 
-MAY_BE_YOURS: Final = "The lock, or a place in its queue, may be yours; ask again under the same id."
+MAY_BE_YOURS: Final = "The lock, or a place in its queue, may be yours; retry with the same id."
 
 Wake = Callable[[DkvError | None], None]
 """Is called with None for a grant, and with an error if this node leads no more."""
@@ -99,7 +99,7 @@ class LockWaiters:
 
 def _deposed() -> LeadershipLost:
     return LeadershipLost(
-        f"This node leads no more. Your place in the lock's queue is kept for {PLACE_S:g} s at least, and the lock "
-        "if it became yours; ask again under the same id.",
+        f"This node lost leadership. Your place in the queue is kept for {PLACE_S:g} s at least, and the lock "
+        "if it became yours; retry with the same id.",
         retry_after_s=0.1,
     )

@@ -132,5 +132,5 @@ class NotReadyStore:
 
     def _refuse(self) -> NoReturn:
         if self.why:
-            raise NotReady(f"{self.why} Nothing was done; ask again in a moment, or another node.", retry_after_s=1.0)
-        raise NotReady("This node is still starting. Nothing was done; ask again in a moment.", retry_after_s=1.0)
+            raise NotReady(f"{self.why} Nothing was done; retry in a moment, or try another node.", retry_after_s=1.0)
+        raise NotReady("This node is still starting. Nothing was done; retry in a moment.", retry_after_s=1.0)

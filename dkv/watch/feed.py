@@ -83,7 +83,7 @@ class ReplicaTrack:
 def not_there_yet() -> Timeout:
     return Timeout(
         "This node has not reached the token's position: it is behind, or the position does not exist. Nothing is "
-        "lost; ask another node, or again in a moment.",
+        "lost; try another node, or retry in a moment.",
         outcome=Outcome.NOT_APPLIED,
     )
 

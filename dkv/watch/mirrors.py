@@ -228,7 +228,7 @@ class Mirror:
         If none has, raises ``Compacted`` if any replica has dropped them, and otherwise ``NoLeader``.
         """
         failure: DkvError = NoLeader(
-            f"No replica of group {self.group} answers. Nothing is lost; ask another node, or again shortly."
+            f"No replica of group {self.group} answers. Nothing is lost; try another node, or retry shortly."
         )
         for node in self._hosts():
             try:

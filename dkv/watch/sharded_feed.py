@@ -200,7 +200,7 @@ class ShardedFeed:
             async with asyncio.timeout(self._routing.clock.until(deadline)):
                 return await (self._resume(places, deadline) if places else self._now(deadline))
         except TimeoutError:
-            text = "Not all groups have answered this node in time. No watch was begun; ask another node, or again."
+            text = "Not all groups have answered this node in time. No watch was begun; try another node, or retry."
             raise (not_there_yet() if places else Timeout(text, outcome=Outcome.NOT_APPLIED)) from None
         finally:
             self._starting_count -= 1

@@ -289,7 +289,7 @@ def test_a_standby_outlasts_an_outage_and_an_admin_stops_its_job(start: Start, t
             dkv("unlock", "jobs", "-n", rest, "--now", code=2)
             assert "changed hands" in dkv("unlock", "jobs", "-n", rest, "--now", "--token", held + 1, code=1).stderr
             assert not began.exists()
-            assert "may still be at work" in dkv("unlock", "jobs", "-n", rest, "--now", "--token", held).stderr
+            assert "may still be running" in dkv("unlock", "jobs", "-n", rest, "--now", "--token", held).stderr
             eventually(began.exists, True)
             dkv("unlock", "jobs", "-n", rest)
             assert standby.wait(PATIENCE_S) == 1

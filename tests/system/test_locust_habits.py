@@ -240,7 +240,7 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
     code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), *more.split())
     assert (code, "limit: no rate held, not even 1 a second" in out) == (1, True), out
     (kept,) = (tmp_path / "runs").iterdir()
-    assert "Latency by the rate" in (kept / "plots" / "latency-over-rate.svg").read_text()
+    assert "Latency by offered load" in (kept / "plots" / "latency-over-rate.svg").read_text()
     assert json.loads((kept / "manifest.json").read_text())["held"] is False
     assert "reads: auto" in (kept / "summary.md").read_text()
     with Client([node], PATIENCE_S) as client:

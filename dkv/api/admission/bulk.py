@@ -125,7 +125,7 @@ class Bulk:
             self._meter.refused += 1
             busy = Busy(
                 f"{self.waiting} large requests wait at this node, and this one would not be served within its "
-                "timeout. Nothing was done; send fewer at once, or ask again later.",
+                "timeout. Nothing was done; send fewer at once, or retry later.",
                 retry_after_s=round(job.retry_after_s, 2),
             )
             busy.details["waiting"] = self.waiting

@@ -133,14 +133,14 @@ class Admission:
         """Count a new request, or raise ``ShuttingDown`` or ``Busy`` without counting it."""
         if self.draining:
             raise ShuttingDown(
-                "This node is shutting down and takes no new requests. Nothing was done; ask another node.",
+                "This node is shutting down and takes no new requests. Nothing was done; try another node.",
                 retry_after_s=1.0,
             )
         served = self.in_flight - self._pipelined
         if served >= self._limits.in_flight_max and served - self.bulk.waiting >= self._limits.in_flight_max:
             raise Busy(
                 f"This node already has {self.in_flight} requests in flight. Nothing was done; "
-                "ask again in a moment, or ask another node.",
+                "retry in a moment, or try another node.",
                 retry_after_s=1.0,
             )
         self.in_flight += 1
@@ -164,7 +164,7 @@ class Admission:
         if self.body_bytes + size_bytes > self._limits.in_flight_body_bytes_max:
             raise Busy(
                 f"The request bodies that this node holds come to {self.body_bytes} bytes already. "
-                "Nothing was done; ask again in a moment.",
+                "Nothing was done; retry in a moment.",
                 retry_after_s=1.0,
             )
         self.body_bytes += size_bytes

@@ -65,11 +65,11 @@ class Room(Generic[T]):
             raise stopping()
         if len(self.open) >= self.limit:
             text = f"This node lets {self.limit} requests {self._what}, and has that many."
-            raise Busy(f"{text} Nothing was done; ask another node, or ask again in a moment.", retry_after_s=1.0)
+            raise Busy(f"{text} Nothing was done; try another node, or retry in a moment.", retry_after_s=1.0)
 
 
 def stopping() -> ShuttingDown:
-    return ShuttingDown("This node is shutting down; go on at another one.", retry_after_s=0.1)
+    return ShuttingDown("This node is shutting down; retry on another one.", retry_after_s=0.1)
 
 
 class LongRequest:

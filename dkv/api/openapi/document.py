@@ -132,7 +132,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "How many keys a page has at most.",
     ),
     "meta": (_FLAG, "With the revision of the key's creation, and what is left of its time to live."),
-    "now": (_FLAG, "Pass the lock on at once, though its holder may still be at work. Needs token."),
+    "now": (_FLAG, "Release the lock immediately, although its holder may still be running. Needs token."),
     "prefix": ({"type": "string"}, "Only keys with this prefix."),
     "raw": (_FLAG, "The body is the value itself, not JSON."),
     "snapshot": (_FLAG, "All pages together are one state."),

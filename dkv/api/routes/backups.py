@@ -99,7 +99,7 @@ class BackupRoutes:
         if exchange.method == "HEAD":  # HEAD makes no backup, and may omit the length (RFC 9110 §9.3.2).
             return Response(200, self._envelope.head(exchange, _CONTENT_TYPE), b"")
         if self._preparing + len(self._sending) >= BACKUPS_MAX:
-            raise Busy(f"{BACKUPS_MAX} backups are under way at this node, which is its limit. Ask another node.")
+            raise Busy(f"{BACKUPS_MAX} backups are under way at this node, which is its limit. Try another node.")
         self._preparing += 1
         try:
             backup = await self._operations.backup(exchange.deadline(self._limits.request_timeout_s))

@@ -218,7 +218,7 @@ class LockRoutes:
         limit = exchange.integer("limit")
         if limit is not None and not 1 <= limit <= PAGE_LOCKS_MAX:
             raise BadRequest(
-                f"limit is {limit}; a reply has 1 to {PAGE_LOCKS_MAX} locks. For more, ask with after=NAME."
+                f"limit is {limit}; a reply has 1 to {PAGE_LOCKS_MAX} locks. For more, continue with after=NAME."
             )
         inspected = await self._store.keys.inspect(
             lambda machine: machine.locks.page(prefix, after, limit or PAGE_LOCKS_MAX, machine.clock_ms),
@@ -454,7 +454,7 @@ class LockRoutes:
         if result.code is Code.BUSY:
             raise Busy(
                 f"Too many clients wait for lock {quoted(command.key)}, or there are too many locks. Nothing was "
-                "done; ask again in a moment.",
+                "done; retry in a moment.",
                 retry_after_s=1.0,
             )
         return result
@@ -469,7 +469,7 @@ class LockRoutes:
     def _locked(self, name: str, lock: Lock | None, id: str) -> Locked:
         """Make the error that says why ``id`` does not hold the lock."""
         if lock is None:
-            return Locked(f"Lock {quoted(name)} was yours for a moment, and its time is over. Ask again.")
+            return Locked(f"Lock {quoted(name)} was granted, but has already expired. Retry.")
         holder = self._holder(lock)
         place = _place(lock, id)
         hint = (
@@ -489,7 +489,9 @@ def _parse_renewals(body: bytes) -> list[Renewal]:
         renewals = msgspec.json.decode(body, type=RenewBody).renew
     except ValueError as error:  # msgspec's errors, and UnicodeDecodeError
         example = '{"renew": [{"name": "backup", "id": "4f1c", "ttl": 30, "token": 10}]}'
-        raise BadRequest(f"The body is no list of renewals: {why_no_json(error, body)}. Example: {example}") from None
+        raise BadRequest(
+            f"The body is not a list of renewals: {why_no_json(error, body)}. Example: {example}"
+        ) from None
     refuse_repeated_fields(body, 1 + 6 * len(renewals))  # Each has four names and two texts.
     return renewals
 
@@ -509,7 +511,7 @@ def _abandoned(name: str) -> Locked:
 def _lost(name: str, token: int) -> LockLost:
     return LockLost(
         f"Lock {quoted(name)} is no longer yours by token {token}: its time was over, it was given back, or an admin "
-        "revoked it. Stop what it guards; to have it again, ask for it anew."
+        "revoked it. Stop the work that it protects, or acquire it again."
     )
 
 

@@ -139,7 +139,7 @@ class ScanRoutes:
         check_id(command, result)
         if result.code is Code.BUSY:
             raise Busy(
-                f"{DELETIONS_MAX} deleted prefixes are still being cleared away. Nothing was deleted; ask again soon.",
+                f"{DELETIONS_MAX} deleted prefixes are still being cleared away. Nothing was deleted; retry soon.",
                 retry_after_s=1.0,
             )
         return self._envelope.reply(exchange, _encode(DeletedBody(result.value, result.revision)))
@@ -164,7 +164,7 @@ def plan_scan(exchange: Exchange) -> Scan:
     limit = exchange.integer("limit")
     if limit is not None and not 1 <= limit <= PAGE_KEYS_MAX:
         raise BadRequest(
-            f"limit is {limit}; a page has 1 to {PAGE_KEYS_MAX} keys. For more, ask again with the next of each page "
+            f"limit is {limit}; a page has 1 to {PAGE_KEYS_MAX} keys. For more, continue with the next of each page "
             "as token."
         )
     token = parameters.get("token")

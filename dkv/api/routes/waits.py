@@ -71,7 +71,7 @@ class WaitRoutes:
             row = await self._waits.wait(request, key, holds, until, deadline, check)
         check()
         if not holds(row):
-            error = WaitTimeout(f"The time is over, and key {quoted(key)} still {present(_revision(row))}.")
+            error = WaitTimeout(f"The wait timed out, and key {quoted(key)} still {present(_revision(row))}.")
             error.details["revision"] = _revision(row)
             raise error
         return self._envelope.reply(exchange, self._body(row))

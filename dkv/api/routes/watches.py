@@ -173,7 +173,7 @@ class Streams:
         """Raise ``Busy`` or ``ShuttingDown`` if no further watch can begin."""
         self._room.check()
         if for_relay and len(self._relayed) >= RELAYS_MAX:
-            raise Busy(f"{RELAYS_MAX} watchers fetch old changes by way of this node. Ask again.", retry_after_s=1.0)
+            raise Busy(f"{RELAYS_MAX} watchers fetch old changes through this node. Retry.", retry_after_s=1.0)
 
     def begin(self, feed: Feed, plan: WatchPlan, place: Offsets, caller: Caller, transport: asyncio.Transport) -> None:
         """Take over a connection whose reply head was sent, and stream changes from ``place`` on."""

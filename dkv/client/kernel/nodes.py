@@ -100,7 +100,7 @@ def parse_address(given: object) -> str:
 def _cause(text: str) -> str:
     """Return an explanation in parentheses if the invalid address ``text`` has a common mistake, or else ""."""
     if text.count(":") > 1 and "[" not in text and "://" not in text:
-        return " (an IPv6 address stands in brackets: [::1]:30001)"
+        return " (an IPv6 address needs brackets: [::1]:30001)"
     return "" if ":" in text else " (it has no port)"
 
 

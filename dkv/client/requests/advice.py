@@ -16,7 +16,9 @@ _IN_PYTHON: Final = {
     r"write https://, or give dkv": "write https://, or give a Python client ca=, or dkv",
     r"see --tls-ca, and that": "see --tls-ca or a Python client's ca=, and that",
 }
-"""Patterns of advice, and what replaces each. ``dkv`` prints these messages too, so its flags stay in them."""
+"""Patterns of advice, and what replaces each. ``dkv`` prints these messages too, so its flags stay in them.
+Released clients have these patterns, so nodes must keep this wording.
+"""
 
 
 def in_python(error: DkvError) -> DkvError:

@@ -53,7 +53,7 @@ def tls_for(addresses: Iterable[str], ca: Trust) -> ssl.SSLContext | None:
         context = trusting(file)
     except (OSError, TypeError, ValueError) as error:
         why = (pem_encoding_hint(file) if file and isinstance(error, ssl.SSLError) else "") or explain(error)
-        raise BadArgument(f"{ca} is not a PEM file of authorities ({why}). Nothing was sent.") from None
+        raise BadArgument(f"{ca} is not a PEM file of CA certificates ({why}). Nothing was sent.") from None
     _sources[context] = source
     return context
 

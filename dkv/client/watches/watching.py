@@ -418,7 +418,7 @@ class Watching:
 def _replaced(node: str) -> ClusterReplaced:
     error = ClusterReplaced(
         f"The cluster of this watch was replaced: {node} belongs to another one, which was restored, recovered or "
-        "founded anew, and no node of the old one answers. What the watch has told may not hold any more. Make a new "
+        "recreated, and no node of the old one answers. The events received so far may no longer apply. Make a new "
         "client, read the keys again, and watch from there."
     )
     error.node = node

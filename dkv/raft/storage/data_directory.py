@@ -40,7 +40,7 @@ UNREADABLE = frozenset({errno.EIO, errno.EBADMSG})
 
 def disk_full(path: Path) -> DiskFull:
     """Return the ``DiskFull`` error that says what could not be written, and what to do."""
-    return DiskFull(f"no room on the disk for {path}: nothing stored so far is harmed; make room, and it goes on")
+    return DiskFull(f"no room on the disk for {path}: nothing stored so far is harmed; make room to resume")
 
 
 def passing(path: Path, error: OSError) -> DiskFull | None:
@@ -55,7 +55,7 @@ def passing(path: Path, error: OSError) -> DiskFull | None:
 def disk_error(path: Path, error: OSError) -> DiskFull | FatalError:
     """Translate the error of a failed write to ``path``."""
     return passing(path, error) or FatalError(
-        f"writing {path} failed ({error}): nobody knows what is on disk until it is read again"
+        f"writing {path} failed ({error}): the disk's contents are unknown until they are reread"
     )
 
 

@@ -286,7 +286,7 @@ class Storage:
 
     def _count_repair(self, name: str) -> None:
         self.repairs += 1
-        log.warning("%s has gone bad; nothing is lost, and it is written anew", self._directory / name)
+        log.warning("%s is damaged; nothing is lost, and it is being rewritten", self._directory / name)
 
     # ---- opening
 

@@ -79,7 +79,7 @@ def _earlier_ycsb(blocks: Sequence[Block]) -> str:
     if not any(cell.operation.startswith("ycsb-") and cell.value_bytes != YCSB_RECORD_BYTES for cell, _, _ in blocks):
         return ""
     return (
-        "The cells called YCSB have only its mixes, so they cannot stand beside YCSB's figures: values are small, keys "
+        "The cells called YCSB have only its mixes, so they do not compare to YCSB's results: values are small, keys "
         "are more skewed, and a read-modify-write counts twice."
     )
 
@@ -102,7 +102,7 @@ def _generator_costs(blocks: Sequence[Block]) -> str:
     )
     return (
         excesses
-        and f"An operation cost the generator more than one of dkv did, which lowers a peer's rate: {excesses}."
+        and f"An operation cost the generator more than one of dkv did, which lowers a peer's throughput: {excesses}."
     )
 
 
@@ -209,7 +209,7 @@ def _wide(blocks: Sequence[Block]) -> str:
         return ""
     wide.sort(key=lambda block: -width(block[2]))
     return (
-        f"**The rate moved by more than {SPREAD_WIDE:.0%}** of its median between rounds: "
+        f"**Throughput varied by more than {SPREAD_WIDE:.0%}** of its median between rounds: "
         f"{_named(wide, lambda those: f'{width(those):.0%}')}. The ratios pair by pair say more than the medians."
     )
 
@@ -225,7 +225,7 @@ def _load(recording: Recording) -> str:
         return ""
     return (
         f"**The machine had other work**: load average {number(loads.median)} in the median, {number(loads.high)} at "
-        f"most, on {counted(processors, 'processor')}. Absolute figures are lower bounds."
+        f"most, on {counted(processors, 'CPU')}. Absolute results are lower bounds."
     )
 
 
@@ -260,7 +260,7 @@ def _shares(recording: Recording) -> str:
         return ""
     return (
         f"Growth is measured with {control_groups.SHARE:.0%} of a core for each node. Disk and network are shared and "
-        "not slowed, so it shows how the processor's work spreads, and its rates are no machine's."
+        "not slowed, so it shows how CPU load spreads, and not the throughput of any machine."
     )
 
 

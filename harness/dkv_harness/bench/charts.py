@@ -53,7 +53,7 @@ def shares(began: Mapping[str, float], ended: Mapping[str, float], where: str) -
     if not labelled:
         return ""
     (name, share), *others = labelled
-    return f"{where} {name} keeps {share} of its rate" + "".join(f", {' '.join(each)}" for each in others)
+    return f"{where} {name} keeps {share} of its throughput" + "".join(f", {' '.join(each)}" for each in others)
 
 
 def waits(by_rate: Mapping[int, Systems]) -> str:
@@ -123,7 +123,7 @@ def _by_connections(cells: Cells) -> Iterator[Curves]:
         at = min(places, key=lambda place: abs(place - BUSY))
         yield Curves(
             f"throughput-{_stem(group)}",
-            f"{_sentence(wording.work(group))}: operations a second by requests in flight",
+            f"{_sentence(wording.work(group))}: throughput by requests in flight",
             rates(of[at], f"{at:,} in flight:"),
             f"requests in flight   ({_rest(group, 'connections')})",
             "operations/s",
@@ -169,7 +169,7 @@ def _tails(cells: Cells) -> Iterator[Curves]:
         ticks += ((4.0, "p99.99"),) if last >= 4 else ()
         yield Curves(
             f"latency-{_stem(cell)}" + (f"-open-{cell.offered_per_s}" if cell.offered_per_s else ""),
-            f"{_sentence(wording.work(cell))}: how long an operation takes" + (", open loop" if is_open else ""),
+            f"{_sentence(wording.work(cell))}: latency" + (", open loop" if is_open else ""),
             f"p99: {said}",
             f"percentile   ({loop}, {wording.pressure(cell)}, {_rest(cell, 'connections')}; "
             "lines: all rounds together)",
@@ -199,7 +199,7 @@ def _offered(cells: Cells) -> Iterator[Curves]:
         places = {place: of[place] for place in sorted(of)}
         yield Curves(
             f"offered-{_stem(group)}",
-            f"{_sentence(wording.work(group))}: p99 by the rate that is offered",
+            f"{_sentence(wording.work(group))}: p99 latency by offered load",
             waits(places),
             f"operations/s offered   (open loop, {_rest(group, 'offered_per_s')})",
             "ms",
@@ -227,7 +227,7 @@ def _grown(recording: Recording) -> Iterator[Curves]:
         rest = msgspec.structs.replace(wording.USUAL, **{axis: 0})
         yield Curves(
             name,
-            f"{_sentence(wording.work(rest))}: operations a second {how}",
+            f"{_sentence(wording.work(rest))}: throughput {how}",
             shares(least, most, f"From {wording.short(places[0])} to {wording.short(places[-1])}{unit}"),
             f"{axis}   ({_rest(rest, axis)}; all sizes in turn)",
             "operations/s",
@@ -244,7 +244,7 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
     figures = statistics.by_figure(recording.figures)
     for systems in (systems for key, systems in figures.items() if key.name == "cpu-64"):
         rows = tuple((system, spread(map(_value, systems[system]))) for system in sorted(systems))
-        yield Strip("cpu", "Processor time for a set", "All 5 nodes together, 64 clients", "µs", rows)
+        yield Strip("cpu", "CPU time per set", "All 5 nodes together, 64 clients", "µs", rows)
     if of := {key.nodes: systems for key, systems in figures.items() if key.name == "shared-rate"}:
         most = max(of)
         medians = [
@@ -253,10 +253,10 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
         ]
         yield Curves(
             "growth",
-            "Sets a second as the cluster grows, each node with an equal share",
+            "Write throughput by cluster size, with equal CPU per node",
             f"With {most} nodes: {', '.join(medians)}",
             f"nodes   ({control_groups.SHARE:.0%} of a core and 64 clients for each; all sizes in turn)",
-            "sets a second",
+            "sets per second",
             tuple((nodes, str(nodes)) for nodes in of),
             _lines(of, _value),
             log_x=False,
@@ -277,7 +277,7 @@ def _forests(cells: Cells, rng: Random) -> Iterator[Forest]:
             label = wording.style(peer).label
             yield Forest(
                 f"ratios-{peer}",
-                f"{OURS} beside {label}: ratio of operations a second",
+                f"{OURS} against {label}: throughput ratio",
                 ahead([row.interval for row in rows], label),
                 f"{OURS} / {label}, median of the rounds' ratios",
                 tuple(rows[:FOREST_ROWS_MAX]),

@@ -95,23 +95,21 @@ class FigureGroup:
 
 
 GROUPS: Mapping[str, FigureGroup] = {
-    "overview": FigureGroup(overview.measure, 5, 9, "one client, 64 clients, and gets among sets"),
+    "overview": FigureGroup(overview.measure, 5, 9, "one client, 64 clients, and reads under write load"),
     "failover": FigureGroup(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write", False),
     "first-write": FigureGroup(
         failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write", False
     ),
-    "costs": FigureGroup(costs.costs, 5, 2, "processor time, disk and wire for each set"),
+    "costs": FigureGroup(costs.costs, 5, 2, "CPU time, disk and network per set"),
     "keys": FigureGroup(costs.key_costs, 1, 6, "memory and disk for each key, restart; 1e5 and 1e6 keys", False),
     "install": FigureGroup(failovers.installs, 3, 4, "p99 of sets while a snapshot of 1e6 keys is installed (dkv)"),
-    "openloop": FigureGroup(
-        scaling.offered_rates, 5, 4, "latency of sets against the rate that is offered, in an open loop"
-    ),
-    "growth-nodes": FigureGroup(scaling.by_nodes, 5, 4, "sets a second with 3, 5 and 7 nodes, in turn"),
-    "growth-keys": FigureGroup(scaling.by_keys, 5, 7, "sets a second with 1e3, 1e5 and 1e6 keys, in turn"),
+    "openloop": FigureGroup(scaling.offered_rates, 5, 4, "write latency by offered load, in an open loop"),
+    "growth-nodes": FigureGroup(scaling.by_nodes, 5, 4, "write throughput with 3, 5 and 7 nodes, in turn"),
+    "growth-keys": FigureGroup(scaling.by_keys, 5, 7, "write throughput with 1e3, 1e5 and 1e6 keys, in turn"),
     "watches": FigureGroup(watches.delays, 5, 1, "delay from a set to its event at 100 watchers (dkv, etcd)", False),
     "pipelining": FigureGroup(clients.pipelining, 5, 2, "64 requests on one connection and on 64 (dkv)"),
     "clients": FigureGroup(clients.clients, 5, 3, "sets of 1 and 8 clients, and of one AsyncClient (builds of dkv)"),
-    "import": FigureGroup(clients.imports, 5, 1, "keys a second of dkv import (builds of dkv)"),
+    "import": FigureGroup(clients.imports, 5, 1, "throughput of dkv import (builds of dkv)"),
     "calm": FigureGroup(
         failovers.false_elections, 1, 11, "elections without a reason in ten minutes under full load (dkv)"
     ),
@@ -315,7 +313,7 @@ def _load_warning() -> Iterator[str]:
     processors = os.cpu_count() or 1
     if load > OTHERS_PER_PROCESSOR * processors:
         yield (
-            f"this machine is busy already (load average {load:.1f} on {counted(processors, 'processor')}): "
+            f"this machine is busy already (load average {load:.1f} on {counted(processors, 'CPU')}): "
             "ratios should hold, but rates and latencies will be worse"
         )
 

@@ -563,7 +563,7 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     speeds = machine.bare_rate(a), machine.bare_rate(b)
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
-        yield f"The machine itself: a bare HTTP server did {times} × in B of A's rate."
+        yield f"The machine itself: a bare HTTP server did {times} × in B of A's throughput."
     peers = [row for row in rows if row.system not in OUR_SYSTEMS and row.verdict in (Change.FASTER, Change.SLOWER)]
     if peers:
         yield f"Peers changed too, in {counted(len(peers), 'row')}: the machine was another one, or they are."

@@ -133,7 +133,7 @@ async def key_costs(runner: Runner, systems: Sequence[str], rounds: int) -> None
     """
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
-        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so these figures omit it")
+        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so these results omit it")
     for keys in SIZES:
         for number in range(1, rounds + 1):
             for system in in_turn(able, number):

@@ -14,7 +14,7 @@ from dkv_harness.errors import Refused
 from dkv_harness.faults.injectors import network_kernel, relay, slow_flushes
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
 
-RELAY_COST = "One thread delays all packets between nodes. It takes processor time, which lowers the highest rates"
+RELAY_COST = "One thread delays all packets between nodes. It takes CPU time, which lowers the throughput"
 
 
 @dataclass(frozen=True, slots=True)

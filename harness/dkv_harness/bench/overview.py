@@ -90,7 +90,7 @@ async def _block(runner: Runner, contender: Contender, name: str, number: int) -
         runner.remark(f"{described(contender.name, load.cell, number)}: {failed:,} requests failed")
     note = ""
     if load.beside:
-        note = f"beside {measured.beside.completed / measured.beside.duration_s:.0f} sets a second"
+        note = f"beside {measured.beside.completed / measured.beside.duration_s:.0f} sets per second"
     values = _values(measured)
     for figure in load.figures:
         runner.figure(contender.name, f"{name}-{figure}", number, values[figure], UNITS[figure], note=note)

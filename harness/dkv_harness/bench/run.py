@@ -440,7 +440,7 @@ class MatrixRun:
         self._runner.sample(taken)
         if taken.generator_cores > BUSY_GENERATOR:
             self._runner.remark(
-                f"{_described(block)}: the generator used {taken.generator_cores:.2f} cores: it may limit the rate"
+                f"{_described(block)}: the generator used {taken.generator_cores:.2f} cores: it may limit throughput"
             )
         if measured.counted.late:
             self._runner.remark(f"{_described(block)}: {measured.counted.late}")

@@ -40,7 +40,7 @@ async def by_keys(runner: Runner, systems: Sequence[str], rounds: int) -> None:
     """Measure the figure ``rate-by-keys`` for each number of keys in SIZES. Raises HarnessError."""
     able = [system for system in systems if system != "pysyncobj"]
     if len(able) < len(systems):
-        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so these figures omit it")
+        runner.remark("pysyncobj has no batches: a million keys would take it half an hour, so these results omit it")
     await _measure(runner, able, rounds, "rate-by-keys", [(NODES[0], keys) for keys in SIZES])
 
 

@@ -285,7 +285,7 @@ class ShardingBenchmark:
             if not flaw:
                 self._tell_failures(nodes, "under steady load", block)
                 if (cores := block.generator_cpu_s / block.duration_s) > BUSY_GENERATOR:
-                    self._runner.remark(f"{what}: the generator used {cores:.1f} cores: it may limit the rate")
+                    self._runner.remark(f"{what}: the generator used {cores:.1f} cores: it may limit throughput")
                 return block
             self._runner.remark(f"{what}: {flaw}, so the block was thrown away")
         raise Unreliable(f"{what}: a round is left out, since {ATTEMPTS} blocks in a row were discarded")

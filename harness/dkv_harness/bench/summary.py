@@ -44,7 +44,7 @@ def operations(recording: Recording, rng: Random) -> Iterator[tuple[str, str]]:
         head = (
             "load", "system", " connections", " rounds", " operations/s", " p50 ms", " p99 ms",
             f" {of}: {OURS} / system, pair by pair",
-            " µs of CPU an operation", " busiest node, cores", " generator, cores",
+            " µs of CPU per operation", " busiest node, cores", " generator, cores",
         )  # fmt: skip
         yield (
             _heading(first),
@@ -148,9 +148,9 @@ MARKDOWN = "summary.md"
 JSON = "summary.json"
 PLOTS = "plots"
 
-QUESTION = "How fast is dkv beside its peers, on this machine, in one run?"
-FIGURE_RATIOS = "A ratio is the median of the rounds' own, or one of medians if under three rounds ran in turn"
-INTERVALS = "In brackets stands a ratio's bootstrap interval: 95 %, or what the rounds can give."
+QUESTION = "How fast is dkv compared with its peers, on this machine, in one run?"
+FIGURE_RATIOS = "Ratios are medians of per-round ratios, or ratios of medians with under three paired rounds"
+INTERVALS = "Brackets show a ratio's bootstrap confidence interval: 95 %, or less with few rounds."
 
 
 def write(run_directory: Path) -> None:
@@ -216,7 +216,7 @@ def _tables(run: Recording) -> Iterator[str]:
         yield f"### {heading}\n"
         yield table
     if figures := figures_table(run, rng):
-        yield "## Single figures\n"
+        yield "## Individual measurements\n"
         sharded = any(figure.system == wording.ONE_GROUP for figure in run.figures)
         yield f"{FIGURE_RATIOS}{f'; {OURS} is that with one group' if sharded else ''}. {INTERVALS}\n"
         yield figures
@@ -226,7 +226,7 @@ def _event_tables(run: Recording) -> Iterator[str]:
     if run.events:
         yield "## Events\n"
         yield (
-            f"{steady_load.RATE_PER_S} sets and as many gets a second on three nodes, each timed from its intended "
+            f"{steady_load.RATE_PER_S} sets and as many gets per second on three nodes, each timed from its intended "
             "start. Every system has its default timeouts and flushes each write. Each cell is `sets; gets`, as "
             "medians of the rounds. After a failure, a stall lasts until a later request has succeeded. A get of "
             "ZooKeeper is a sync and a read; one of NATS asks no majority.\n"
@@ -240,7 +240,7 @@ def _event_tables(run: Recording) -> Iterator[str]:
         rounds = ", ".join(f"{wording.style(system).label} {table.rounds(system)}" for system in table.systems)
         sentences = [f"Windows of {listed.window_s:g} s. Rounds: {rounds}."]
         sentences += ["Links are cut and slowed in the kernel's network."] if listed.has_kernel_network else []
-        sentences += ["All data lie on FUSE disks, in the quiet window too."] if listed.has_fuse else []
+        sentences += ["All data is on FUSE disks, in the quiet window too."] if listed.has_fuse else []
         yield f"### `{listed.title}`\n"
         yield " ".join([*sentences, *table.left_out()]) + "\n"
         for figure, heading in tables.FIGURES.items():
@@ -259,7 +259,7 @@ def abstract(run: Recording) -> str:
     """Summarise the run in a sentence or two, for the summary and for the index of all results."""
     cells = statistics.by_cell(run.samples)
     figures = statistics.by_figure(run.figures)
-    counts = {"cell": len(cells), "single figure": len(figures)}
+    counts = {"cell": len(cells), "measurement": len(figures)}
     lists = tables.tables_of(run.events)
     counts["event"] = sum(len(table.listed.commands) for table in lists)
     measured = " and ".join(counted(count, what) for what, count in counts.items() if count) or "no measurement"
@@ -289,8 +289,8 @@ def _beside_builds(run: Recording) -> str:
         ]
         if medians := sorted(found.median for found in map(statistics.ratios, pairs) if found):
             least, most = map(wording.number, (medians[0], medians[-1]))
-            comparisons.append(f"{least} to {most} × the rate of {other} in {counted(len(medians), 'cell')}")
-    return f"{OURS} makes {', '.join(comparisons)}" if comparisons else ""
+            comparisons.append(f"{least} to {most} × the throughput of {other} in {counted(len(medians), 'cell')}")
+    return f"{OURS} has {', '.join(comparisons)}" if comparisons else ""
 
 
 def _shown(what: str, values: Mapping[str, Spread], unit: str) -> str:

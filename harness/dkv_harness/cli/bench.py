@@ -46,16 +46,16 @@ LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
     default="all",
     show_default=True,
     metavar="LIST",
-    help="Of --matrix events: churn, slow, all, busy, commands with semicolons, or @FILE.",
+    help="For --matrix events: churn, slow, all, busy, commands with semicolons, or @FILE.",
 )
 @click.option(
     "--clients",
     default="common,AsyncClient",
     show_default=True,
-    help="Of --matrix events, with commas: how dkv is loaded. common (as the peers), AsyncClient, Client; or none.",
+    help="For --matrix events, with commas: how dkv is loaded. common (as the peers), AsyncClient, Client; or none.",
 )
-@click.option("--figures", default="none", show_default=True, help="Groups of single figures, with commas, or all.")
-@click.option("--repetitions", type=click.IntRange(1), help="Runs of each figure (default: set by its group).")
+@click.option("--figures", default="none", show_default=True, help="Extra measurements, comma-separated, or all.")
+@click.option("--repetitions", type=click.IntRange(1), help="Runs of each of --figures (default: varies).")
 @click.option(
     "--out", type=click.Path(path_type=Path), help="The run's directory (default: results/TIME-bench-MATRIX)."
 )
@@ -63,7 +63,7 @@ LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
     "--into",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="RUN",
-    help="Add to this run what it does not have, instead of --out.",
+    help="Add the missing measurements to this run, instead of --out.",
 )
 @click.option("--seed", type=int, help="The random seed (default: a new one; the manifest has it).")
 @click.option("--etcd", metavar="PATH", help="The etcd to measure (default: the one on PATH).")
@@ -76,35 +76,32 @@ LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
 def bench(context: click.Context, /, output: str | None, **options: Any) -> None:
     """Measure dkv and its peers side by side. They get the same operations, in turn, on this machine.
 
-    Every system of a comparison is up at the same time, and one at a time is loaded while the others are paused. In
-    each round each has its turn, so whatever disturbs the machine disturbs all alike; compare ratios, not figures of
-    two runs. A cell keeps a number of requests in flight, and each system gets the number of connections that serves
-    it best. quick takes about twenty minutes and has the main operations; ycsb has the workloads A to F; full
-    takes about two hours; none is for figures alone.
+    One system at a time is loaded while the others are paused. Systems alternate in each round, so noise affects all
+    alike; compare ratios rather than absolute results of two runs. A cell is one workload with a fixed number of
+    requests in flight, and each system uses its fastest number of connections. The matrix quick takes about twenty
+    minutes and has the main operations; ycsb has the workloads A to F; full takes about two hours; none runs only
+    --figures.
 
-    --figures adds what is measured once at a time: failover (kill -9 of the leader to the next acknowledged write),
-    first-write (start of 3 and 5 nodes), costs (processor time, disk and wire for each set), keys (memory, disk and
-    restart with 1e5 and 1e6 keys), install (a snapshot under load), openloop (latency against the rate offered),
-    growth-nodes and growth-keys (sets a second with 3, 5, 7 nodes; with 1e3, 1e5, 1e6 keys), watches (from a set to
-    its event), pipelining (one connection beside 64), clients (1 and 8 clients, one AsyncClient) and import (both
-    beside each --build), calm (elections in ten minutes of full load), overview (one client, 64 clients, and gets
-    among sets).
+    --figures adds individual measurements: failover (kill -9 of the leader to the next acknowledged write), first-write
+    (startup of 3 and 5 nodes), costs (CPU time, disk and network per set), keys (memory, disk and restart with 1e5 and
+    1e6 keys), install (a snapshot under load), openloop (latency by offered load), growth-nodes and growth-keys (write
+    throughput with 3, 5, 7 nodes; with 1e3, 1e5, 1e6 keys), watches (latency from a set to its event), pipelining (one
+    connection against 64), clients (1 and 8 clients, one AsyncClient) and import (both against each --build), calm
+    (elections in ten minutes of full load), overview (one client, 64 clients, and reads under write load).
 
-    --into RUN measures one part more of a run that is there, on the same machine and of the same commit: other groups,
-    with peers and repetitions of their own, or what is left of a run that was interrupted. Rounds that it has of all
-    these systems are not taken again. The summary tells in which part each thing was measured.
+    --into RUN adds measurements to an existing run of the same machine and commit, or completes an interrupted run.
+    Rounds that it already has for all these systems are skipped. The summary shows which part each result comes from.
 
-    --only takes words of a cell's name, all of which must fit, with * and ?. The name of a cell is like
-    "set@leader 64c 16B 3n 1000keys": operation@target, concurrent requests, size of values, nodes, keys. Operations are
-    set, get-linearizable, get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-a to ycsb-f; targets leader,
-    follower, spread.
+    --only selects the cells whose name matches all given words, with * and ?. A name looks like "set@leader 64c 16B 3n
+    1000keys": operation@target, concurrent requests, value size, nodes, keys. Operations are set, get-linearizable,
+    get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-a to ycsb-f; targets are leader, follower, spread.
 
     --matrix shards compares several groups with one, in about 12 minutes, with samples of 3 s. Its --only takes parts:
-    costs (sets and batches), placement (idle cost, evenness, a node joins), moves (64 slots under load), hot (skewed
+    costs (sets and batches), placement (idle cost, balance, a node joins), moves (64 slots under load), hot (skewed
     keys before and after balancing), per-node (a set and a batch with a group for each node), growth (3, 6 and 9 nodes
-    with equal shares of a core). Its --build is a version whose one group is measured too.
+    with equal shares of a core). Its --build adds another version, measured with one group.
 
-    --matrix events tells what each event of a list costs each system, under 300 sets and 300 gets a second. The lists
+    --matrix events measures the impact of each event on each system, under 300 sets and 300 gets per second. The lists
     are those of Locust's --dkv-events. Here --seconds is the length of an event's window (8), and --rounds is 3.
 
     \b
@@ -119,7 +116,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
       dkv-harness bench --build ../dkv-0.1.0 --against none
       dkv-harness bench --into results/evening --matrix none --figures growth-keys --against none
 
-    Whatever ends it early, what was measured until then is kept.
+    An interrupted run keeps its partial results.
     """
     from dkv_harness.bench import commands  # Imported late, so that the other subcommands start quickly.
 
@@ -140,7 +137,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 def compare(context: click.Context, /, before: Path, after: Path, output: str | None) -> None:
     """Compare two runs of `bench`, Locust or `measure`. Tell what became faster or slower from A to B.
 
-    Intervals are bootstrapped from the rounds. Runs of different hours differ by themselves: where both have a peer,
+    Intervals are bootstrapped from the rounds. A machine's speed varies over time, so if both runs have a peer,
     the ratios to it are compared. A load test is judged by its throughput, failures, latency and limit, and also by
     each request name. Two curves are compared value by value.
 
@@ -173,7 +170,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
 
     \b
     The load:
-      --dkv-rate N          requests a second, or a ramp: 30s:1000,1m:1000
+      --dkv-rate N          requests per second, or a ramp: 30s:1000,1m:1000
       --dkv-ramp STAGES     users over time, in place of -u: 30s:100,10s:0
       --dkv-think-time T    a user's pause, without a rate (20ms)
       --dkv-workload W      a workload of YCSB, a to f, in place of the tasks
@@ -181,7 +178,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-keys N          the number of keys (10000)
       --dkv-zipf S          the skew of the keys; 0 draws all alike (0.99)
       --dkv-value-size N    the bytes of a value (100; with YCSB 1000)
-      --dkv-level L         of reads: linearizable, weak, none or strong
+      --dkv-level L         read level: linearizable, weak, none or strong
       --dkv-client C        Client or AsyncClient, which retry, or raw
       --dkv-reads HOW       where gets go: auto, or spread over all nodes
       --dkv-timeout T       how long a user waits for an answer (5s)
@@ -191,14 +188,14 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-events LIST     break the cluster: 'kill leader; start all', churn
       --dkv-event-time T    how long each event is measured (4s)
       --dkv-require TERMS   fail unless these hold: 'p99<20ms,stall<1s'
-      --dkv-find-limit      raise the rate until the requirement is missed
+      --dkv-find-limit      find the highest throughput within --dkv-require
       --dkv-step-time T     how long the search stays at each rate (5s)
-      --dkv-out DIR         keep all figures and plots, also for `compare`
+      --dkv-out DIR         keep all results and plots, also for `compare`
 
     \b
     The cluster:
       --dkv-run-dir DIR     the directory of `up` ($DKV_RUN_DIR, else .dkv)
-      --dkv-nodes N         start so many temporary nodes, if none run
+      --dkv-nodes N         start N temporary nodes, if none run
       --dkv-system NAME     load another store, such as etcd
 
     \b

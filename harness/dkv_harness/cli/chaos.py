@@ -138,7 +138,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--groups",
     metavar="N|per-node",
     callback=_groups,
-    help="Shard dkv over so many Raft groups, or one for each node; "
+    help="Shard dkv over this many Raft groups, or one for each node; "
     "`all` then has the family `shards` too. Default: 1.",
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. Default: 5.")
@@ -156,13 +156,13 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--every",
     "every_s",
     type=Time(EVERY_S_MIN, LONGEST_S),
-    help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: a drawn pace.",
+    help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: random intervals.",
 )
 @click.option(
     "--lasting",
     "lasting_s",
     type=Time(LASTING_S_MIN, LONGEST_S),
-    help="How long each fault lasts, such as 10s. Default: drawn, a few seconds.",
+    help="How long each fault lasts, such as 10s. Default: random, a few seconds.",
 )
 @click.option(
     "--faults",
@@ -185,9 +185,9 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     type=click.Choice([promise.value for promise in ISOLATIONS]),
     help="What the workloads txn, bank and list-append are judged by. Default: what the system's isolation promises.",
 )
-@click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations a second.")
+@click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations per second.")
 @click.option(
-    "--clients", type=click.IntRange(1, 200), help="Default: one for every 30 operations a second, and at least 10."
+    "--clients", type=click.IntRange(1, 200), help="Default: one for every 30 operations per second, and at least 10."
 )
 @click.option(
     "--system",
@@ -215,7 +215,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--flood",
     metavar="'KIND [N]'",
-    help="Beside the clients, a busy program keeps 64 or N requests in flight: batches, values, scans, gets, bursts.",
+    help="An additional heavy client keeps 64 or N requests in flight: batches, values, scans, gets, bursts.",
 )
 @click.option(
     "--network",
@@ -265,7 +265,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @output_option
 @click.pass_context
 def chaos(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Inject faults under load, and judge what the clients saw.
+    """Inject faults under load, and check what the clients saw.
 
     The run has a real cluster of its own, and explains any violation.
 

@@ -91,7 +91,7 @@ def _parse_initial_values(context: click.Context, parameter: click.Parameter, te
     "--promise",
     type=click.Choice(PROMISES),
     metavar="NAME",
-    help=f"Judge by this promise, and if it is violated tell which others hold: {', '.join(PROMISES)}.",
+    help=f"The consistency model to check; a violation lists those that still hold: {', '.join(PROMISES)}.",
 )
 @click.option(
     "--steps", type=click.IntRange(1), help="Search steps for each key before giving up (default: 3,000,000)."
@@ -133,10 +133,10 @@ def check(
     page: Path | None,
     output: str | None,
 ) -> None:
-    """Judge whether histories are linearizable, and if not, say why.
+    """Check whether histories are linearizable, and if not, say why.
 
     FILE: JSON lines of a chaos run (or the run's directory), EDN of Jepsen, Knossos or Elle, Jepsen's history.txt or
-    log (or the directory of its store), Porcupine's records as JSON, or CSV, each also packed by gzip; - is the
+    log (or the directory of its store), Porcupine's records as JSON, or CSV, optionally gzipped; - is the
     standard input.
 
     Valid means linearizable, or what --promise names. The verdict is unknown if it was not decided, if nothing was

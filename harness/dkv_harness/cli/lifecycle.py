@@ -46,7 +46,7 @@ from dkv_harness.survey.survey import Survey
 @click.option(
     "--groups",
     metavar="N|per-node|auto",
-    help=f"Spread the keys over so many Raft groups, 1 to {layout.GROUPS_MAX}, or one for each node; a stopped "
+    help=f"Spread the keys over this many Raft groups, 1 to {layout.GROUPS_MAX}, or one for each node; a stopped "
     "cluster may get more. [default: 1]",
 )
 @click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. [default: 5]")
@@ -75,7 +75,7 @@ from dkv_harness.survey.survey import Survey
 @node_options
 @click.option("--force", is_flag=True, help="Start more nodes than this machine can be expected to hold.")
 def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool, **options: Any) -> None:
-    """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory goes on from its data."""
+    """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory resumes from its data."""
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.
     if count is not None and not force and run_dir.load() is None:
         startup.check_room(count)

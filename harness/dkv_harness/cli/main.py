@@ -29,7 +29,7 @@ TASKS = {
     "Run a local cluster": "up status ui top logs down clean",
     "Test under faults": "chaos check report scenario sweep doctor",
     "Stop and start nodes": "kill start stop restart roll pause resume",
-    "Break links, disks and processors": "partition isolate heal one-way slow-link slow-disk slow-cpu corrupt",
+    "Break links, disks and CPUs": "partition isolate heal one-way slow-link slow-disk slow-cpu corrupt",
     "Change the cluster": "add remove leave transfer move",
     "Measure": "measure loadtests bench compare",
 }

@@ -26,12 +26,14 @@ from dkv_harness.exits import ended, wants_json
 @click.option("--groups", metavar="N|per-node|auto", help="The Raft groups that share the keys. [default: 1]")
 @click.option("--value-size", metavar="SIZE", help="The bytes of a value, such as 100 or 10KB. [default: 100]")
 @click.option("--read-share", metavar="SHARE", help="Only gets and sets, with this share of gets, such as 0.9.")
-@click.option("--level", metavar="LEVEL", help="Of reads: linearizable, weak, none or strong. [default: linearizable]")
+@click.option(
+    "--level", metavar="LEVEL", help="Read level: linearizable, weak, none or strong. [default: linearizable]"
+)
 @click.option("--round-trip", metavar="TIME", help="Added to every round trip between two nodes, such as 1ms.")
 @click.option("--flush", metavar="TIME", help="Added to every flush of a disk, such as 2ms.")
 @click.option("--cpu", metavar="SHARE", help="Limits each node to this share of a core, such as 0.15. Needs cgroups.")
-@click.option("--rate", metavar="N", help="An open loop with so many requests per second. No limit is searched for.")
-@click.option("--users", metavar="N", help="A closed loop with so many users. No limit is searched for.")
+@click.option("--rate", metavar="N", help="An open loop with this many requests per second. No limit is searched for.")
+@click.option("--users", metavar="N", help="A closed loop with this many users. No limit is searched for.")
 @production_option
 @click.option("--node-command", metavar="COMMAND", help="The command that starts a node, such as another build's.")
 @click.option("--no-limit", is_flag=True, help="Skip the searches, and measure at --dkv-rate or 500 per second.")
@@ -62,8 +64,8 @@ def measure(
     values at half of the lowest limit, in alternating rounds. You get tables that name the cause of each result, a
     page with plots, and a CSV file.
 
-    Words after -- go to Locust: -t is the length of a round (10s), --dkv-rate its rate, --dkv-require says what a rate
-    must meet to hold, --dkv-events adds the stall, and -f names your own users.
+    Options after -- go to Locust: -t is the length of a round (10s), --dkv-rate its rate, --dkv-require sets the
+    requirement, --dkv-events adds the stall, and -f names your own users.
 
     \b
     Examples:

@@ -100,7 +100,7 @@ def remove(view: View, run_dir: RunDir, name: str) -> None:
 @click.argument("name", required=False)
 @click.option("--group", type=click.IntRange(1), help="The group whose leadership moves. [default: 1]")
 def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
-    """Hand the leadership to the node NAME. Without NAME, to the follower that is most up to date."""
+    """Transfer leadership to the node NAME. Without NAME, to the follower that is most up to date."""
     if group is None:
         _command(view, run_dir, "transfer", *([name] if name else []))
     else:
@@ -110,7 +110,7 @@ def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -
 @verb("move", "0-15 3")
 @click.argument("words", metavar="SLOTS GROUP | GROUP FROM TO", nargs=-1, required=True)
 def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
-    """Move slots to another group, or a replica to another node. The cluster goes on serving.
+    """Move slots to another group, or a replica to another node. The cluster stays available.
 
     \b
       move 17 3         slot 17 goes to group 3
@@ -161,7 +161,7 @@ def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None
 @click.argument("selector")
 @click.argument("delay", metavar="DELAY")
 def slow_disk(view: View, run_dir: RunDir, selector: str, delay: str) -> None:
-    """Make each flush of the selected nodes take longer. 0ms or `heal` takes it back."""
+    """Make each flush of the selected nodes take longer. 0ms or `heal` undoes it."""
     _command(view, run_dir, "slow-disk", selector, delay)
 
 
@@ -196,15 +196,15 @@ def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
 @verb("corrupt", "n3 --kind flip-bit")
 @click.argument("name", metavar="NODE")
 @click.option(
-    "--kind", type=click.Choice([kind.value for kind in DamageKind]), help="The kind of damage. [default: drawn]"
+    "--kind", type=click.Choice([kind.value for kind in DamageKind]), help="The kind of damage. [default: random]"
 )
 @click.option(
-    "--file", metavar="NAME", help="Within the data directory. [default: drawn, mostly one that was written lately]"
+    "--file", metavar="NAME", help="Within the data directory. [default: random, usually a recently written one]"
 )
 @click.option(
     "--offset",
     type=click.IntRange(0),
-    help="The byte whose bit flips, whose block is overwritten, or at which the file ends. [default: drawn from the "
+    help="The byte whose bit flips, whose block is overwritten, or at which the file ends. [default: random, among the "
     "bytes that hold data]",
 )
 @click.option("--seed", type=int, help="The seed of the random choices. [default: a new one, which is printed]")
@@ -224,7 +224,7 @@ def corrupt(
     \b
       flip-bit     one bit is inverted
       zero-block   one aligned block of 4 KiB is zeroed, or gets other contents
-      cut-file     the file loses its end
+      cut-file     the file is truncated
       lose-file    the file is deleted
 
     `kill` or `stop` the node first, and `start` it afterwards.

@@ -26,7 +26,7 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--groups",
     type=click.IntRange(1, GROUPS_MAX),
-    help="Shard over so many groups; in an upgrade, at its end. Default: 1.",
+    help="Shard over this many groups; in an upgrade, at its end. Default: 1.",
 )
 @click.option("--replicas", type=click.IntRange(3, 9), help="Nodes that hold each group but the first. Default: 5.")
 @node_options
@@ -36,7 +36,7 @@ from dkv_harness.exits import ended, wants_json
 @output_option
 @click.pass_context
 def scenario(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Judge an upgrade, a restore or a recovery under load. Each has a cluster of its own.
+    """Test an upgrade, a restore or a recovery under load. Each has a cluster of its own.
 
     \b
     upgrade  restart one node after the other with this version, followers first

@@ -281,7 +281,7 @@ async def _serve(run_dir: RunDir, view: View, host: str, port: int, options: lis
             if view.as_json:
                 view.line({"event": "ready", "url": url})
             else:
-                view.say(f"{url}  (Ctrl-C ends it; the cluster goes on)")
+                view.say(f"{url}  (Ctrl-C ends it; the cluster keeps running)")
             async for dashboard in shown:
                 await broadcast.show(dashboard)
         finally:

@@ -42,7 +42,7 @@ class Damage(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         what = (self.what or "its files are damaged").rstrip(".")
-        return f"{what}; it waits to join anew: {self.waiting_for}" if self.waiting_for else what
+        return f"{what}; it waits to rejoin: {self.waiting_for}" if self.waiting_for else what
 
 
 class Peer(msgspec.Struct, frozen=True):

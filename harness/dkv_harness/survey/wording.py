@@ -149,7 +149,7 @@ def member_changes(was: Member | None, now: Member) -> list[str]:
     if was.pid is not None and now.pid is not None and was.pid != now.pid:
         return [f"{now.name} was restarted (pid {was.pid} → {now.pid})"]
     if was.status and now.status and was.status.identity != now.status.identity:
-        return [f"{now.name} has joined anew, as {now.status.identity}"]
+        return [f"{now.name} has rejoined as {now.status.identity}"]
     if was.state == now.state:
         return []
     if now.state is State.RUNNING:

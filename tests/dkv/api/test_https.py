@@ -81,7 +81,7 @@ async def test_redirects_keep_the_scheme_and_forwarding_is_encrypted(start_edge,
     [
         ("expired", "has expired", "our certificate has expired"),
         ("a day ahead", "not valid yet", "not valid yet by its clock"),
-        ("another authority's", "no authority", "does not know the authority"),
+        ("another authority's", "trusted CA", "does not trust the CA"),
     ],
 )
 @pytest.mark.slow
@@ -191,7 +191,7 @@ async def test_a_running_client_takes_up_a_changed_file_of_authorities(start_edg
             for content in (other.ca.read_bytes(), pki.ca.read_bytes()[:200]):
                 file.write_bytes(content)
                 for call in (aio.get, partial(asyncio.to_thread, client.get)):
-                    with pytest.raises(Unreachable, match=r"no authority.*ca="):
+                    with pytest.raises(Unreachable, match=r"trusted CA.*ca="):
                         await call("a")
             file.write_bytes(pki.ca.read_bytes())
             async with aio, watcher, watcher.watch() as events:

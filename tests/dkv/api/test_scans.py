@@ -97,7 +97,7 @@ async def test_pages_of_one_state(start_edge: Any) -> None:
 @pytest.mark.parametrize(
     ("query", "says"),
     [
-        ("limit=1000000", "limit is 1000000; a page has 1 to 1000 keys. For more, ask again"),
+        ("limit=1000000", "limit is 1000000; a page has 1 to 1000 keys. For more, continue"),
         ("limit=0", "1 to 1000"),
         ("limit=x", "limit is 'x'"),
         ("token=abc", "'abc' is not a page token"),

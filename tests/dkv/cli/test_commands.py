@@ -171,7 +171,7 @@ def test_nodes_as_people_write_them_into_the_environment(node: Any, written: str
     [
         (",", "names no node"),
         ("n1", "it has no port"),
-        ("::1:30001", "stands in brackets"),
+        ("::1:30001", "needs brackets"),
         ("n1/dkv", "no port"),
         ("n1:30001\x1b[2J", r"\x1b[2J"),
     ],

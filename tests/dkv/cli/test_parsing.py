@@ -66,7 +66,7 @@ def test_lock_runs_a_command_that_is_beyond_doubt(words, command):
 def test_help_in_the_place_of_an_argument_is_a_usage_error(node, words):
     result = run(words, node)
     assert (result.exit_code, result.stdout, node.seen) == (2, "", [])
-    assert "after --" in result.stderr
+    assert "must follow --" in result.stderr
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ def test_several_addresses_as_people_keep_them(text: str, addresses: list[str]) 
         ("", "names no node"),
         (" ,\n", "names no node"),
         ("n1:1,n2", "'n2' is not the address of a node (it has no port)"),
-        ("fe80::1:30001", "an IPv6 address stands in brackets"),
+        ("fe80::1:30001", "an IPv6 address needs brackets"),
     ],
 )
 def test_what_is_wrong_with_an_address_is_named(text: str, cause: str) -> None:

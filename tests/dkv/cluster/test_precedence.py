@@ -71,7 +71,7 @@ def theirs(*members: Listed, node: str = "n2", cluster: str = OLD) -> Nodes:
             Ours(ME),
             theirs(listed("n1"), listed("n2")),
             Step.WAIT,
-            "founds a new cluster then",
+            "bootstraps a new cluster then",
             id="they have no leader",
         ),
         pytest.param(

@@ -82,7 +82,7 @@ def test_a_full_disk_is_survived(storage, faults):
 def test_a_failing_disk_is_fatal(storage, faults, tmp_path, after_power_loss, volatile):
     append(storage)
     faults.disk.set({"io_error": True, "volatile": volatile})
-    with pytest.raises(FatalError, match=r"journal failed \(\[Errno 5\] Input/output error\): nobody knows"):
+    with pytest.raises(FatalError, match=r"journal failed \(\[Errno 5\] Input/output error\): .* unknown"):
         append(storage)
     assert entries_in(after_power_loss(tmp_path)) == [0, 1, 2]
 

@@ -105,7 +105,7 @@ def test_a_failing_disk_ends_the_node_and_loses_nothing(start):
         node.fault("disk", {"io_error": True})
         assert node.command(cmd="set", key="b", val="1")[0] != 200
         assert node.child.wait(TIMEOUT_S) == 70
-        assert "nobody knows what is on disk until it is read again" in node.complaint()
+        assert "contents are unknown until they are reread" in node.complaint()
     with start() as node:
         assert node.command(cmd="get", key="a")[1]["val"] == "1"
 

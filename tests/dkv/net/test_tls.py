@@ -35,7 +35,7 @@ async def test_frames_arrive_and_a_dead_peer_is_noticed(net, pki):
     [
         ("expired", "has expired by this machine's clock", "says that our certificate has expired"),
         ("a day ahead", "not valid yet by this machine's clock", "not valid yet by its clock"),
-        ("another authority's", "signed by no authority", "does not know the authority"),
+        ("another authority's", "not signed by a trusted CA", "does not trust the CA"),
         ("another node's", "and not for n2", "WRONG_NAME"),
     ],
 )
@@ -81,7 +81,7 @@ async def test_a_withdrawn_authority_ends_the_links_that_it_vouched_for(net, pki
     await net.all_up(one, other)
     Pki(pki.directory).issue("n1")
     tls.load()
-    await net.until(lambda: "no authority" in caplog.text and not one.peers.is_up(N2) and not other.peers.is_up(N1))
+    await net.until(lambda: "trusted CA" in caplog.text and not one.peers.is_up(N2) and not other.peers.is_up(N1))
 
 
 async def test_a_founder_without_data_hears_and_proves_its_callers(net, pki):

@@ -23,7 +23,7 @@ OLD, NEW = "o" * 20, "n" * 20
         ("expired", "has expired by this machine's clock"),
         ("a day ahead", "not valid yet by this machine's clock"),
         ("another node's", "is for n9, localhost, and not for n1"),
-        ("another authority's", "signed by no authority"),
+        ("another authority's", "not signed by a trusted CA"),
     ],
 )
 def test_no_node_starts_with_what_the_others_would_refuse(tmp_path, how, words):
@@ -58,7 +58,7 @@ def test_half_a_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
     credentials.reload()
     assert tls.contexts == before
     assert "the key is not the certificate's" in tls.problem
-    assert caplog.text.count("goes on with the old ones") == 1
+    assert caplog.text.count("keeps the old ones") == 1
     shutil.copy(new_cert, cert)
     credentials.reload()
     assert (tls.contexts != before, tls.problem) == (True, "")

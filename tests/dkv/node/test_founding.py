@@ -132,7 +132,7 @@ async def test_it_waits_for_them_to_have_a_leader(others: Others, caplog: pytest
     ("trouble", "told"),
     [
         pytest.param({"members": [N2, N3]}, "", id="strangers who know another node of this address"),
-        pytest.param({"down": {"n2", "n3"}}, "nobody of cluster c1 can be asked", id="who does not answer"),
+        pytest.param({"down": {"n2", "n3"}}, "cluster c1 is unreachable", id="who does not answer"),
         pytest.param({"impostors": {N2.identity, N3.identity}}, "secrets differ", id="who has not our secret"),
     ],
 )

@@ -108,7 +108,7 @@ def test_a_certificate_that_is_its_own_authority_still_serves(tmp_path):
 
 def test_an_expired_intermediate_is_refused(tmp_path):
     mid = Foreign("mid", Foreign("root"), days=-1)
-    with pytest.raises(StartupError, match=r"has expired .* or the authority above it"):
+    with pytest.raises(StartupError, match=r"has expired .* or its CA certificate"):
         node(tmp_path, [mid.leaf("n1")], [mid])
 
 

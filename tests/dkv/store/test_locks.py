@@ -61,7 +61,7 @@ async def test_a_deposed_leader_sends_them_on(inside: Any, lock_waiters: Any) ->
     woken = await waiting(inside, "b")
     inside.replica.follow(member(2).identity)
     await inside.turn()
-    with pytest.raises(LeadershipLost, match="place in the lock's queue is kept"):
+    with pytest.raises(LeadershipLost, match="place in the queue is kept"):
         raise await woken
 
 

@@ -44,7 +44,7 @@ def test_a_clean_run_has_only_what_every_closed_loop_has() -> None:
             [*rounds(4), *rounds(5, max_ms=2_600.0)[4:]],
             "set at the leader, 64 in flight: dkv 2.60 s, in 1 of 5 rounds",
         ),
-        (rounds(load_average=6.5), "load average 6.50 in the median, 6.50 at most, on 2 processors"),
+        (rounds(load_average=6.5), "load average 6.50 in the median, 6.50 at most, on 2 CPUs"),
         ([*rounds(4), *rounds(5, completed=1_400)[4:]], "set at the leader, 64 in flight: dkv 40%"),
     ],
     ids=["generator", "failed", "two rounds", "one round", "hung", "load", "spread"],
@@ -68,7 +68,7 @@ def test_systems_of_one_cell_stand_together_and_many_are_counted() -> None:
 
 def test_figures_alone_do_not_hide_a_busy_machine() -> None:
     (busy,) = told(host={"processors": 2, "load_average_before": 10.1})
-    assert "load average 10.1 in the median, 10.1 at most, on 2 processors" in busy
+    assert "load average 10.1 in the median, 10.1 at most, on 2 CPUs" in busy
     assert told(host={"processors": 2, "load_average_before": 5.9}) == []
 
 

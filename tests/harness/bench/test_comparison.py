@@ -149,7 +149,7 @@ def test_other_hosts_and_versions_and_what_only_one_has_are_told() -> None:
 
 def test_the_machines_own_change_is_told() -> None:
     slower = compare(run("a", **{machine.FIELD: [9_000.0]}), run("b", **{machine.FIELD: [6_000.0]}), Random(1))
-    assert "a bare HTTP server did 0.667 × in B of A's rate" in "\n".join(slower.warnings)
+    assert "a bare HTTP server did 0.667 × in B of A's throughput" in "\n".join(slower.warnings)
     assert "bare HTTP" not in "\n".join(against(BASE).warnings)
 
 

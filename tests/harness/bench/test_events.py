@@ -205,7 +205,7 @@ def test_a_summary_has_medians_and_names_what_was_left_out(tmp_path: Path) -> No
     summary.write(tmp_path)
     page = (tmp_path / "summary.md").read_text()
     assert "| kill leader | 200; 2 | 4,000; 2 |\n| transfer | 2; 2 | left out |" in page
-    assert "Rounds: dkv 3, NATS 1. All data lie on FUSE disks" in page
+    assert "Rounds: dkv 3, NATS 1. All data is on FUSE disks" in page
     assert "Left out for NATS: `transfer` (it has none)." in page
     assert "Longest stall in ms: dkv 200, NATS 4,000" in page
     assert "kill leader" in (tmp_path / "plots" / "events-1-stalls.svg").read_text()

@@ -65,7 +65,7 @@ def test_little_data_make_few_charts() -> None:
 def test_titles_and_findings_tell_what_the_points_say(drawn: dict[str, Chart]) -> None:
     throughput = drawn["throughput-set-leader"]
     assert isinstance(throughput, Curves)
-    assert throughput.title == "Set at the leader: operations a second by requests in flight"
+    assert throughput.title == "Set at the leader: throughput by requests in flight"
     ours = next(line for line in throughput.lines if line.system == "dkv")
     assert re.match(rf"64 in flight: dkv does {ours.points[1].y.median:,.0f}/s, 2\.\d\d × etcd", throughput.finding)
     assert drawn["failover-3-nodes"].finding.startswith("Median: dkv 0.0")

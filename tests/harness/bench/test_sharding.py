@@ -83,6 +83,6 @@ def test_the_summary_has_ratios_to_one_group_and_the_worst_round_of_errors(tmp_p
     assert re.search(r"\| 6 groups of 3 \| 4 \| 55.0 \| 90.0 \| 1.00–90.0 \| 1.67 \[", page)
     assert "| errors while 64 slots move, 5 nodes | 6 groups of 3 | 3 | 0 | 1.00 | 0–1.00 |" in page
     assert "Growth is measured with 16% of a core for each node" in page
-    assert "in turn: 4 single figures." in results_index.index(tmp_path)
+    assert "in turn: 4 measurements." in results_index.index(tmp_path)
     assert SIX_OF_3 in (files.path / "plots" / "cpu.svg").read_text()
     assert sorted(path.name for path in (files.path / "plots").iterdir()) == ["cpu.svg", "growth.svg"]

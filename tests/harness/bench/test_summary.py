@@ -53,9 +53,9 @@ def test_a_page_in_the_order_in_which_a_reader_asks(run: Path) -> None:
     headings = [line for line in page(run).splitlines() if line.startswith("#")]
     assert headings == [
         "# Side by side: dkv, etcd (JSON)", "## Operations", "### Set at the leader", "### Mixed loads at the leader",
-        "### Set at the leader, open loop", "## Single figures", "## Caveats", "## Plots", "## Set-up",
+        "### Set at the leader, open loop", "## Individual measurements", "## Caveats", "## Plots", "## Set-up",
     ]  # fmt: skip
-    assert "\n**Question.** How fast is dkv beside its peers" in page(run)
+    assert "\n**Question.** How fast is dkv compared with its peers" in page(run)
 
 
 @pytest.mark.slow
@@ -63,7 +63,7 @@ def test_its_first_quote_is_the_sentence_of_the_index(run: Path) -> None:
     (quote,) = (line for line in page(run).splitlines() if line.startswith("> "))
     found = json.loads((run / summary.JSON).read_bytes())
     assert quote == f"> {found['abstract']}"
-    assert re.match(r"> dkv, etcd \(JSON\) in turn, 5 rounds: 5 cells and 12 single figures\.", quote)
+    assert re.match(r"> dkv, etcd \(JSON\) in turn, 5 rounds: 5 cells and 12 measurements\.", quote)
     assert re.search(r"Set at the leader, 64 in flight: dkv [\d,]+/s \([\d,]+–[\d,]+\), etcd", quote)
 
 
@@ -163,7 +163,7 @@ def test_without_matplotlib_there_is_all_but_the_plots(tmp_path: Path, monkeypat
 @pytest.mark.slow
 def test_figures_alone_are_a_run(tmp_path: Path) -> None:
     summary.write(synthetic.write(tmp_path / "run", [], synthetic.figures(Random(1), SYSTEMS)))
-    assert re.search(r"in turn: 12 single figures\. .*: dkv [\d.]+ s \(", page(tmp_path / "run"))
+    assert re.search(r"in turn: 12 measurements\. .*: dkv [\d.]+ s \(", page(tmp_path / "run"))
     assert "## Operations" not in page(tmp_path / "run")
 
 
@@ -241,7 +241,7 @@ def test_beside_another_build_the_ratio_is_the_answer() -> None:
         if connections == cell.connections
     )
     told = summary.abstract(recording.Recording("run", {}, samples, ()))
-    assert "5 rounds: dkv makes 0.900 to 2.00 × the rate of dkv-0.1.0 in 2 cells." in told
+    assert "5 rounds: dkv has 0.900 to 2.00 × the throughput of dkv-0.1.0 in 2 cells." in told
     etcd = synthetic.sample(Random(1), "etcd", cells[0], 0)
     assert "dkv makes" not in summary.abstract(recording.Recording("run", {}, (*samples, etcd), ()))
 

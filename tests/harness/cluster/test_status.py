@@ -36,7 +36,7 @@ def test_troubles_damage_and_the_clock() -> None:
     status = status_of(Reply(200, {"troubles": troubles, "damage": damage, "wall_ms": (time.time() + 9000) * 1000}))
     assert status is not None
     assert ([trouble.serves for trouble in status.troubles], status.is_silent) == ([False, True], True)
-    assert (status.role, str(status.damage)) == ("", "A bad block; it waits to join anew: no leader")
+    assert (status.role, str(status.damage)) == ("", "A bad block; it waits to rejoin: no leader")
     assert status.clock_s == pytest.approx(9000, abs=600)
 
 

@@ -4,7 +4,7 @@ import pytest
 from dkv_harness.load.counters import bottleneck
 from dkv_harness.load.counters.window import Window
 
-FIND = "--dkv-find-limit finds the highest rate"
+FIND = "--dkv-find-limit finds the highest throughput"
 
 
 def line(users, in_flight, generator_share, has_our_users=True, succeeded=1, failed=0, waiting=0, machine=0, **more):

@@ -27,7 +27,7 @@ def test_an_edited_rate_is_followed_and_noted() -> None:
 @pytest.mark.parametrize(
     ("before", "name", "value", "why"),
     [
-        ({"dkv_rate": "50"}, "dkv_rate", "fast", "expected requests a second"),
+        ({"dkv_rate": "50"}, "dkv_rate", "fast", "expected requests per second"),
         ({"dkv_rate": "50"}, "dkv_rate", "", "began with a rate"),
         ({}, "dkv_rate", "50", "began without a rate"),
         ({"dkv_rate": "50", "dkv_find_limit": True}, "dkv_rate", "60", "--dkv-find-limit chooses"),

@@ -26,7 +26,7 @@ FIGURES = {
     "failed": "Requests that failed",
 }
 """The fields of ``event_costs.KindCost`` that get a table, and their headings."""
-FLOODS = "The flood's own requests: successes a second; failures; writes of unknown outcome among those"
+FLOODS = "The flood's own requests: successes per second; failures; writes of unknown outcome among those"
 QUIET_SLOW_PER_CENT_MAX = 1.0
 """The percentage of slow requests in the quiet window above which a system gets a caveat. On an idle machine there are
 none, and one hiccup of 0.1 s stays below this.
@@ -134,7 +134,7 @@ class EventTable:
             if (slow := self.median(0, system, "slow_per_cent") or 0) > QUIET_SLOW_PER_CENT_MAX:
                 yield (
                     f"**{wording.style(system).label} was slow without any event** in `{self.listed.title}`: "
-                    f"{_text(slow)} % of the quiet window's requests. Its figures are not the events' costs alone."
+                    f"{_text(slow)} % of the quiet window's requests. Its results are not the events' costs alone."
                 )
 
     def worst(self) -> str:

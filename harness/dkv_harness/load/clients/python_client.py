@@ -1,6 +1,7 @@
 """Sends the users' operations through dkv's Python client, so that a test measures what a program would see.
 
 All users of a process share one client, as the threads or tasks of a program do. Only its public interface is used.
+At a low rate, an ``AsyncClient`` may open its shared connection for writes only during the test, which delays them.
 """
 
 from __future__ import annotations

@@ -281,7 +281,7 @@ def _ask_for_members(address: str, access: Access) -> dict[str, Any]:
     except Unanswered as error:
         cause = error.__cause__
         if isinstance(cause, ssl.SSLError):
-            raise NoCluster(f"no TLS with the node at {address}: {cause}; DKV_TLS_CA names its authority") from error
+            raise NoCluster(f"no TLS with the node at {address}: {cause}; DKV_TLS_CA names its CA") from error
         raise NoCluster(f"the node at {address} does not answer: {cause}") from error
     except UnicodeError as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error

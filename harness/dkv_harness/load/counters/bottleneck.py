@@ -106,7 +106,7 @@ def line(window: Window, users: int, waited_s: float, *, has_our_users: bool, ma
         if window.counts[missing_credentials.COUNT] > failed / 2:
             system = "users' missing credentials"
         return f"limited by the {system}: {told}, so the rate says nothing about its speed"
-    advice = "--dkv-find-limit finds the highest rate" if has_our_users else "-u sets the number of users"
+    advice = "--dkv-find-limit finds the highest throughput" if has_our_users else "-u sets the number of users"
     cores = Cores.of(window)
     is_generator_behind = cores.is_generator_busy or (waiting < WAITING_SHARE_MIN and not may_pause)
     if cores.is_machine_full and (is_generator_behind or (waiting >= WAITING_SHARE_MIN and in_flight >= IN_FLIGHT_MIN)):

@@ -124,7 +124,7 @@ def check_names(terms: Iterable[Term]) -> None:
 def _flaw(term: Term) -> str:
     if term.measure == RATE:
         is_right = term.sign in (">", ">=") and term.unit in ("", "/s")
-        return "" if is_right else "must give the least number of requests a second, as in rate>2000"
+        return "" if is_right else "must give the minimum requests per second, as in rate>2000"
     if term.measure == FAILURES:
         is_right = term.unit in ("", "%") and term.sign in (("<", "<=") if term.limit else ("<=", "="))
         return "" if is_right else "must give the most that may fail, as in failures<0.1%, failures<10 or failures=0"
@@ -133,14 +133,14 @@ def _flaw(term: Term) -> str:
         is_right = term.unit == "%" and term.sign in (("<", "<=") if term.limit else ("<=", "="))
         return "" if is_right else "must give the greatest share of slow requests, as in slow<1%"
     if of_event and term.measure not in (*EVENT_TIMES, "p99"):
-        return f"is no figure of an event: there are {', '.join(EVENT_TIMES)}, slow, p99, failures and rate"
+        return f"is not measured for events: there are {', '.join(EVENT_TIMES)}, slow, p99, failures and rate"
     if of_event or term.measure in ("mean", "max") or _PERCENTILE.fullmatch(term.measure):
         is_right = term.sign in ("<", "<=") and term.unit in _MICROS and term.limit > 0
         return (
             "" if is_right else f"must give the longest time, as in {term.measure}<20ms, written as {TIMES_WITH_UNIT}"
         )
     if term.measure in (*EVENT_TIMES, SLOW):
-        return "is not measured for one name: of an event's figures only the stall is, as in buy.stall<1s"
+        return "is not measured for one name: of an event's results only the stall is, as in buy.stall<1s"
     return "measures nothing that is known: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
 
 

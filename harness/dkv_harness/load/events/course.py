@@ -182,10 +182,10 @@ class Course:
         elif lower < RATE_PER_S_MIN:
             self.trouble = "no request ended before the first event: does the cluster serve?"
         elif not lowerings:
-            unheld = f"{rate_per_s:,g} requests a second were not held before any event"
+            unheld = f"{rate_per_s:,g} requests per second were not held before any event"
             self.trouble = f"{unheld}{shortfall.cause(run.ledger.window)}; try --dkv-rate {lower:g}"
         else:
-            run.say(f"dkv: {rate_per_s:g} requests a second are too many here; beginning again at {lower:g}")
+            run.say(f"dkv: {rate_per_s:g} requests per second are too many here; beginning again at {lower:g}")
             self._pause(offering)
             run.environment.stats.reset_all()
             run.plan = replace(run.plan, rate_per_s=lower)

@@ -58,13 +58,13 @@ class Edits:
             if str(edited := getattr(self._options, f"dkv_{name}")) != str(value):
                 setattr(self._options, f"dkv_{name}", value)
                 flag = f"--dkv-{name.replace('_', '-')}"
-                yield f"{flag} {edited} needs a new test; this one goes on as it began"
+                yield f"{flag} {edited} needs a new test; this one continues as it began"
         if (text := str(self._options.dkv_rate).strip()) != self.rates[-1]:
             try:
                 self._change_rate(text)
             except ValueError as error:
                 self._options.dkv_rate = self.rates[-1]
-                yield f"{error}; this test goes on as before"
+                yield f"{error}; this test continues as before"
 
     def _change_rate(self, text: str) -> None:
         if self._fixed["events"]:

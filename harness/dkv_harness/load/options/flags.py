@@ -86,13 +86,13 @@ def add_flags(parser: Any) -> None:
 
     events = "churn, slow, all, busy, or commands such as 'kill leader; start all'; on the command line also @FILE"
     add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
-    add("--dkv-rate", "requests a second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
+    add("--dkv-rate", "requests per second, or a ramp such as 30s:1000,1m:1000", default="", metavar="N")
     add(
         "--dkv-require", "such as p99<20ms,failures=0,rate>2000", default="", metavar="TERMS", action=_Joined, const=","
     )
     add("--dkv-run-dir", "of dkv-harness (default: $DKV_RUN_DIR, else .dkv)", on_page=False, default="")
     add("--dkv-system", "another store: etcd, redis, …, or package.module:Class", on_page=False, default="dkv")
-    add("--dkv-nodes", "start so many temporary nodes if there is no cluster", on_page=False, type=int)
+    add("--dkv-nodes", "start this many temporary nodes if there is no cluster", on_page=False, type=int)
     add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
@@ -103,7 +103,7 @@ def add_flags(parser: Any) -> None:
     add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
     add("--dkv-read-share", "of gets, from 0 to 1; the rest are sets", default="", metavar="SHARE")
     add("--dkv-keys", "how many there are", type=int, default=10_000)
-    add("--dkv-zipf", "skew of the keys; 0 draws all alike", type=float, default=ycsb.THETA)
+    add("--dkv-zipf", "skew of the keys; 0 is uniform", type=float, default=ycsb.THETA)
     add("--dkv-value-size", f"bytes (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})", default="", metavar="N")
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
     add(
@@ -114,7 +114,7 @@ def add_flags(parser: Any) -> None:
     )
     add("--dkv-think-time", "seconds between a user's requests", type=_seconds, default=0.02)
     add("--dkv-timeout", "seconds that a user waits for a reply", type=_seconds, default=TIMEOUT_S)
-    add("--dkv-find-limit", "raise the rate until the requirement fails", action="store_true")
+    add("--dkv-find-limit", "find the highest throughput that meets the requirement", action="store_true")
     add("--dkv-step-time", "seconds at each rate, to find the limit", type=_seconds, default=5.0)
 
 
@@ -301,7 +301,7 @@ def parse_rate(given: object) -> tuple[float | None, tuple[Stage, ...]]:
     except ValueError:
         rate_per_s = math.nan
     if not RATE_PER_S_MIN <= rate_per_s <= RATE_PER_S_MAX:
-        raise ValueError(f"--dkv-rate {text}: expected requests a second from {RATE_PER_S_MIN} to {RATE_PER_S_MAX}")
+        raise ValueError(f"--dkv-rate {text}: expected requests per second from {RATE_PER_S_MIN} to {RATE_PER_S_MAX}")
     return rate_per_s, ()
 
 

@@ -286,9 +286,9 @@ def _over_rate(outcome: Outcome) -> Iterator[Curves]:
         ticks += [step.rate_per_s] if not ticks or step.rate_per_s > ticks[-1] * room else []
     yield Curves(
         "latency-over-rate",
-        "Latency by the rate that is offered",
+        "Latency by offered load",
         limit.conclusion(outcome.verdict.steps).removeprefix("limit: ").capitalize(),
-        "requests a second   (open loop; latency from the intended start)",
+        "requests per second   (open loop; latency from the intended start)",
         "ms",
         tuple((rate, f"{rate:,}") for rate in ticks),
         tuple(lines),
@@ -368,7 +368,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
         "reads": manifest.get("load", {}).get("reads"),
         "command": manifest["command"],
         "versions": ", ".join(manifest["versions"].values()),
-        "load generator's host": f"{host['system']}, {host['processors']} processors, "
+        "load generator's host": f"{host['system']}, {host['processors']} CPUs, "
         f"load average before {wording.number(host['load_average_before'])}",
         "begun": fields.in_words(manifest["began"], "began"),
     }

@@ -22,7 +22,7 @@ USER = "user"
 LISTENER = "listener"
 OWN = "dkv"
 """The source of a defect in dkv's own listeners and greenlets."""
-DEFECT = "a defect in dkv's own code broke the test, so its figures may be wrong; please report the log's traceback"
+DEFECT = "a defect in dkv's own code broke the test, so its results may be wrong; please report the log's traceback"
 NO_ERRORS = (
     getattr(control, "StopTest", control.StopUser),  # The lowest Locust lacks it.
     *(control.StopUser, GreenletExit, KeyboardInterrupt),

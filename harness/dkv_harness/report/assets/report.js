@@ -85,7 +85,7 @@ const legend = (kind, words) => element(`span.legend.${kind}`, {}, words);
 const overview = track('', '', () => 38, drawOverview, 'Throughput of the whole run; the frame is what is shown below');
 const axis = track('', '', () => 24, drawAxis, 'Time axis');
 const tracks = [
-  [track('Operations', ['a second, with the testbed’s own reads ', legend('ok', 'ok'), ...(ops.mismatches ? [legend('mismatch', 'cas mismatch')] : []),
+  [track('Operations', ['per second, with the testbed’s own reads ', legend('ok', 'ok'), ...(ops.mismatches ? [legend('mismatch', 'cas mismatch')] : []),
     legend('info', 'unknown'), legend('fail', 'failed')], () => 96, drawThroughput), chartAt],
   [track('Latency', ['of ok operations ', legend('p50', 'p50'), legend('p99', 'p99')], () => 96, drawLatency), chartAt],
 ];

@@ -337,7 +337,7 @@ def test_without_a_descriptor_nothing_is_harmed_and_later_it_goes_on(store, tmp_
 def test_a_disk_that_fails_is_fatal(store, tmp_path, monkeypatch):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(os, "fsync", failing(errno.EIO))
-        with pytest.raises(FatalError, match="nobody knows what is on disk"):
+        with pytest.raises(FatalError, match="contents are unknown"):
             write(store, 50)
     assert os.listdir(tmp_path) == []
 

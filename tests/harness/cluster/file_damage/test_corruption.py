@@ -76,13 +76,11 @@ def test_a_damaged_node_is_shown_and_counts_for_no_majority() -> None:
     damaged = replace(voter("n3"), status=None, damage=str(Damage("a bad block", "no leader")))
     survey = Survey((voter("n1", "leader"), voter("n2"), damaged))
     assert survey.role(damaged) == "damaged"
-    assert headline(survey).endswith(
-        "can lose 0 more of 3 · n3 is damaged: a bad block; it waits to join anew: no leader"
-    )
+    assert headline(survey).endswith("can lose 0 more of 3 · n3 is damaged: a bad block; it waits to rejoin: no leader")
     assert quorum_runs(survey)
     assert not quorum_runs(Survey((voter("n1"), Member("n2", "", State.KILLED), damaged)))
 
 
 def test_a_new_identity_in_the_same_process_is_told() -> None:
     before, after = (Survey((voter("n1", "leader"), voter("n2"), voter("n3", identity=i))) for i in ("n3.a", "n3.b"))
-    assert changes(before, after) == ["n3 has joined anew, as n3.b"]
+    assert changes(before, after) == ["n3 has rejoined as n3.b"]
