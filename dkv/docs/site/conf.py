@@ -9,6 +9,7 @@ import gc
 import re
 import shutil
 import time
+from pathlib import Path
 from typing import Any
 
 from dkv import __version__
@@ -39,7 +40,7 @@ html_theme_options = {"sidebar_hide_name": True}
 html_static_path = ["manual.css"]
 html_css_files = ["manual.css"]
 html_copy_source = False
-html_search_scorer = "scorer.js"
+html_search_scorer = str(Path(__file__).with_name("scorer.js"))
 html_show_search_summary = False  # Its excerpts are fetched, which browsers refuse to a page from a file.
 html_show_copyright = False
 
