@@ -136,8 +136,9 @@ class Connection(ContainedHandler):
     """The protocol for one connection of the REST port, with two more changes.
 
     A malformed request is answered with dkv's JSON error, and logs no traceback. A client that half-closes the
-    connection (``has_ended``) still gets its replies, whereas aiohttp would close at once. ``is_reserved`` says that
-    the connection is beyond the limit (``RESERVE_MAX``).
+    connection (``has_ended``) still gets its replies, whereas aiohttp would close at once. The exceptions are a
+    watch and a request that has to wait, which treat a half-close as a disconnect. ``is_reserved`` says that the
+    connection is beyond the limit (``RESERVE_MAX``).
     """
 
     __slots__ = ("_answered", "_intake", "_on_malformed", "_places", "has_ended", "is_reserved", "on_hang_up")

@@ -209,7 +209,10 @@ class Exchange:
 
     @property
     def onward_target(self) -> str:
-        """The target for another node. One of an older version knows only ``cas``, and would ignore ``If-Match``."""
+        """The request target for a redirect or a forwarded request.
+
+        It repeats ``If-Match`` as ``?cas=``, because the leader may run an older version that ignores the header.
+        """
         if self.implied_cas is None:
             return self.target
         return f"{self.target}{'&' if '?' in self.target else '?'}cas={self.implied_cas}"

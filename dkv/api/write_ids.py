@@ -79,7 +79,10 @@ class WriteIds:
         return [_replace(each, id=(name, text_of(each.id))) if each.id else each for each in commands]
 
     def _stamp(self, exchange: Exchange, commands: Sequence[Command], name: str) -> Stamp | None:
-        """Return the stamp that came with the request, or a new one if the write may go to another node."""
+        """Return the stamp that came with the request, or a new one if the write may go to another node.
+
+        So a leader does not stamp a write that it receives directly, unless the cluster is sharded.
+        """
         if STAMP in exchange.headers:
             stamp = parse_stamp(exchange.headers[STAMP])
             if not self._takes_stamps:

@@ -1,6 +1,7 @@
 """The idempotency table, which remembers the answer to each id so that a write takes effect once.
 
-The table is replicated state. The state machine consults it before each command that has an id.
+The table is replicated state. The state machine consults it before each command that has an id. A failure such as
+``CAS_MISMATCH`` is stored like any other result.
 
 Storage. The ids of one entry are kept in *groups* of up to 64 (unrelated to Raft groups). A group is stored in encoded
 form, which the state's digest and snapshots use as it is, so many ids cost one hash and one small object. A repeated

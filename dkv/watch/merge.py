@@ -6,7 +6,8 @@ kinds:
 
 - Slots have moved to another group. A reader passes their arrival only after it has read the source group up to the
   move.
-- A prefix was deleted. A reader passes the deletion in all its groups at once.
+- A prefix was deleted. A reader passes the deletion in all its groups at once. Watchers therefore get a single
+  ``delete_prefix`` event, which is in the right order for every key.
 
 So a stalled group delays only the changes that depend on it. A ``Crossing`` is a barrier together with its position in
 one track. A cluster of one group has one track and no barriers. This module does no I/O.

@@ -64,7 +64,7 @@ def completed(read: Collection[int], outlines: Mapping[int, Outline]) -> Offsets
     """Return a cursor, with a place for every group, that continues a scan of the groups in ``read``.
 
     Returns None if the scan saw a move or a deletion in one group and not in another, or if a history has dropped a
-    move.
+    move. The first case can happen with ``level=none``. In both cases the watch fails with 410 ``COMPACTED``.
 
     ``outlines`` has an ``Outline`` for every group. For a scanned group it starts at the scan's place, and for any
     other at the start of the group's history. The outlines of the unscanned groups must have been made first, so that
