@@ -114,3 +114,12 @@ def test_the_script_evicts_nothing_while_no_voter_can_be_lost(tmp_path: Path, vo
     cluster.voters = voters
     cluster.falling_behind = behind
     assert (roll_out(cluster, tmp_path, 3), cluster.deleted) == (1, [])
+
+
+@needs_kubectl
+def test_the_script_keeps_a_lagging_voter_that_the_majority_needs(tmp_path: Path) -> None:
+    cluster = example()
+    cluster.template = "new"
+    cluster.voters = 5
+    cluster.falling_behind = ["dkv-2"]
+    assert (roll_out(cluster, tmp_path, 3), cluster.deleted) == (1, [])

@@ -19,7 +19,12 @@ pod_fields='{.metadata.name},{.metadata.labels.controller-revision-hash},{.statu
 can_spare() {
     verdict=$(kubectl -n "$namespace" exec "$witness" -c dkv -- dkv nodes | tail -n 1)
     case $verdict in
-        *"the cluster can lose "[1-9]* | *"does not reach"*" $1"[,:]* | *"$1 is falling behind"*) return 0 ;;
+        # A voter that is falling behind still votes, so it may go only if nothing else is wrong.
+        *"the cluster can lose "[1-9]* | "$1 is falling behind"*) return 0 ;;
+    esac
+    unreached=${verdict%%, and *}
+    case $unreached, in
+        *"does not reach"*" $1"[,:]*) return 0 ;;
     esac
     echo "not replacing $1: ${verdict:-$witness did not say what the cluster can lose}" >&2
     return 1
