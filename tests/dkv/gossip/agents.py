@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -49,6 +50,11 @@ QUICK = Profile(
     push_pull_interval_s=1.0,
 )
 """Among ourselves alone."""
+
+LONG_SUSPICION = replace(LOCAL, suspicion_mult=30, retransmit_mult=10)
+"""For tests in which no member may fail. With ``LOCAL``, each member sends a refutation only twice, so it can miss one
+whose suspicion then expires, after as little as 3 s.
+"""
 
 HOST = "127.0.0.1"
 LOOPBACK = Address(HOST, 0)
@@ -300,7 +306,7 @@ async def until_told(ask: Callable[[], Any], expected: Any) -> None:
 
 
 class Child(Process):
-    """An agent of ours in a process of its own, with the local profile; its first line of output is its address."""
+    """An agent of ours in a process of its own, with ``LONG_SUSPICION``; its first line of output is its address."""
 
     def __init__(self, name: str, directory: Path, join: Address, keyring: Keyring | None) -> None:
         key = key_as_text(keyring.primary) if keyring else ""
@@ -317,7 +323,8 @@ async def _live(name: str, directory: str, join: str, key: str) -> None:
     async with asyncio.TaskGroup() as group:
         host, _, port = join.rpartition(":")
         keyring = Keyring(key_from_text(key)) if key else None
-        ours = Ours(name, Path(directory), group, join=(Address(host, int(port)),), keyring=keyring)
+        seed = Address(host, int(port))
+        ours = Ours(name, Path(directory), group, join=(seed,), keyring=keyring, profile=LONG_SUSPICION)
         await ours.agent.start()
         print(ours.agent.address, flush=True)
         await asyncio.Event().wait()

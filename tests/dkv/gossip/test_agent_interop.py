@@ -1,4 +1,4 @@
-"""Agents of ours and HashiCorp's `serf` in one cluster, over real sockets, with the local profile on both sides."""
+"""Agents of ours and HashiCorp's `serf` in one cluster, over real sockets, by default with the local profile."""
 
 from __future__ import annotations
 
@@ -11,7 +11,18 @@ import pytest
 from dkv.gossip.wire.encryption import Keyring, key_as_text
 from dkv.gossip.wire.internal_queries import Status
 from dkv.gossip.wire.particulars import Address
-from tests.dkv.gossip.agents import Ours, Serf, World, members_in, needs_serf, serf, until, until_told, world
+from tests.dkv.gossip.agents import (
+    LONG_SUSPICION,
+    Ours,
+    Serf,
+    World,
+    members_in,
+    needs_serf,
+    serf,
+    until,
+    until_told,
+    world,
+)
 
 pytestmark = needs_serf
 
@@ -131,25 +142,22 @@ async def test_who_leaves_has_left_and_never_failed(tmp_path: Path) -> None:
 
 
 @pytest.mark.asyncio
-async def test_a_pause_is_refuted(tmp_path: Path) -> None:
+@pytest.mark.parametrize("paused", ["n2", "s1"])
+async def test_a_pause_is_refuted(tmp_path: Path, paused: str) -> None:
     async with world(tmp_path) as made:
-        one, two, first, second = await cluster(made, None)
-        child = await made.child("n3", one.agent.address)
-        everybody = ALL_ALIVE | {"n3": "alive"}
-        for theirs in (first, second):
-            await until_told(theirs.view, everybody)
-        await until(lambda: all(ours.view().get("n3") is ALIVE for ours in (one, two)), "n3 at ours")
-        watch = await made.watch(first.rpc)
-        child.signal(signal.SIGSTOP)
-        await until(lambda: any(ours.agent.figures().suspected for ours in (one, two)), "it is suspected")
-        child.signal(signal.SIGCONT)
-        await until(lambda: not any(ours.agent.figures().suspected for ours in (one, two)), "nobody is any more")
-        for theirs in (first, second):
-            await until_told(theirs.view, everybody)
-        for ours in (one, two):
-            assert ours.statuses["n3"] == [ALIVE]
-            assert {status for seen in ours.statuses.values() for status in seen} == {ALIVE}
-        assert "EventMemberFailed" not in watch.output
+        one = await made.ours("n1", profile=LONG_SUSPICION)
+        child = await made.child("n2", one.agent.address)
+        theirs = await made.serf("s1", "-profile=wan", join=one.agent.address)  # Its suspicions also last 30 s.
+        everybody = dict.fromkeys(("n1", "n2", "s1"), "alive")
+        await until_told(theirs.view, everybody)
+        await until(lambda: one.sees(n1=ALIVE, n2=ALIVE, s1=ALIVE), "all at n1")
+        process = {"n2": child, "s1": theirs}[paused]
+        process.signal(signal.SIGSTOP)
+        await until(lambda: one.agent.figures().suspected, "it is suspected")
+        process.signal(signal.SIGCONT)
+        await until(lambda: not one.agent.figures().suspected, "nobody is any more")
+        assert one.statuses[paused] == [ALIVE]
+        assert await theirs.view() == everybody
 
 
 @pytest.mark.asyncio
