@@ -132,8 +132,9 @@ class Config:
     cors_origin: tuple[str, ...] = ()
     """The origins whose web pages may use this node from a browser. ``*`` allows all."""
     allowed_hosts: tuple[str, ...] = ()
-    trusted_proxies: tuple[str, ...] = ()
     """The names allowed in a request's ``Host``, besides the advertised one and IP addresses. Empty allows all."""
+    trusted_proxies: tuple[str, ...] = ()
+    """The networks of the load balancers whose ``X-Forwarded-For`` is logged."""
     tls_cert: Path | None = None
     tls_key: Path | None = None
     tls_ca: Path | None = None

@@ -26,21 +26,16 @@ from dkv.cli.commands import (
     visible,
     write_bytes,
 )
+from dkv.cli.exporter import Exporter
 from dkv.cli.importer import Importer
 from dkv.client.requests.arguments import ReadLevel
-from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging
-from dkv.client.requests.steps import Done
-from dkv.client.sync import Client
+from dkv.client.requests.scans import PAGE_KEYS_MAX, Item
 from dkv.errors import ClientExit, DkvError, Outcome, UnknownOutcome
-from dkv.runtime.transfer_window import TransferWindow
 
 WRITTEN_BYTES: Final = 64 * 1024
 """Lines are buffered, and written once they have reached this size."""
 
 PROGRESS_S: Final = 0.2
-
-EXPORT_KEYS_MIN: Final = 8
-"""An export's first page, and its smallest. On a fast link, the eighth page has the full size."""
 
 TIMEOUT_HELP: Final = (
     "The timeout of each page or batch, with all retries. By default the command waits for a slow link, and gives up "
@@ -171,29 +166,12 @@ def _export(options: Options, prefix: str) -> None:
       dkv export app/ | gzip > app.jsonl.gz
     """
     with options.bulk_client() as client:
-        items = _scan_by_throughput(client, prefix)
+        items = Exporter(client, allows_slow_link=options.timeout is None).scan(prefix)
         try:
             _write_lines((_exported(item) for item in items), Progress("exported"))
         except DkvError as error:
             error.message = f"{error.message} The export is incomplete."
             raise
-
-
-def _scan_by_throughput(client: Client, prefix: str) -> Iterator[Item]:
-    """Scan a snapshot in pages whose size follows the throughput.
-
-    A node of a sharded cluster may fetch a page from other nodes. If their link is slow, the client sees no progress.
-    """
-    window = TransferWindow(EXPORT_KEYS_MIN, PAGE_KEYS_MAX)
-
-    def fetch(paging: Paging[Any]) -> Done[Page]:
-        asked_at = time.monotonic()
-        done = client._page(paging)
-        window.record(len(done.value.items), time.monotonic() - asked_at)
-        paging.resize(window.size)
-        return done
-
-    return client._scan(Paging(prefix, "", None, window.size, snapshot=True, convert=Item.of), fetch)
 
 
 def _exported(item: Item) -> bytes:

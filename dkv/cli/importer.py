@@ -3,15 +3,15 @@
 Invariant: the batches in flight have no key in common, and are confirmed in the order of their lines. So the last line
 of a key wins, and an interrupted import can be resumed from one line with the same result.
 
-The bytes in flight follow the link's throughput. Buffers and proxies hide whether an upload makes progress. So by
-default a batch gets a long timeout, and while it is late, small requests check that the cluster still answers.
+The bytes in flight follow the link's throughput. By default a batch gets a long timeout (``slow_requests``). Behind a
+load balancer it is sent again if it takes much longer than the one before.
 """
 
 from __future__ import annotations
 
+import math
 import secrets
 import sys
-import threading
 import time
 from base64 import b64decode
 from codecs import BOM_UTF8
@@ -26,6 +26,7 @@ import msgspec
 
 from dkv.cli.commands import TIMEOUT_S, value_limit
 from dkv.cli.import_files import LINE_BYTES_MAX, foreign_format, lines_of
+from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, in_thread, wait_while_alive
 from dkv.client.requests import arguments, calls
 from dkv.client.requests.calls import Command
 from dkv.client.requests.protocol import Answer
@@ -37,10 +38,8 @@ from dkv.errors import (
     DkvError,
     Outcome,
     RouteNotFound,
-    Timeout,
     TooLarge,
     UnknownOutcome,
-    Unreachable,
     UpgradePending,
 )
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
@@ -57,15 +56,20 @@ BUSY_S_MAX: Final = 120.0
 IN_FLIGHT_MAX: Final = 4
 """How many batches may be in flight: one being sent, one being replicated, one being applied, and a spare."""
 
-WINDOW_BYTES_MIN: Final = 32 * 1024
-"""The bytes in flight at first, and at least: a quarter of a second at 1 Mbit/s. A longer line is sent alone."""
+WINDOW_BYTES_MIN: Final = 4 * 1024
+"""The bytes in flight at first, and at least. A longer line is sent alone. Their time counts as the latency, so it must
+be short even if a leader sends them to four followers over one link of 1 Mbit/s.
+"""
 
-SLOW_BATCH_S: Final = 120.0
-"""The timeout of a batch while the cluster answers. An attempt gets half, the most that a node allows."""
+SMALL_BATCH_BYTES: Final = 32 * 1024
+"""A batch of this size needs no long timeout: it takes a quarter of a second at 1 Mbit/s."""
 
-CHECK_INTERVAL_S: Final = 1.0
-CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
-"""The checks while a batch is late. They notice a cluster that hangs within a command's usual timeout."""
+HEDGE_S_MIN: Final = TIMEOUT_S / 2
+HEDGE_FACTOR: Final = 3
+"""A batch is sent again after this multiple of its expected time, but no sooner than with the usual timeout."""
+
+SLOWEST_BYTES_PER_S: Final = 2 * BATCH_BYTES_MAX / SLOW_TIMEOUT_S
+"""The throughput at which the largest batch takes all of an attempt's time."""
 
 
 class Line(msgspec.Struct, forbid_unknown_fields=True):
@@ -111,6 +115,7 @@ class _Batch:
     has_long_timeout: bool = False
     size_bytes: int = 0
     window_bytes: int = 0
+    hedge_s: float = math.inf
     took_s: float = 0.0
     answers: Future[Answers] = field(default_factory=Future)
 
@@ -127,6 +132,7 @@ class Importer:
         self._window = TransferWindow(WINDOW_BYTES_MIN, IN_FLIGHT_MAX * BATCH_BYTES_MAX)
         self._keep_existing = keep
         self._in_flight: deque[_Batch] = deque()
+        self._last_confirmed: _Batch | None = None
         self._nodes_take_cheap_calls = True
         self._may_have_stored_later_lines = False
         """Whether lines after ``next_line`` may have been stored."""
@@ -221,10 +227,18 @@ class Importer:
             self._confirm_oldest()
         batch.window_bytes = self._window.size
         # A small first batch keeps the usual timeout, and so tells for certain whether anything reached the cluster.
-        batch.has_long_timeout = self._allows_slow_link and (not is_first or batch.size_bytes > WINDOW_BYTES_MIN)
+        batch.has_long_timeout = self._allows_slow_link and (not is_first or batch.size_bytes > SMALL_BATCH_BYTES)
         flying.append(batch)
-        # A daemon, so Ctrl-C exits at once.
-        threading.Thread(target=self._send_in_thread, args=(batch,), daemon=True).start()
+        batch.hedge_s = self._hedge_s(batch)
+        batch.answers = in_thread(lambda: self._ask_timed(batch))
+
+    def _hedge_s(self, batch: _Batch) -> float:
+        """Return after what time without an answer a frozen node is likelier than a slow link."""
+        hedge_s = self._in_flight_bytes() / SLOWEST_BYTES_PER_S
+        if (last := self._last_confirmed) is not None:
+            expected_s = last.took_s * max(1.0, batch.size_bytes / last.size_bytes)
+            hedge_s = min(hedge_s, HEDGE_FACTOR * expected_s)
+        return max(hedge_s, HEDGE_S_MIN)
 
     def _in_flight_bytes(self) -> int:
         return sum(batch.size_bytes for batch in self._in_flight)
@@ -233,22 +247,19 @@ class Importer:
         while self._in_flight:
             self._confirm_oldest()
 
-    def _send_in_thread(self, batch: _Batch) -> None:
+    def _ask_timed(self, batch: _Batch) -> Answers:
         sent_at = time.monotonic()
-        try:
-            answers = self._ask_cheaply(batch)
-            batch.took_s = time.monotonic() - sent_at
-            batch.answers.set_result(answers)
-        except Exception as error:
-            batch.answers.set_exception(error)
+        answers = self._ask_cheaply(batch)
+        batch.took_s = time.monotonic() - sent_at
+        return answers
 
     def _run(self, batch: _Batch, call: calls.Call[Answers]) -> Answers:
         """Make a call for the batch, and again while the cluster is too busy to take it."""
         until = time.monotonic() + BUSY_S_MAX
         timeout_s = None
         if batch.has_long_timeout:
-            timeout_s = SLOW_BATCH_S
-            call = msgspec.structs.replace(call, backoff_s_max=CHECK_TIMEOUT_S)
+            timeout_s = SLOW_TIMEOUT_S
+            call = msgspec.structs.replace(call, backoff_s_max=CHECK_TIMEOUT_S, hedge_s=batch.hedge_s)
         while True:
             try:
                 return self._client._run(call, timeout_s=timeout_s)
@@ -288,6 +299,7 @@ class Importer:
             try:
                 self._count(batch.numbers, batch.answers.result())
                 self._window.record(batch.window_bytes, batch.took_s)
+                self._last_confirmed = batch
             except (BadRequest, TooLarge) as error:
                 self._find_refused(batch, error)
         except DkvError as error:
@@ -299,14 +311,13 @@ class Importer:
 
     def _await(self, batch: _Batch) -> None:
         """Wait until the batch has ended. Raises ``UnknownOutcome`` if the cluster stops answering before that."""
-        while wait([batch.answers], CHECK_INTERVAL_S).not_done:
-            if not batch.has_long_timeout:
-                continue
-            try:
-                self._client._run(calls.leader(), timeout_s=CHECK_TIMEOUT_S)
-            except DkvError as error:
-                if isinstance(error, Timeout | Unreachable) and not batch.answers.done():  # A refusal is an answer.
-                    raise UnknownOutcome(f"{error.message} {self.where_it_stands(Outcome.UNKNOWN)}") from None
+        if not batch.has_long_timeout:
+            wait([batch.answers])
+            return
+        try:
+            wait_while_alive(self._client, batch.answers)
+        except DkvError as error:
+            raise UnknownOutcome(f"{error.message} {self.where_it_stands(Outcome.UNKNOWN)}") from None
 
     def _find_refused(self, batch: _Batch, refusal: DkvError) -> None:
         """Find the line for which a batch was refused, by sending its lines one by one."""

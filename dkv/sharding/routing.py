@@ -53,6 +53,11 @@ class GroupRequest(Request, frozen=True):
         """The timeout of one attempt, if the request may be repeated."""
         return ATTEMPT_S
 
+    @property
+    def is_bulk(self) -> bool:
+        """Whether an attempt goes on beyond ``attempt_s`` while its answer may be crossing a slow link."""
+        return False
+
 
 class HasFrozen(GroupRequest, frozen=True):
     """Asks the source group of the move numbered ``epoch`` whether it has given up the slots."""
@@ -211,13 +216,17 @@ class Routing:
                 node = hosts[attempt % len(hosts)]
             try:
                 until = min(deadline, self.clock.now() + request.attempt_s) if repeats else deadline
-                asked = self.rpc.ask(node, request, answer, until)
+                if request.is_bulk:
+                    asked = self.rpc.ask_for_bulk(node, request, answer, request.attempt_s, deadline)
+                else:
+                    asked = self.rpc.ask(node, request, answer, until)
                 if node != self.me and node == self.leader(group) and (repeats or request.may_be_abandoned):
                     return await self._leader_changes.while_leading(group, name_in(node), asked)
                 return await asked
             except (NotLeader, NoLeader, ShuttingDown, LeadershipLost, Timeout) as error:
                 is_late = isinstance(error, Timeout)
-                if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and until == deadline):
+                was_last = until == deadline or self.clock.now() >= deadline
+                if (error.outcome is Outcome.UNKNOWN and not repeats) or (is_late and was_last):
                     raise
                 # Time in the queues of a leader is no time without one.
                 if is_late or (attempt == 0 and not isinstance(error, NoLeader)):

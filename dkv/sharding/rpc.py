@@ -38,7 +38,7 @@ from dkv.errors import (
 from dkv.kv.commands import UNREADABLE
 from dkv.raft.contracts import GroupId, NodeId, Ticket
 from dkv.raft.waiters import Waiter, Waiters
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 from dkv.sharding.tasks import Tasks
 
 CHANNEL: Final[GroupId] = 0
@@ -165,8 +165,11 @@ class Rpc:
     def reaches(self, node: NodeId) -> bool:
         return node == self.me or self._links.is_up(node)
 
-    async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float) -> T:
-        """Send a request to ``node``, which may be this one, and return the answer, decoded as the type ``answer``."""
+    async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER) -> T:
+        """Send a request to ``node``, which may be this one, and return the answer, decoded as the type ``answer``.
+
+        Another node gets at most ``serve_s`` to serve it. The rest of the time is for the link.
+        """
         if node == self.me:
             value: T = await self._handlers[type(request).__name__][1](request, deadline)
             return value
@@ -174,21 +177,25 @@ class Rpc:
             await self._greet(node, deadline)
         if node not in self._lives:
             raise _out_of_reach(node)
-        return await self._exchange(node, self._lives[node], request, answer, deadline)
+        return await self._exchange(node, self._lives[node], request, answer, deadline, serve_s)
 
-    async def ask_for_bulk(self, node: NodeId, request: Request, answer: type[T], timeout_s: float) -> T:
+    async def ask_for_bulk(
+        self, node: NodeId, request: Request, answer: type[T], timeout_s: float, deadline: float = NEVER
+    ) -> T:
         """Like ``ask``, but wait beyond ``timeout_s`` while the answer may still be arriving on a slow link.
 
         A link keeps its order, so the answer is missing only if that to a later request has come. If the node is dead,
         the link ends, and with it the request.
         """
+        now = self._clock.now()
         if node == self.me:
-            return await self.ask(node, request, answer, self._clock.now() + timeout_s)
-        asking = self._tasks.spawn(self.ask(node, request, answer, self._clock.now() + BULK_S_MAX))
+            return await self.ask(node, request, answer, min(deadline, now + timeout_s))
+        deadline = min(deadline, now + BULK_S_MAX)
+        asking = self._tasks.spawn(self.ask(node, request, answer, deadline, serve_s=timeout_s))
         try:
             await asyncio.wait([asking], timeout=timeout_s)
-            while not asking.done():
-                if await self._answers_within(node, timeout_s):
+            while not asking.done() and (now := self._clock.now()) < deadline:
+                if await self._answers_by(node, min(deadline, now + timeout_s)):
                     await asyncio.wait([asking], timeout=MARGIN_S)  # The two answers may have come together.
                     break
             if not asking.done():
@@ -197,9 +204,9 @@ class Rpc:
         finally:
             asking.cancel()
 
-    async def _answers_within(self, node: NodeId, timeout_s: float) -> bool:
+    async def _answers_by(self, node: NodeId, deadline: float) -> bool:
         try:
-            await self.ask(node, Hello(), type(None), self._clock.now() + timeout_s)
+            await self.ask(node, Hello(), type(None), deadline)
         except Timeout:
             return False
         return True
@@ -213,7 +220,9 @@ class Rpc:
         except DkvError as error:  # An error answer also carries the life, which is all that is needed.
             log.debug("%s does not return our greeting: %s", node, error)
 
-    async def _exchange(self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float) -> T:
+    async def _exchange(
+        self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER
+    ) -> T:
         if not self._links.is_up(node):
             raise _out_of_reach(node)
         self._number = number = self._number + 1
@@ -223,7 +232,7 @@ class Rpc:
             waiter.appended = True
             self._pending[number] = (node, waiter)
             self._waiters.add(waiter)
-            left_s = deadline - self._clock.now()
+            left_s = min(serve_s, deadline - self._clock.now())
             timeout_s = max(left_s - MARGIN_S, left_s / 2)
             self._send(
                 node, _RequestFrame(self.life, number, type(request).__name__, timeout_s, _encode(request), life)

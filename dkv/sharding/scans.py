@@ -45,6 +45,10 @@ class ReadPage(GroupRequest, frozen=True):
     holds: bool
 
     @property
+    def is_bulk(self) -> bool:
+        return self.holds
+
+    @property
     def level_across_groups(self) -> Level:
         """``NONE`` if the groups' pages need not show one moment. A page of folders spans all their keys, and would
         have to lock every writer out for that.

@@ -9,12 +9,15 @@ import threading
 import time
 from contextlib import contextmanager, suppress
 from socketserver import BaseRequestHandler, ThreadingTCPServer
+from urllib.request import Request, urlopen
 
 import pytest
 
 from dkv.cli.commands import TIMEOUT_S
-from dkv.cli.importer import SLOW_BATCH_S
+from dkv.cli.slow_requests import SLOW_TIMEOUT_S
 from dkv.errors import ClientExit
+from dkv.slots import slot_of
+from tests.system.processes import PATIENCE_S, cluster, eventually
 
 pytestmark = pytest.mark.slow
 
@@ -55,7 +58,7 @@ def slow_link(node, direction):
 
 def dkv(address, *words):
     command = [sys.executable, "-m", "dkv", *words, "--nodes", address]
-    return subprocess.run(command, input=LINE, capture_output=True, text=True, timeout=SLOW_BATCH_S / 2)
+    return subprocess.run(command, input=LINE, capture_output=True, text=True, timeout=SLOW_TIMEOUT_S / 2)
 
 
 def test_an_import_waits_for_a_slow_link(start):
@@ -89,3 +92,24 @@ def test_an_import_does_not_wait_for_a_node_that_hangs(start):
     result = dkv(node.ready["rest"], "import")
     assert result.returncode == ClientExit.UNKNOWN
     assert "--from-line 1" in result.stderr
+
+
+def test_an_export_waits_for_a_slow_link_between_nodes(start):
+    nodes = {node.name: node for node in cluster(start, 2, "--groups", "2", "--replicas", "1", "--fault-port", "0")}
+
+    def table():
+        return nodes["n1"].ask("GET", "/v1/shards").json
+
+    eventually(lambda: len(table()["groups"]) > 1 and table()["settled"], True)
+    group = table()["groups"][-1]
+    slots = table()["slots"]
+    key = next(key for key in map(str, range(100)) if slots[slot_of(key)] == group["id"])
+    owner = nodes.pop(group["replicas"][0])
+    (other,) = nodes.values()
+    owner.put(key, VALUE)
+    rule = json.dumps({other.name: {"send": {"rate_bytes_s": BYTES_PER_S}}}).encode()
+    port = owner.ready["fault_port"]
+    urlopen(Request(f"http://127.0.0.1:{port}/faults/links", rule, method="PUT"), timeout=PATIENCE_S).close()
+    result = dkv(other.ready["rest"], "export")
+    assert result.returncode == 0, result.stderr
+    assert json.loads(result.stdout) == {"key": key, "val": VALUE}

@@ -117,6 +117,17 @@ class NodeChoice:
             self._probes.want_leader(now, self.slot, last.node)
         return node
 
+    def for_overdue(self, attempts: Attempts, now: float) -> str | None:
+        """Return the address for another request if the call's ``hedge_s`` has passed, or None to keep waiting."""
+        newest = attempts.newest
+        if newest is None or self._nodes.is_direct:
+            return None
+        if now - newest.sent_at < newest.call.hedge_s * attempts.count:
+            return None
+        self._failed_at = (newest.sent_at + now) / 2  # As in ``second``.
+        asked = [attempt.node for attempt in attempts.open]
+        return self._nodes.choose(now, at_leader=False, avoid=asked, any_speed=True, kind=self._kind)
+
     def for_copy(self, attempts: Attempts, now: float) -> str | None:
         """Return the address for a renewal's next copy, or None to keep waiting."""
         newest = attempts.newest

@@ -222,6 +222,8 @@ class Operation(Generic[T]):
         node = self._choice.for_copy(self._attempts, now) if self._has_copies() else None
         if node is None and not (self._has_copies() and len(self._nodes) == 1):
             node = self._choice.second(self.unanswered, now)
+        if node is None:
+            node = self._choice.for_overdue(self._attempts, now)
         return self._wait(now) if node is None else self._send(node, now)
 
     def note_blocked(self, seconds: float) -> None:
@@ -328,7 +330,7 @@ class Operation(Generic[T]):
             timeout_s=timeout_s,
             group=group if call.queue else 0,
             queue=call.queue,
-            wake_s=late_s if may_overlap else _NEVER,
+            wake_s=min(late_s, call.hedge_s) if may_overlap else _NEVER,
             connection_age_s_max=choice.connection_age_s_max(now),
             is_long=call.wait_s > 0,
             cluster=nodes.cluster if call.mutation else "",

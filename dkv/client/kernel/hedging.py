@@ -10,6 +10,8 @@ The first request stays open, and the first answer ends the call (Dean and Barro
   is overdue, a second node is asked too.
 - A renewal that a load balancer may have passed to a frozen node is sent again and again, since each *copy* may reach
   another node. The first request stays open for a cluster that is only slow. A copy is soon given up.
+- Behind a load balancer, a call with ``hedge_s`` is sent again after that time, for the same reason. Each further
+  request waits longer, so that they do not fill a link that is only slow.
 """
 
 from __future__ import annotations

@@ -120,6 +120,8 @@ class Call(msgspec.Struct, Generic[T], frozen=True):
     """For how long after its first pause the call may pause again. So a long timeout can allow for a slow transfer,
     and yet the call ends soon if the cluster only refuses it.
     """
+    hedge_s: float = math.inf
+    """Behind a load balancer, the call is sent again after this time without an answer (``kernel.hedging``)."""
 
 
 NewCredentials = Callable[[Mapping[str, str]], Mapping[str, str] | None]

@@ -118,3 +118,22 @@ def test_what_may_still_take_effect_is_not_sent_again_under_another_id():
         run(cluster, "abcd")
     assert "The lines before 3 are stored, and perhaps some after" in raised.value.message
     assert cluster.paths == ["/", TXN]
+
+
+def test_a_batch_is_hedged_by_the_speed_of_the_one_before(monkeypatch):
+    monkeypatch.setattr(importer, "time", SimpleNamespace(monotonic=lambda: clock.now))
+    clock = SimpleNamespace(now=0.0)
+    durations_s = iter([0.1, 4.0, 0.1])
+    hedges_s = []
+
+    def serve(call, node=None, timeout_s=None):
+        if call.mutation:
+            hedges_s.append(call.hedge_s)
+            clock.now += next(durations_s)
+        return [STORED]
+
+    cluster = Cluster(0)
+    cluster._run = serve
+    line = json.dumps({"key": "k", "val": "v" * 500_000}) + "\n"
+    list(Importer(cluster, keep=False, first=1, allows_slow_link=True).run(io.BytesIO(3 * line.encode())))
+    assert hedges_s == pytest.approx([len(line) / importer.SLOWEST_BYTES_PER_S, 2.5, 12.0])

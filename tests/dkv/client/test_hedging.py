@@ -18,7 +18,7 @@ from dkv.client.kernel.nodes import Nodes
 from dkv.client.kernel.retry import Retry
 from dkv.client.locking import locks
 from dkv.client.requests import calls
-from dkv.client.requests.steps import Done, Failed, Failure, Raise
+from dkv.client.requests.steps import Done, Failed, Failure, Raise, Wait
 from dkv.errors import MarkExpired, Outcome
 from tests.dkv.client.conftest import Answer
 from tests.dkv.client.model import NODES, A, B, C, Cluster, Run, refusal, reply
@@ -122,6 +122,35 @@ def test_a_probe_names_no_leader_of_an_older_term_or_behind_a_balancer():
     outside = Nodes(["127.0.0.1:80"], random.Random(1))
     outside.hear_leader(B, reply({}, term=5, leader=B).headers)
     assert (outside.leader, outside.known) == (None, ("127.0.0.1:80",))
+
+
+@pytest.mark.parametrize("addresses", [(A,), (A, B)])
+@pytest.mark.parametrize(("frozen", "took_s"), [(1, 2.5), (2, 7.5)])
+def test_a_call_with_a_long_timeout_is_sent_again_after_its_hedge_time(addresses, frozen, took_s):
+    writes = []
+
+    def serve(send, trace, deliver):
+        if send.request.method == "GET":
+            deliver(reply({}))
+            return
+        writes.append(send)
+        if len(writes) > frozen:
+            deliver(reply({}))
+
+    run = Run(serve, addresses=addresses)
+    run.call(replace(SET, hedge_s=2.5, parse=lambda reply: None), timeout_s=120.0)
+    run.finish()
+    assert isinstance(run.traces[0].end, Done)
+    assert run.traces[0].took_s == pytest.approx(took_s, abs=0.3)
+
+
+def test_a_client_that_reaches_the_nodes_directly_ignores_the_hedge_time():
+    nodes = Nodes(NODES, random.Random(1))
+    nodes.hear_leader(A, reply({}, term=1, leader=A).headers)
+    call = replace(GET, at_leader=True, hedge_s=2.5)
+    operation = Operation(call, nodes, Retry(), random.Random(1), deadline=120.0)
+    operation.start(0.0)
+    assert isinstance(operation.wake(10.0), Wait)
 
 
 def test_a_wait_for_a_lock_has_its_whole_time_and_half_of_the_rest():

@@ -2,6 +2,8 @@
 
 import pytest
 
+from dkv.cli.importer import WINDOW_BYTES_MIN
+from dkv.raft.options import Options
 from dkv.runtime.transfer_window import QUEUE_S, TransferWindow
 
 LEAST = 8_000
@@ -26,6 +28,13 @@ def test_a_fast_link_soon_gets_the_largest_window(latency_s):
 @pytest.mark.parametrize("latency_s", [0.0, 0.4])
 def test_a_slow_link_is_never_filled_for_an_election_timeout(latency_s):
     assert QUEUE_S <= max(transfer(TransferWindow(LEAST, MOST), latency_s, SLOW)) / SLOW < 2 * QUEUE_S
+
+
+@pytest.mark.parametrize("followers", [2, 4])
+def test_an_import_never_fills_a_leaders_slow_link_for_an_election_timeout(followers):
+    bytes_per_s = SLOW / followers
+    sizes = transfer(TransferWindow(WINDOW_BYTES_MIN, MOST), 0.01, bytes_per_s)
+    assert max(sizes) / bytes_per_s < Options().election_timeout_min_s
 
 
 def test_the_window_shrinks_at_once_when_the_link_is_narrowed():

@@ -139,6 +139,15 @@ async def test_a_bulk_request_waits_for_a_congested_link():
     assert await asking == bytes(3)
 
 
+async def test_a_bulk_request_on_a_congested_link_ends_at_its_deadline():
+    pair = Pair()
+    await pair.ask(Zeros(0))
+    pair.copies = 0
+    asking = pair.nodes["a"].ask_for_bulk("b", Zeros(3), bytes, 0.02, pair.clock.now() + 0.1)
+    with pytest.raises(Timeout):
+        await asyncio.wait_for(asking, 60)
+
+
 async def test_a_bulk_request_is_lost_once_a_later_request_is_answered():
     with pytest.raises(Timeout, match="did not answer"):
         await (await held_bulk_request(Pair()))

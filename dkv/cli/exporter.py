@@ -1,0 +1,67 @@
+"""The ``Exporter`` of ``dkv export`` scans a snapshot in pages whose size and timeout follow the throughput.
+
+A node of a sharded cluster may fetch a page from other nodes. If their link is slow, the client sees no progress.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from dkv.cli import slow_requests
+from dkv.cli.slow_requests import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, SLOW_TIMEOUT_S
+from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging
+from dkv.client.requests.steps import Done
+from dkv.client.sync import Client
+from dkv.errors import Timeout
+from dkv.runtime.transfer_window import TransferWindow
+
+PAGE_KEYS_MIN: Final = 8
+"""An export's first page, and its smallest. On a fast link, the eighth page has the full size."""
+
+
+class Exporter:
+    """With ``allows_slow_link``, pages get a long timeout once one has timed out at a node that still answers."""
+
+    def __init__(self, client: Client, *, allows_slow_link: bool) -> None:
+        self._client = client
+        self._allows_slow_link = allows_slow_link
+        self._has_long_timeout = False
+        self._window = TransferWindow(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
+
+    def scan(self, prefix: str) -> Iterator[Item]:
+        paging = Paging(prefix, "", None, self._window.size, snapshot=True, convert=Item.of)
+        return self._client._scan(paging, self._fetch_and_resize)
+
+    def _fetch_and_resize(self, paging: Paging[Any]) -> Done[Page]:
+        asked_at = time.monotonic()
+        done = self._fetch(paging)
+        self._window.record(len(done.value.items), time.monotonic() - asked_at)
+        paging.resize(self._window.size)
+        return done
+
+    def _fetch(self, paging: Paging[Any]) -> Done[Page]:
+        if not self._has_long_timeout:
+            try:
+                return self._client._page(paging)
+            except Timeout:
+                if not self._allows_slow_link or not self._may_be_fetching(paging.node):
+                    raise
+            self._has_long_timeout = True
+        return self._fetch_with_long_timeout(paging)
+
+    def _may_be_fetching(self, node: str | None) -> bool:
+        """Whether a late page may be crossing a link between nodes. ``node`` is None for the first page."""
+        if node is not None and not self._client._session.nodes.routes.is_sharded:
+            return False
+        return slow_requests.check_alive(self._client, node, CHECK_INTERVAL_S) is None
+
+    def _fetch_with_long_timeout(self, paging: Paging[Any]) -> Done[Page]:
+        client = self._client
+        call = replace(client._session.page(paging), backoff_s_max=CHECK_TIMEOUT_S)
+        page = slow_requests.in_thread(lambda: client._drive(client._session, call, paging.node, SLOW_TIMEOUT_S))
+        slow_requests.wait_while_alive(client, page, paging.node)
+        return page.result()

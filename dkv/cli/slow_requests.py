@@ -1,0 +1,59 @@
+"""Lets a request of an import or export take long, and still notices a cluster that hangs.
+
+The client cannot see the progress of an upload, or of a transfer between nodes. So such a request gets a long timeout
+and a thread of its own. While it is late, small requests check that the cluster still answers.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from typing import Any, Final, TypeVar
+
+from dkv.cli.commands import TIMEOUT_S
+from dkv.client.requests import calls
+from dkv.client.sync import Client
+from dkv.errors import DkvError, Timeout, Unreachable
+
+T = TypeVar("T")
+
+SLOW_TIMEOUT_S: Final = 120.0
+"""The timeout of a batch or page while the cluster answers. An attempt gets half, the most that a node allows."""
+
+CHECK_INTERVAL_S: Final = 1.0
+CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
+"""The checks while a request is late. They notice a cluster that hangs within a command's usual timeout."""
+
+
+def in_thread(request: Callable[[], T]) -> Future[T]:
+    """Make a request in a daemon thread, so that Ctrl-C exits at once."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(request())
+        except Exception as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError | None:
+    """Return None if ``node`` answers, or any node if that is None. Otherwise return the error."""
+    try:
+        client._run(calls.leader(), node, timeout_s)
+    except (Timeout, Unreachable) as error:
+        return error
+    except DkvError:
+        pass  # A refusal is an answer.
+    return None
+
+
+def wait_while_alive(client: Client, request: Future[Any], node: str | None = None) -> None:
+    """Wait until ``request`` has ended. Raises the error of a check that fails before that."""
+    while wait([request], CHECK_INTERVAL_S).not_done:
+        error = check_alive(client, node, CHECK_TIMEOUT_S)
+        if error is not None and not request.done():
+            raise error
