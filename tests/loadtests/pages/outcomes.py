@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dkv_harness.load.measurements.timeline import Condition, Timeline, Usage
-from dkv_harness.load.measurements.window import Window
+from dkv_harness.load.counters.timeline import Condition, Timeline, Usage
+from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options import flags
 from dkv_harness.load.pages import results
 from dkv_harness.load.verdict.verdict import Reason, Verdict
@@ -23,6 +23,7 @@ def outcome(took_ms: float, *troubles: Reason, **options: object) -> results.Out
             timeline.request(at_s, took_ms, failed=False)
             window.latencies.succeeded("<script>", took_ms / 1e3)
     timeline.request(105, 0, failed=True)
+    window.latencies.failed("<script>", "TIMEOUT")
     manifest = {"kind": "locust", "command": "<script>", "host": HOST, "versions": {}, "began": "today"}
     cell = results.cell_of(given, flags.plan_of(given), ["MixedUser"], 5, 1)
     manifest["load"] = results.load_of(given, flags.Plan())

@@ -5,6 +5,7 @@
     control.sock        the supervisor's socket
     supervisor.log
     acts.jsonl          what was done to the nodes, and when
+    links.json          the delays of links, which a restarted node gets again
     flood-ID.jsonl      what a running flood has got done
     gossip.key          made by `up --gossip-key`
     cluster.secrets/    made by `up --tls`, `--tokens` and `--production`
@@ -70,6 +71,11 @@ class RunDir:
         return self.path / "acts.jsonl"
 
     @property
+    def links(self) -> Path:
+        """The record of the links' delays. It exists only while there are any."""
+        return self.path / "links.json"
+
+    @property
     def gossip_key(self) -> Path:
         """The file of the key with which the nodes encrypt their gossip, in base64. It exists only if they do."""
         return self.path / "gossip.key"
@@ -127,10 +133,13 @@ class RunDir:
         """The node's standard output, which has its events such as ``ready``."""
         return self.path / "nodes" / name / "stdout.log"
 
-    def was_ready(self, name: str) -> bool:
-        """Whether the node has ever reported that it is ready, which it does once it has joined the cluster."""
+    def was_ready(self, name: str, start: int = 0) -> bool:
+        """Whether the node has reported that it is ready, which it does once it has joined the cluster.
+
+        Only its standard output from the byte ``start`` on counts.
+        """
         try:
-            return any(READY.search(line) for line in self.out(name).read_text(errors="replace").splitlines())
+            return bool(READY.search(self.out(name).read_bytes()[start:].decode(errors="replace")))
         except FileNotFoundError:
             return False
 
@@ -229,6 +238,7 @@ class RunDir:
             if folder.exists():
                 shutil.rmtree(folder)
         self.remove_floods()
+        self.links.unlink(missing_ok=True)
         self.acts.unlink(missing_ok=True)
         for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
             (self.path / name).unlink(missing_ok=True)

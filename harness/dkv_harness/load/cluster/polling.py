@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import TypeVar
 
 from gevent import sleep, spawn
@@ -11,7 +12,10 @@ from gevent.pool import Group
 from gevent.util import wrap_errors
 
 from dkv_harness.load.cluster.under_load import UnderLoad
-from dkv_harness.load.measurements.timeline import Poll, Timeline
+from dkv_harness.load.cluster.usage import Machine
+from dkv_harness.load.counters import profiling
+from dkv_harness.load.counters.ledger import Ledger
+from dkv_harness.load.counters.timeline import LEADS, Condition, Poll, Timeline
 
 T = TypeVar("T")
 
@@ -19,27 +23,39 @@ POLL_S = 0.25
 """How often the cluster is polled for the chart. Elections take longer, so none is missed."""
 PROCESSES_S = 0.1
 """How often the state of the nodes' processes is polled, unless the cluster is calm. A poll costs a millisecond."""
+SCRAPE_PERIOD_S = 2.0
+SCRAPE_GAP_S = 1.0
+"""The least time between two scrapes of one node, and between any two. A scrape blocks its node for 5 to 12 ms. So it
+delays too few requests to move the p99, and scraping takes about 1 % of a core however many nodes there are.
+"""
 
 
 def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int], tasks: Group) -> None:
     """Poll the cluster for its leader and faults. ``users`` counts the running users.
 
     A poll of the nodes waits a second for a silent one, so a paused node would appear in the chart only after its
-    effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes.
+    effect. The process states are therefore polled separately, and recorded with the latest poll of the nodes. If that
+    poll's leader was killed or paused since the poll began, it is left out, also if it runs again by now.
     """
     poll = Poll(())
-    noted_s = time.monotonic()
+    poll_began_s = noted_s = time.monotonic()
+    harmed_s: dict[str, float] = {}
 
     def note() -> None:
         nonlocal noted_s
         harmed = cluster.harmed()
         noted_s = time.monotonic()
-        timeline.note_poll(time.time(), [*poll.conditions, *harmed], users(), poll.voters)
+        harmed_s.update({each.node: noted_s for each in harmed})
+        outdated = {Condition.of(node, LEADS) for node, at_s in harmed_s.items() if at_s >= poll_began_s}
+        polled = [each for each in poll.conditions if each not in outdated]
+        timeline.note_poll(time.time(), [*polled, *harmed], users(), poll.voters)
 
     def keep_polling() -> None:
-        nonlocal poll
+        nonlocal poll, poll_began_s
         while True:
+            began_s = time.monotonic()
             poll = _shielded(cluster.poll)
+            poll_began_s = began_s
             note()
             sleep(POLL_S)
 
@@ -51,10 +67,23 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
             note()
 
 
-def usage(cluster: UnderLoad, timeline: Timeline) -> None:
+def usage(machine: Machine, ledger: Ledger) -> None:
+    """Read the operating system's counters and Locust's own at each whole second."""
     while True:
-        timeline.used(time.time(), _shielded(cluster.usage))
+        used = _shielded(machine.read)
+        ledger.used(time.time(), used.nodes, [*used.readings, *profiling.of_locust(ledger.window)])
         sleep(1.001 - time.time() % 1)
+
+
+def metrics(cluster: UnderLoad, ledger: Ledger) -> None:
+    """Scrape all nodes at the start, and from then on one at a time."""
+    gap_s = 0.0
+    while addresses := cluster.polled:
+        for address in addresses:
+            sleep(gap_s)
+            used = _shielded(partial(cluster.scrape, address))
+            ledger.used(time.time(), used.nodes, used.readings)
+        gap_s = max(SCRAPE_GAP_S, SCRAPE_PERIOD_S / len(addresses))
 
 
 def _shielded(poll: Callable[[], T]) -> T:

@@ -11,7 +11,7 @@ from typing import Any
 from dkv.notation import TIMES, quoted, seconds_in
 from dkv_harness.experiment.event_driver import WINDOW_S
 from dkv_harness.experiment.event_list import Event, parse_events, parts_of
-from dkv_harness.load.measurements.requirement import RATE, Term, parse_requirement
+from dkv_harness.load.counters.requirement import RATE, Term, parse_requirement
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.schedule import RATE_PER_S_MAX, RATE_PER_S_MIN
 from dkv_harness.load.pacing.stages import Stage, mean_level, parse_stages
@@ -51,6 +51,12 @@ LIMITS: dict[str, tuple[float, float]] = {
 """Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
 
 
+class NeedsKvUser(ValueError):
+    """A rate was asked of users that keep their own pace. A Locust that ``measure`` started exits with EXIT_CODE."""
+
+    EXIT_CODE = 78
+
+
 class _Joined(argparse.Action):
     """Joins the values of a flag that is given several times by ``const``, so that none is lost."""
 
@@ -74,8 +80,9 @@ def add_flags(parser: Any) -> None:
 
     def add(flag: str, help_text: str, *, on_page: bool = True, **how: Any) -> None:
         action = group.add_argument(flag, help=help_text, **how)
-        # Only Locust's parser takes this as an argument; an argument group does not.
+        # Only Locust's parser takes these as arguments; a plain parser's group does not.
         action.include_in_web_ui = on_page
+        action.env_var = "LOCUST_" + action.dest.upper()
 
     events = "churn, slow, all, busy, or commands such as 'kill leader; start all'; on the command line also @FILE"
     add("--dkv-events", events, default="", metavar="LIST", type=_one_line, action=_Joined, const="; ")
@@ -179,7 +186,9 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     terms = parse_requirement(required) if required else ()
     events = _events(options.dkv_events if listed is None else listed, options, rate_per_s or EVENTS_RATE_PER_S, terms)
     if not can_pace and (rate_per_s or options.dkv_find_limit):
-        raise ValueError(f"{NEEDS_KV_USER}, since other users keep their own waits: set their load by -u and wait_time")
+        raise NeedsKvUser(
+            f"{NEEDS_KV_USER}, since other users keep their own waits: set their load by -u and wait_time"
+        )
     if events and can_pace:
         rate_per_s = rate_per_s or EVENTS_RATE_PER_S
     if options.dkv_find_limit:

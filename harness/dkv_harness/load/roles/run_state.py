@@ -15,18 +15,18 @@ from typing import Any
 
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness.errors import HarnessError
-from dkv_harness.load.clients import replies
+from dkv_harness.load.clients import missing_credentials, replies
 from dkv_harness.load.clients.targets import Access, NoCluster
 from dkv_harness.load.cluster.dkv_cluster import DkvCluster
 from dkv_harness.load.cluster.foreign import Foreign
 from dkv_harness.load.cluster.under_load import UnderLoad
-from dkv_harness.load.measurements.calls import CALLS
-from dkv_harness.load.measurements.hiccups import Hiccups
-from dkv_harness.load.measurements.latency import Latencies
-from dkv_harness.load.measurements.ledger import Ledger, Wait
-from dkv_harness.load.measurements.requirement import parse_requirement
-from dkv_harness.load.measurements.timeline import Timeline
-from dkv_harness.load.measurements.window import BY_LOCUST, Window
+from dkv_harness.load.counters.calls import CALLS
+from dkv_harness.load.counters.hiccups import Hiccups
+from dkv_harness.load.counters.latency import Latencies
+from dkv_harness.load.counters.ledger import Ledger, Wait
+from dkv_harness.load.counters.requirement import parse_requirement
+from dkv_harness.load.counters.timeline import Timeline
+from dkv_harness.load.counters.window import BY_LOCUST, Window
 from dkv_harness.load.options import flags, secret_values
 from dkv_harness.load.patches import listeners, runners
 from dkv_harness.load.patches.raised import DEFECT, RAISED, OwnGreenlets
@@ -51,6 +51,8 @@ class Run(ABC):
         """The greenlets that end with the test."""
         self.ledger = Ledger(time.time())
         self.is_running = False
+        self.skipped_settings: list[str] = []
+        """The warnings on Locust's configuration files, which hold for every test."""
         # Take over --reset-stats (see ``Rise``). The process that leads the test decides for all.
         self._leaves_out_rise = getattr(environment, "reset_stats", False)
         environment.reset_stats = False
@@ -180,12 +182,15 @@ class Run(ABC):
         exception: object = None,
         request_type: str = "",
         response: object = None,
+        url: object = "",
         **_: Any,
     ) -> None:
         """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
         now_s = time.time()
         took_s = None if response_time is None else response_time / 1e3
         code = replies.code_of(exception, response) if exception else ""
+        if code and missing_credentials.is_cause(exception, response, url, self.cluster.addresses):
+            self.window.counts[missing_credentials.COUNT] += 1
         if took_s and not code and CALLS.is_cut_off():
             self.ledger.abandoned.append(Wait(now_s - took_s, took_s, str(request_type), str(name), may_be_asleep=True))
             return
