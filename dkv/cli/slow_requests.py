@@ -1,4 +1,4 @@
-"""Lets a request of an import or export take long, and still notices a cluster that hangs.
+"""Lets a request of an import or export take long, and still notices a cluster that hangs or has lost its majority.
 
 The client cannot see the progress of an upload, or of a transfer between nodes. So such a request gets a long timeout
 and a thread of its own. While it is late, small requests check that the cluster still answers.
@@ -14,7 +14,7 @@ from typing import Any, Final, TypeVar
 from dkv.cli.commands import TIMEOUT_S
 from dkv.client.requests import calls
 from dkv.client.sync import Client
-from dkv.errors import DkvError, Timeout, Unreachable
+from dkv.errors import DkvError, NoLeader, Timeout, Unreachable
 
 T = TypeVar("T")
 
@@ -41,14 +41,27 @@ def in_thread(request: Callable[[], T]) -> Future[T]:
 
 
 def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError | None:
-    """Return None if ``node`` answers, or any node if that is None. Otherwise return the error."""
+    """Ask ``node``, or any if that is None. Return an error if it is silent, or has neither a leader nor a majority."""
     try:
         client._run(calls.leader(), node, timeout_s)
     except (Timeout, Unreachable) as error:
         return error
+    except NoLeader as error:
+        if _lacks_majority(client, error.node):  # Otherwise heartbeats may only be waiting behind the transfer.
+            return error
     except DkvError:
         pass  # A refusal is an answer.
     return None
+
+
+def _lacks_majority(client: Client, node: str | None) -> bool:
+    try:
+        view = client._run(calls.nodes(), node, CHECK_INTERVAL_S)
+    except DkvError:
+        return False
+    voters = view["voters"]
+    reached = [member for member in view["members"] if member["reachable"] and member["id"] in voters]
+    return 2 * len(reached) <= len(voters)
 
 
 def wait_while_alive(client: Client, request: Future[Any], node: str | None = None) -> None:

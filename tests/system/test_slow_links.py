@@ -17,7 +17,7 @@ from dkv.cli.commands import TIMEOUT_S
 from dkv.cli.slow_requests import SLOW_TIMEOUT_S
 from dkv.errors import ClientExit
 from dkv.slots import slot_of
-from tests.system.processes import PATIENCE_S, cluster, eventually
+from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 
 pytestmark = pytest.mark.slow
 
@@ -92,6 +92,22 @@ def test_an_import_does_not_wait_for_a_node_that_hangs(start):
     result = dkv(node.ready["rest"], "import")
     assert result.returncode == ClientExit.UNKNOWN
     assert "--from-line 1" in result.stderr
+
+
+def test_an_import_does_not_wait_for_a_lost_majority(start):
+    nodes = cluster(start, 2, "--on-follower", "forward")
+    leader = leading(nodes)
+    (follower,) = [node for node in nodes if node is not leader]
+    command = [sys.executable, "-m", "dkv", "import", "--nodes", follower.ready["rest"]]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as importing:
+        try:
+            print(2 * LINE, end="", file=importing.stdin, flush=True)  # The last line is sent when the input ends.
+            eventually(lambda: follower.ask("GET", "/v1/kv/k").status, 200)
+            leader.child.send_signal(signal.SIGSTOP)
+            _, errors = importing.communicate(timeout=SLOW_TIMEOUT_S / 3)
+        finally:
+            importing.kill()
+    assert "--from-line" in errors
 
 
 def test_an_export_waits_for_a_slow_link_between_nodes(start):
