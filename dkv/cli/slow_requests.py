@@ -1,6 +1,6 @@
 """Lets a request of an import or export take long, and still notices a cluster that hangs or has lost its majority.
 
-The client cannot see the progress of an upload, or of a transfer between nodes. So such a request gets a long timeout
+The client cannot see the progress of a transfer beyond a proxy, or between nodes. So such a request gets a long timeout
 and a thread of its own. While it is late, small requests check that the cluster still answers.
 """
 
@@ -14,6 +14,7 @@ from typing import Any, Final, TypeVar
 from dkv.cli.commands import TIMEOUT_S
 from dkv.client.requests import calls
 from dkv.client.sync import Client
+from dkv.client.transport.pool_sync import Connection
 from dkv.errors import DkvError, NoLeader, Timeout, Unreachable
 
 T = TypeVar("T")
@@ -24,6 +25,9 @@ SLOW_TIMEOUT_S: Final = 120.0
 CHECK_INTERVAL_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
 """The checks while a request is late. They notice a cluster that hangs within a command's usual timeout."""
+
+PROGRESS_BYTES_MIN: Final = 16 * 1024
+"""A connection that carries this much in one interval makes progress. It is more than a TLS handshake and a check."""
 
 
 def in_thread(request: Callable[[], T]) -> Future[T]:
@@ -67,6 +71,24 @@ def _lacks_majority(client: Client, node: str | None) -> bool:
 def wait_while_alive(client: Client, request: Future[Any], node: str | None = None) -> None:
     """Wait until ``request`` has ended. Raises the error of a check that fails before that."""
     while wait([request], CHECK_INTERVAL_S).not_done:
-        error = check_alive(client, node, CHECK_TIMEOUT_S)
+        error = _check_beside_transfer(client, node)
         if error is not None and not request.done():
             raise error
+
+
+def _check_beside_transfer(client: Client, node: str | None) -> DkvError | None:
+    """Like ``check_alive``, but ignore an error if a transfer made progress, as the check may have waited behind it."""
+    before = _transferred_bytes(client)
+    check = in_thread(lambda: check_alive(client, node, CHECK_TIMEOUT_S))
+    has_progress = False
+    while True:
+        is_done = bool(wait([check], CHECK_INTERVAL_S).done)
+        after = _transferred_bytes(client)
+        has_progress |= any(after.get(each, 0) - count >= PROGRESS_BYTES_MIN for each, count in before.items())
+        if is_done:
+            return None if has_progress else check.result()
+        before = after
+
+
+def _transferred_bytes(client: Client) -> dict[Connection, int]:
+    return {each: each.transferred_bytes() for each in client._pool.busy_connections()}

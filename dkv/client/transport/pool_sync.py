@@ -18,7 +18,10 @@ import errno
 import math
 import os
 import select
+import socket
 import ssl
+import struct
+import sys
 import threading
 import time
 from contextlib import suppress
@@ -58,6 +61,9 @@ THREAD_POLL_SHARE = 0.25
 """How often a caller that is waiting on sockets checks whether a thread has finished sending another of its requests:
 after ``THREAD_POLL_SHARE`` of the time that the thread has taken so far, within the two bounds.
 """
+
+_TCP_INFO_BYTES = struct.Struct("=120xQQ")
+"""``tcpi_bytes_acked`` and ``tcpi_bytes_received`` in Linux's ``struct tcp_info``."""
 
 
 class Connection:
@@ -121,6 +127,14 @@ class Connection:
 
     def fileno(self) -> int:
         return self._sock.fileno()
+
+    def transferred_bytes(self) -> int:
+        """Return how many bytes have crossed the network in both directions, or 0 if the system does not tell."""
+        if sys.platform == "linux":
+            with suppress(OSError, struct.error):
+                info = self._sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES.size)
+                return int(sum(_TCP_INFO_BYTES.unpack(info)))
+        return 0
 
     def is_dropped(self) -> bool:
         """Return whether the node has closed this idle connection or sent unexpected data, so that it is unusable."""
@@ -206,6 +220,10 @@ class Pool:
             self.abandon(exchanges)
         assert ended is not None, "a wait without a limit has ended"
         return ended[1]
+
+    def busy_connections(self) -> list[Connection]:
+        with self._lock:
+            return list(self._busy)
 
     def permits(self, node: str) -> Permits:
         return self._permits.get(node) or self._permits.setdefault(node, Permits())

@@ -1,0 +1,38 @@
+"""A failed check ends a slow request only if its connection makes no progress."""
+
+import socket
+import sys
+from concurrent.futures import Future
+from contextlib import closing
+from types import SimpleNamespace
+
+import pytest
+
+from dkv.cli import slow_requests
+from dkv.client.requests.protocol import Request
+from dkv.client.requests.steps import Send
+from dkv.client.transport.pool_sync import Pool
+from dkv.errors import Timeout
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
+def test_a_failed_check_counts_only_without_progress(monkeypatch):
+    sizes = [2 * slow_requests.PROGRESS_BYTES_MIN, 100]
+    with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool()) as pool:
+        exchanges = []
+        pool.begin(Send(f"127.0.0.1:{server.getsockname()[1]}", Request("GET", "/"), 60.0), exchanges)
+        peer, _ = server.accept()
+
+        def check(*_):
+            size = sizes.pop(0)
+            peer.sendall(bytes(size))
+            while size:
+                size -= len(exchanges[0].connection._sock.recv(size))
+            return Timeout("No answer.")
+
+        monkeypatch.setattr(slow_requests, "check_alive", check)
+        monkeypatch.setattr(slow_requests, "CHECK_INTERVAL_S", 0.01)
+        with peer, pytest.raises(Timeout):
+            slow_requests.wait_while_alive(SimpleNamespace(_pool=pool), Future())
+        pool.abandon(exchanges)
+    assert not sizes
