@@ -1,0 +1,94 @@
+"""Lets a request of an import or export take long, and still notices a cluster that hangs or has lost its majority.
+
+The client cannot see the progress of a transfer beyond a proxy, or between nodes. So such a request gets a long timeout
+and a thread of its own. While it is late, small requests check that the cluster still answers.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, wait
+from typing import Any, Final, TypeVar
+
+from dkv.cli.commands import TIMEOUT_S
+from dkv.client.requests import calls
+from dkv.client.sync import Client
+from dkv.client.transport.pool_sync import Connection
+from dkv.errors import DkvError, NoLeader, Timeout, Unreachable
+
+T = TypeVar("T")
+
+SLOW_TIMEOUT_S: Final = 120.0
+"""The timeout of a batch or page while the cluster answers. An attempt gets half, the most that a node allows."""
+
+CHECK_INTERVAL_S: Final = 1.0
+CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
+"""The checks while a request is late. They notice a cluster that hangs within a command's usual timeout."""
+
+PROGRESS_BYTES_MIN: Final = 16 * 1024
+"""A connection that carries this much in one interval makes progress. It is more than a TLS handshake and a check."""
+
+
+def in_thread(request: Callable[[], T]) -> Future[T]:
+    """Make a request in a daemon thread, so that Ctrl-C exits at once."""
+    future: Future[T] = Future()
+
+    def run() -> None:
+        try:
+            future.set_result(request())
+        except Exception as error:
+            future.set_exception(error)
+
+    threading.Thread(target=run, daemon=True).start()
+    return future
+
+
+def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError | None:
+    """Ask ``node``, or any if that is None. Return an error if it is silent, or has neither a leader nor a majority."""
+    try:
+        client._run(calls.leader(), node, timeout_s)
+    except (Timeout, Unreachable) as error:
+        return error
+    except NoLeader as error:
+        if _lacks_majority(client, error.node):  # Otherwise heartbeats may only be waiting behind the transfer.
+            return error
+    except DkvError:
+        pass  # A refusal is an answer.
+    return None
+
+
+def _lacks_majority(client: Client, node: str | None) -> bool:
+    try:
+        view = client._run(calls.nodes(), node, CHECK_INTERVAL_S)
+    except DkvError:
+        return False
+    voters = view["voters"]
+    reached = [member for member in view["members"] if member["reachable"] and member["id"] in voters]
+    return 2 * len(reached) <= len(voters)
+
+
+def wait_while_alive(client: Client, request: Future[Any], node: str | None = None) -> None:
+    """Wait until ``request`` has ended. Raises the error of a check that fails before that."""
+    while wait([request], CHECK_INTERVAL_S).not_done:
+        error = _check_beside_transfer(client, node)
+        if error is not None and not request.done():
+            raise error
+
+
+def _check_beside_transfer(client: Client, node: str | None) -> DkvError | None:
+    """Like ``check_alive``, but ignore an error if a transfer made progress, as the check may have waited behind it."""
+    before = _transferred_bytes(client)
+    check = in_thread(lambda: check_alive(client, node, CHECK_TIMEOUT_S))
+    has_progress = False
+    while True:
+        is_done = bool(wait([check], CHECK_INTERVAL_S).done)
+        after = _transferred_bytes(client)
+        has_progress |= any(after.get(each, 0) - count >= PROGRESS_BYTES_MIN for each, count in before.items())
+        if is_done:
+            return None if has_progress else check.result()
+        before = after
+
+
+def _transferred_bytes(client: Client) -> dict[Connection, int]:
+    return {each: each.transferred_bytes() for each in client._pool.busy_connections()}
