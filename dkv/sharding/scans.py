@@ -168,7 +168,10 @@ class ShardedScans:
         return self._unsharded.page_bytes(scan, [local.replica.machine for local in self._routing.local.values()])
 
     async def count(self, scan: Scan, *, deadline: float) -> InspectReply:
-        """Add up the groups' counts. Each slot is counted at exactly one group, but not all at one moment."""
+        """Add up the groups' counts. Each slot is counted at exactly one group, but not all at one moment.
+
+        Each group first waits for the open transactions that lock keys under the prefix, except at level ``none``.
+        """
         self._require_counts_and_folders()
         prefix = scan.prefix or ""
         level = effective(scan.level, scan.min_index)
