@@ -10,7 +10,7 @@ from dkv.api.forwarding.failover import Failover
 from dkv.api.forwarding.forwarder import Forwarder
 from dkv.api.lane.bundled import BundledRoutes
 from dkv.api.proxies import TrustedProxies
-from dkv.errors import Busy, SlotMoved, Timeout
+from dkv.errors import Busy, MarkExpired, SlotMoved, Timeout
 from tests.dkv.api.followers import linked_edges, standing_clock
 from tests.dkv.api.raw_requests import command
 from tests.dkv.api.root_tokens import ROOT, policy, shop
@@ -179,6 +179,19 @@ async def test_a_refusal_after_an_overdue_answer_is_unknown(start_edge):
         await until(lambda: link.probes)
         clock.now = lambda: 1001.0
         assert (await asking).body["outcome"] == "unknown"
+
+
+async def test_an_expired_mark_after_an_overdue_answer_does_not_invite_a_new_mark(start_edge):
+    clock = standing_clock()
+    async with linked_edges(start_edge, clock=clock) as (leader, follower, link):
+        asking = await with_held_answer(leader, follower, link, **MARKED)
+        leader.store.fail = MarkExpired("Too old.")
+        leader.store.fail.floor = 100
+        await until(lambda: link.probes)
+        clock.now = lambda: 1001.0
+        error = (await asking).body
+        assert "mark" not in error
+        assert (error["code"], error["outcome"], error["retryable"]) == ("LEADERSHIP_LOST", "unknown", True)
 
 
 async def test_a_slow_commit_is_awaited_and_not_sent_again(start_edge):
