@@ -15,9 +15,13 @@ Answers = list[Answer | None]
 
 
 class Bundle(Request, frozen=True):
-    """Writes for one Raft group. ``host`` and ``scheme`` are those that the sender's HTTP connection would have."""
+    """Writes for one Raft group. ``host`` and ``scheme`` are those that the sender's HTTP connection would have.
+
+    A bundle without writes is a probe. If it has an ``id``, it fails unless the bundle with that id is being served.
+    """
 
     group: int
     host: str
     scheme: str
     writes: list[Write]
+    id: str

@@ -5,7 +5,8 @@ carries the same requests and replies as HTTP would, so callers, logs and metric
 ``dkv.api.lane.bundled`` is the leader's side.
 
 The answer shares its link with appends and snapshots, of which megabytes may be queued. So if it is late, the link is
-*probed* with an empty bundle. If that is late too, the writes are sent again by HTTP. After any failure a leader gets
+*probed* with an empty bundle. If that is late too, the writes are sent again by HTTP. So they are if the leader is not
+serving them: it drops answers while it reconnects, as after a renewal of certificates. After any failure a leader gets
 no bundles until it answers a probe in time, which a node of an older version never does.
 
 Invariant: each write in a bundle has an id and a mark, so sending it again does not apply it twice. They are its
@@ -46,7 +47,7 @@ PROBE_INTERVAL_S: Final = 1.0
 
 
 class Overdue:
-    """The end of a write whose answer is held up on the link. It may have taken effect.
+    """The end of a write whose answer is held up or lost on the link. It may have taken effect.
 
     ``refusal`` names the leader, which is to be asked again by HTTP.
     """
@@ -81,6 +82,7 @@ class Bundles:
         self.leader_changes = leader_changes
         self.is_closed = False
         self._clock = clock
+        self._count = 0
         self._filling: dict[tuple[int, str, bool, int], _Pending] = {}
         self._probe_at: dict[str, float] = {}
         """The leaders that get no bundles, each with the time from which it may be probed again."""
@@ -105,7 +107,8 @@ class Bundles:
         key = (refusal.group, leader.id, is_stamped, int(deadline / DEADLINE_STEP_S))
         bundle = self._filling.get(key)
         if bundle is None or len(bundle.writes) == WRITES_MAX:
-            bundle = _Pending(self, leader, refusal.group, deadline)
+            self._count += 1
+            bundle = _Pending(self, f"{self.links.rpc.life}/{self._count}", leader, refusal.group, deadline)
             self._filling[key] = bundle
             if is_stamped:  # Other writes are retried by their callers, and not by this node.
                 bundle.end_if_replaced(refusal.group)
@@ -114,16 +117,16 @@ class Bundles:
         bundle.callers.append((refusal, on_end))
         return True
 
-    async def ask(self, leader: str, group: int, writes: list[Write], deadline: float) -> Answers:
+    async def ask(self, leader: str, id: str, group: int, writes: list[Write], deadline: float) -> Answers:
         """Send one bundle. Raises ``DkvError``."""
         links = self.links
-        bundle = Bundle(group, links.host, links.scheme, writes)
+        bundle = Bundle(group, links.host, links.scheme, writes, id)
         return await links.rpc.ask(links.identity_of(leader), bundle, Answers, deadline)
 
-    async def probe(self, leader: str) -> bool:
-        """Return whether the leader answers an empty bundle in time."""
+    async def probe(self, leader: str, id: str = "") -> bool:
+        """Return whether the leader answers in time, and is serving the bundle ``id`` if one is given."""
         try:
-            await self.ask(leader, 0, [], self._clock.now() + LATE_S)
+            await self.ask(leader, id, 0, [], self._clock.now() + LATE_S)
         except DkvError:
             return False
         return True
@@ -150,13 +153,14 @@ class Bundles:
 class _Pending:
     """A bundle that is sent in the next pass of the event loop. It is the ticket of the task that sends it."""
 
-    def __init__(self, bundles: Bundles, leader: LeaderHint, group: int, deadline: float) -> None:
+    def __init__(self, bundles: Bundles, id: str, leader: LeaderHint, group: int, deadline: float) -> None:
         self.writes: list[Write] = []
         self.callers: list[tuple[NotLeader, OnEnd]] = []
         self._bundles = bundles
+        self._id = id
         self._leader = leader
         self._has_ended = False
-        self._task = bundles.links.tasks.spawn(bundles.ask(leader.id, group, self.writes, deadline), self)
+        self._task = bundles.links.tasks.spawn(bundles.ask(leader.id, id, group, self.writes, deadline), self)
         self._wait: LeaderWait | None = None
         self._timer = asyncio.get_running_loop().call_later(LATE_S, self._on_late)
 
@@ -193,8 +197,8 @@ class _Pending:
         self._bundles.links.tasks.spawn(self._watch_link())
 
     async def _watch_link(self) -> None:
-        """Go on waiting for a slow commit, but not for a slow link. The bundle's deadline ends this loop."""
-        while not self._has_ended and await self._bundles.probe(self._leader.id):
+        """Go on waiting for a slow commit, but not for a slow link or a lost answer. The deadline ends this loop."""
+        while not self._has_ended and await self._bundles.probe(self._leader.id, self._id):
             await asyncio.wait([self._task], timeout=LATE_S)
         if not self._task.done() and self._end():
             self._bundles.avoid(self._leader.id)

@@ -19,7 +19,7 @@ from dkv.api.lane.hot import may_succeed_alone
 from dkv.api.plans import BY_KEY, COMMAND, COMMAND_TARGET, KEY_PREFIX, WritePlan
 from dkv.api.response import Response
 from dkv.api.routes.kv import KeyValueRoutes
-from dkv.errors import DkvError
+from dkv.errors import AnswerLost, DkvError
 from dkv.runtime.clock import Clock
 from dkv.runtime.counters import RouteMeter
 from dkv.runtime.metrics import Metrics
@@ -85,11 +85,16 @@ class BundledRoutes:
         self._guard = guard
         self._metrics = metrics
         self._clock = clock
+        self._serving: set[str] = set()
         self._command_meter = metrics.route(COMMAND_TARGET)
         self._key_meter = metrics.route(f"{KEY_PREFIX}{{key}}")
 
     async def serve(self, bundle: Bundle, deadline: float) -> Answers:
         """The handler for ``Rpc``. Each write has a timeout of its own, so ``deadline`` is not needed."""
+        if not bundle.writes:
+            if bundle.id and bundle.id not in self._serving:
+                raise AnswerLost("The bundle has not arrived, or was answered already.")
+            return []
         received = _Received(bundle, self._clock.now())
         for place, write in enumerate(bundle.writes):
             meter = self._command_meter if write[0] == "POST" else self._key_meter
@@ -98,8 +103,9 @@ class BundledRoutes:
                 self._begin(exchange)
             except Exception as error:
                 self.refuse(exchange, error)
-        if bundle.writes:
-            await received.is_answered.wait()
+        self._serving.add(bundle.id)
+        await received.is_answered.wait()
+        self._serving.discard(bundle.id)
         return received.answers
 
     def _begin(self, exchange: _BundledWrite) -> None:

@@ -149,6 +149,15 @@ async def test_a_write_on_a_lost_link_takes_effect_once(start_edge):
         assert ((await asking).body["val"], leader.store.machine.get("n").value) == ("1", "1")
 
 
+async def test_a_write_whose_answer_was_dropped_is_sent_again_before_its_deadline(start_edge):
+    async with linked_edges(start_edge) as (leader, follower, link):
+        await follower.ask("PUT", "/v1/kv/greeting", "")
+        deliver = link.rpcs["n1"].deliver
+        link.rpcs["n1"].deliver = lambda sender, body: link.probes and deliver(sender, body)
+        answer = await asyncio.wait_for(follower.ask("POST", "/", INCR), 30)
+        assert (answer.body["val"], leader.store.machine.get("n").value) == ("1", "1")
+
+
 async def test_a_write_that_is_not_safe_to_send_again_is_not_bundled(start_edge):
     async with linked_edges(start_edge) as (_, follower, link):
         assert (await follower.ask("POST", "/", INCR, X_DKV_Mark="100")).status == 200
