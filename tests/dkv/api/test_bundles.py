@@ -10,7 +10,7 @@ from dkv.api.forwarding.failover import Failover
 from dkv.api.forwarding.forwarder import Forwarder
 from dkv.api.lane.bundled import BundledRoutes
 from dkv.api.proxies import TrustedProxies
-from dkv.errors import Busy, SlotMoved, Timeout
+from dkv.errors import Busy, MarkExpired, SlotMoved, Timeout
 from tests.dkv.api.followers import linked_edges, standing_clock
 from tests.dkv.api.raw_requests import command
 from tests.dkv.api.root_tokens import ROOT, policy, shop
@@ -149,6 +149,15 @@ async def test_a_write_on_a_lost_link_takes_effect_once(start_edge):
         assert ((await asking).body["val"], leader.store.machine.get("n").value) == ("1", "1")
 
 
+async def test_a_write_whose_answer_was_dropped_is_sent_again_before_its_deadline(start_edge):
+    async with linked_edges(start_edge) as (leader, follower, link):
+        await follower.ask("PUT", "/v1/kv/greeting", "")
+        deliver = link.rpcs["n1"].deliver
+        link.rpcs["n1"].deliver = lambda sender, body: link.probes and deliver(sender, body)
+        answer = await asyncio.wait_for(follower.ask("POST", "/", INCR), 30)
+        assert (answer.body["val"], leader.store.machine.get("n").value) == ("1", "1")
+
+
 async def test_a_write_that_is_not_safe_to_send_again_is_not_bundled(start_edge):
     async with linked_edges(start_edge) as (_, follower, link):
         assert (await follower.ask("POST", "/", INCR, X_DKV_Mark="100")).status == 200
@@ -179,6 +188,19 @@ async def test_a_refusal_after_an_overdue_answer_is_unknown(start_edge):
         await until(lambda: link.probes)
         clock.now = lambda: 1001.0
         assert (await asking).body["outcome"] == "unknown"
+
+
+async def test_an_expired_mark_after_an_overdue_answer_does_not_invite_a_new_mark(start_edge):
+    clock = standing_clock()
+    async with linked_edges(start_edge, clock=clock) as (leader, follower, link):
+        asking = await with_held_answer(leader, follower, link, **MARKED)
+        leader.store.fail = MarkExpired("Too old.")
+        leader.store.fail.floor = 100
+        await until(lambda: link.probes)
+        clock.now = lambda: 1001.0
+        error = (await asking).body
+        assert "mark" not in error
+        assert (error["code"], error["outcome"], error["retryable"]) == ("LEADERSHIP_LOST", "unknown", True)
 
 
 async def test_a_slow_commit_is_awaited_and_not_sent_again(start_edge):
