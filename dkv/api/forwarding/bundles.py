@@ -214,6 +214,7 @@ class _Pending:
         self._timer.cancel()
         if self._wait is not None:
             self._wait.end()
+            self._wait = None  # It refers to this bundle, whose requests would otherwise await the garbage collector.
         return not self._bundles.is_closed
 
 

@@ -1,6 +1,7 @@
 """Writes that are forwarded in bundles behave as if each had been forwarded by HTTP."""
 
 import asyncio
+import gc
 
 import pytest
 
@@ -79,6 +80,17 @@ async def test_writes_of_one_pass_share_a_bundle_and_get_their_own_replies(start
     async with linked_edges(start_edge) as (_, follower, link):
         assert await in_one_pass(follower, ["30"] * 5) == ["0", "1", "2", "3", "4"]
         assert link.sizes == [5]
+
+
+async def test_an_answered_bundle_is_freed_without_the_garbage_collector(start_edge):
+    async with linked_edges(start_edge) as (_, follower, _):
+        gc.collect()
+        gc.disable()
+        try:
+            await follower.ask("POST", "/", INCR)
+            assert not [each for each in gc.get_objects() if type(each) is bundles._Pending]
+        finally:
+            gc.enable()
 
 
 async def test_different_timeouts_do_not_share_a_bundle(start_edge):
