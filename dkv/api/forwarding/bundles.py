@@ -20,7 +20,6 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dkv.api.admission.limits import TIMEOUT_S_MIN
 from dkv.api.exchange import Exchange
 from dkv.api.forwarding.bundle_format import Answer, Answers, Bundle, Write
 from dkv.api.forwarding.forwarder import Forwarder, Relayed, error_of, is_for_one_key
@@ -41,6 +40,9 @@ DEADLINE_STEP_S: Final = 0.02
 
 LATE_S: Final = 0.2
 """An answer is late after this time, and so is a probe. It is above the round trip between most regions."""
+
+REMAINING_S_MIN: Final = 0.8
+"""A write with less time is not bundled: after a late answer and a late probe, too little would remain for HTTP."""
 
 PROBE_INTERVAL_S: Final = 1.0
 """The pause between the probes of a leader that gets no bundles, while there are writes for it."""
@@ -100,7 +102,7 @@ class Bundles:
         if not is_stamped and not exchange.attempt.is_marked:
             return False
         remaining_s = deadline - self._clock.now()
-        if remaining_s <= TIMEOUT_S_MIN + DEADLINE_STEP_S or not self._takes_bundles(leader.id):
+        if remaining_s < REMAINING_S_MIN or not self._takes_bundles(leader.id):
             return False
         if not self._filling:
             asyncio.get_running_loop().call_soon(self._filling.clear)  # This runs before any of them is sent.

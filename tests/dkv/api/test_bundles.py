@@ -93,6 +93,12 @@ async def test_an_answered_bundle_is_freed_without_the_garbage_collector(start_e
             gc.enable()
 
 
+async def test_a_write_with_a_short_timeout_is_not_bundled(start_edge):
+    async with linked_edges(start_edge) as (_, follower, link):
+        await follower.ask("POST", "/", INCR, X_DKV_Timeout="0.5")
+        assert link.sizes == []
+
+
 async def test_different_timeouts_do_not_share_a_bundle(start_edge):
     async with linked_edges(start_edge) as (_, follower, link):
         await in_one_pass(follower, ["30", "50", "30"])
