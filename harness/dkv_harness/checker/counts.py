@@ -6,37 +6,44 @@ effect. No answer may show an earlier step than was known when its request began
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 
 from dkv_harness.history.records import Check, Validity
 
 NAME = "counts, lists and waits"
 KINDS = ("transaction", "get", "count", "list", "wait")
+SHOWN_OPERATIONS = 6
+"""A violation shows this many of the last answers, and as many events of the numbered transactions."""
 
 
 class Answers:
-    """Judges each answer when it arrives. A ``kind`` is one of ``KINDS``, and ``clock`` only dates a violation."""
+    """Judges each answer when it arrives. A ``kind`` is one of ``KINDS``, and ``clock`` only dates them."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self.known_step = self._sent_step = 0
         self._judged = Counter[str]()
         self._violation: Check | None = None
+        self._transactions: deque[tuple[float, str]] = deque(maxlen=SHOWN_OPERATIONS)
+        self._reads: deque[tuple[float, str]] = deque(maxlen=SHOWN_OPERATIONS)
 
     def begin_step(self) -> int:
         """Return the step to send next. A step of unknown outcome is sent again."""
         self._sent_step = self.known_step + 1
+        self._record("transaction", f"{self._sent_step} is sent")
         return self._sent_step
 
     def expect(self, kind: str, key: str, answer: object, right: object) -> None:
         self._judged[kind] += 1
+        self._record(kind, f"{key} → {answer!s:.200}")
         if answer != right:
             self._note(kind, key, f"answered {answer!s:.200}, although only {right} can be right")
 
     def hear_step(self, kind: str, key: str, step: int, known_before: int) -> None:
         """Judge an answer that shows ``step``. ``known_before`` was the ``known_step`` when its request began."""
         self._judged[kind] += 1
+        self._record(kind, f"{key}, sent after transaction {known_before} → shows transaction {step}")
         if step < known_before:
             self._note(kind, key, f"missed transaction {known_before}, which had taken effect before it began")
         elif step > self._sent_step:
@@ -52,7 +59,15 @@ class Answers:
             return Check(name=NAME, validity=Validity.UNKNOWN, sentence=f"no {missing[0]} was answered")
         return Check(name=NAME, validity=Validity.VALID, detail={f"{kind}s": self._judged[kind] for kind in KINDS})
 
+    def _record(self, kind: str, what: str) -> None:
+        recent = self._transactions if kind == "transaction" else self._reads
+        recent.append((self._clock(), f"{kind} {what}"))
+
     def _note(self, kind: str, key: str, what: str) -> None:
         if self._violation is None:
             sentence = f"a {kind} for {key!r} {what}"
-            self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock())
+            recent = sorted([*self._transactions, *self._reads], key=lambda each: each[0])
+            lines = tuple(f"{time_s:.3f} s  {text}" for time_s, text in recent)
+            self._violation = Check(
+                name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self._clock(), last_operations=lines
+            )

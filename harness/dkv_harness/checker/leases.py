@@ -39,6 +39,7 @@ class Overlap(NamedTuple):
     since_s: float
     time_s: float
     sentence: str
+    operations: tuple[str, ...]
 
 
 class Leases:
@@ -49,7 +50,7 @@ class Leases:
         self._open: dict[str, dict[str, Lease]] = {}
         self._newest: dict[str, Lease] = {}
         self._overlaps: list[Overlap] = []
-        self._holder_by_token: dict[tuple[str, int], str] = {}
+        self._first_by_token: dict[tuple[str, int], Lease] = {}
         self._repeated_token: Check | None = None
         self._count = 0
 
@@ -79,7 +80,13 @@ class Leases:
         """Return the result so far. ``excused`` has the spans of time in which some node's clock was wrong."""
         for overlap in self._overlaps:
             if not any(start_s <= overlap.time_s and overlap.since_s <= end_s for start_s, end_s in excused):
-                return Check(name=NAME, validity=Validity.INVALID, sentence=overlap.sentence, time_s=overlap.time_s)
+                return Check(
+                    name=NAME,
+                    validity=Validity.INVALID,
+                    sentence=overlap.sentence,
+                    time_s=overlap.time_s,
+                    last_operations=overlap.operations,
+                )
         if self._repeated_token is not None:
             return self._repeated_token
         if not self._count:
@@ -88,13 +95,19 @@ class Leases:
         return Check(name=NAME, validity=Validity.VALID, detail=detail)
 
     def _check_token(self, lease: Lease) -> None:
-        first_holder = self._holder_by_token.setdefault((lease.lock, lease.token), lease.holder)
-        if first_holder != lease.holder and self._repeated_token is None:
+        first = self._first_by_token.setdefault((lease.lock, lease.token), lease)
+        if first.holder != lease.holder and self._repeated_token is None:
             sentence = (
                 f"{lease.node or 'a node'} granted lock {lease.lock!r} with fencing token {lease.token}, although "
                 "another holder had got the same token"
             )
-            self._repeated_token = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, time_s=self.clock())
+            self._repeated_token = Check(
+                name=NAME,
+                validity=Validity.INVALID,
+                sentence=sentence,
+                time_s=self.clock(),
+                last_operations=self._operations(first, lease),
+            )
 
     def _note(self, lease: Lease, other: Lease, what: str) -> None:
         who = "the same holder" if other.holder == lease.holder else "another holder"
@@ -104,4 +117,13 @@ class Leases:
         )
         time_s = self.clock()
         span_s = lease.answered_s - min(lease.sent_s, other.sent_s)
-        self._overlaps.append(Overlap(time_s - span_s, time_s, sentence))
+        self._overlaps.append(Overlap(time_s - span_s, time_s, sentence, self._operations(other, lease)))
+
+    def _operations(self, earlier: Lease, latest: Lease) -> tuple[str, ...]:
+        """Describe two conflicting grants on the run's clock. ``latest`` has just been answered."""
+        shift_s = self.clock() - latest.answered_s
+        return tuple(
+            f"{lease.sent_s + shift_s:.3f} to {lease.answered_s + shift_s:.3f} s  {lease.node or 'a node'} grants "
+            f"{lease.lock} to {lease.holder} → token {lease.token}, until {lease.until_s + shift_s:.3f} s"
+            for lease in (earlier, latest)
+        )

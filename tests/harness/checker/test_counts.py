@@ -43,3 +43,11 @@ def test_a_kind_without_an_answer_leaves_the_check_undecided(missing):
     for kind in set(KINDS) - {missing}:
         answers.hear_step(kind, "k", 0, 0)
     assert (answers.check().validity, answers.check().sentence) == ("unknown", f"no {missing} was answered")
+
+
+def test_violation_lists_the_last_operations():
+    answers = with_step_2_in_doubt()
+    answers.hear_step("count", "done/", 0, 1)
+    operations = answers.check().last_operations
+    assert "0.000 s  transaction 2 is sent" in operations
+    assert operations[-1] == "0.000 s  count done/, sent after transaction 1 → shows transaction 0"

@@ -75,3 +75,14 @@ def test_only_a_monotonic_clock_counts_as_wrong_and_only_until_its_fault_is_over
 )
 def test_no_wrong_clock_excuses_a_repeated_token(later, validity):
     assert judged([ANN, *later], [(0, inf)]) == validity
+
+
+@pytest.mark.parametrize(("token", "answered_s"), [(2, 12), (1, 14)], ids=["overlap", "same token"])
+def test_violation_lists_both_grants_on_the_runs_clock(token, answered_s):
+    leases = Leases()
+    leases.clock = lambda: answered_s - 9
+    leases.grant(ANN)
+    leases.grant(lease("bob", token, answered_s, 16))
+    first, second = leases.check(()).last_operations
+    assert first == "0.500 to 1.000 s  a node grants job to ann → token 1, until 4.000 s"
+    assert f"bob → token {token}" in second
