@@ -37,7 +37,7 @@ def test_a_node_that_is_damaged_by_hand_waits_for_a_healthy_majority_and_joins_a
     told = testbed.verb("corrupt", "n3", "--kind", "cut-file", "--file", "journal", "--offset", "100")
     assert told.startswith("n3: cut journal from ")
     second = harness.run("corrupt", "n2")
-    assert (second.code, "n3 not mended yet" in second.err) == (1, True), second
+    assert (second.code, "n3 not repaired yet" in second.err) == (1, True), second
 
     started = harness.run("start", "n3")
     assert (started.code, "n3 is damaged" in started.err) == (2, True), started

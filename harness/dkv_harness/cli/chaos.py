@@ -156,13 +156,13 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--every",
     "every_s",
     type=Time(EVERY_S_MIN, LONGEST_S),
-    help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: a drawn pace.",
+    help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: random.",
 )
 @click.option(
     "--lasting",
     "lasting_s",
     type=Time(LASTING_S_MIN, LONGEST_S),
-    help="How long each fault lasts, such as 10s. Default: drawn, a few seconds.",
+    help="How long each fault lasts, such as 10s. Default: random, a few seconds.",
 )
 @click.option(
     "--faults",
@@ -183,11 +183,17 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--promise",
     type=click.Choice([promise.value for promise in ISOLATIONS]),
-    help="What the workloads txn, bank and list-append are judged by. Default: what the system's isolation promises.",
+    help="The isolation level to check in the workloads txn, bank and list-append. Default: the system's own.",
 )
-@click.option("--rate", type=Number(1.0, RATE_MAX), default=300.0, show_default=True, help="Operations a second.")
 @click.option(
-    "--clients", type=click.IntRange(1, 200), help="Default: one for every 30 operations a second, and at least 10."
+    "--rate",
+    type=Number(1.0, RATE_MAX),
+    default=300.0,
+    show_default=True,
+    help="Target throughput, in operations per second.",
+)
+@click.option(
+    "--clients", type=click.IntRange(1, 200), help="Default: one for every 30 operations per second, and at least 10."
 )
 @click.option(
     "--system",
@@ -209,7 +215,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--backups",
     type=click.IntRange(0, 100),
-    help="How many to take during faults; each is restored and judged at the end. "
+    help="How many to take during faults; each is restored and checked at the end. "
     "Default: one for every 20 seconds, and at most 10.",
 )
 @click.option(
@@ -239,7 +245,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @port_offset_option
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-seed).")
 @click.option(
-    "--replay", type=click.Path(exists=True, file_okay=False, path_type=Path), help="Repeat the run in this directory."
+    "--replay", type=click.Path(exists=True, file_okay=False, path_type=Path), help="Replay the run in this directory."
 )
 @click.option(
     "--shrink",
@@ -261,11 +267,11 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="How long --shrink may take, with all its runs.",
 )
 @click.option("--keep-going", is_flag=True, help="Continue the run after a violation.")
-@click.option("--hold", is_flag=True, help="After a violation leave the frozen processes there until Ctrl-C.")
+@click.option("--hold", is_flag=True, help="After a violation keep the paused nodes for inspection until Ctrl-C.")
 @output_option
 @click.pass_context
 def chaos(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Inject faults under load, and judge what the clients saw.
+    """Inject faults under load, and check the clients' history.
 
     The run has a real cluster of its own, and explains any violation.
 

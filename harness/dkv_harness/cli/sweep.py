@@ -52,7 +52,7 @@ def sweep(context: click.Context, /, output: str | None, **options: Any) -> None
     """Crash a node at every crash point and fsync, and look for losses.
 
     After each crash, the restarted node is the only connected one that had the last acknowledged writes. The verdict
-    is unknown if a crash point was not reached. Nodes commit in a thread unless their disk is very quick, so sweep
+    is unknown if a crash point was not reached. Nodes commit in a thread unless their disk is very fast, so sweep
     with --flush 2ms too.
 
     \b

@@ -128,16 +128,16 @@ def per_s(done: int, elapsed_s: float) -> float:
 def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
     """Return the assumption that the minimum rate was reached. ``done`` counts the plan's successful operations."""
     reached = per_s(done, elapsed_s)
-    sentence = f"{reached:.0f} operations a second succeeded, of {planned:.0f} planned"
+    sentence = f"{reached:.0f} operations per second succeeded, of {planned:.0f} planned"
     return Assumption(name="minimum rate", held=reached >= planned * RATE_SHARE_MIN, sentence=sentence)
 
 
 def awake(lost_s: float) -> Assumption:
     """Return the assumption that the testbed was never suspended. ``lost_s`` comes from ``runtime.awake_clock``."""
     sentence = (
-        f"the testbed stood still for {lost_s:.1f} s, and its nodes with it"
+        f"the testbed was suspended for {lost_s:.1f} s, and its nodes with it"
         if lost_s
-        else "the testbed never stood still"
+        else "the testbed was never suspended"
     )
     return Assumption(name=AWAKE, held=not lost_s, sentence=sentence)
 

@@ -190,7 +190,7 @@ class Nemesis:
             if kind.excludes(earlier):
                 return f"it must not overlap with {earlier.name}, which is still active"
         if self.world.damaged.unmended and (kind.changes_voters or kind.family is Family.CORRUPTION):
-            return f"{', '.join(self.world.damaged.unmended)} was damaged and is not mended yet"
+            return f"{', '.join(self.world.damaged.unmended)} was damaged and is not repaired yet"
         return ""
 
     async def _chosen(self, kind: Kind, fault: Fault, rng: random.Random) -> tuple[str, ...]:

@@ -47,5 +47,5 @@ def _quantity(value: float, name: str) -> str:
     if name.endswith("_bytes"):
         power = sum(value >= 1024**each for each in (1, 2, 3))
         return f"{round(value / 1024**power, 1):g} {('B', 'KiB', 'MiB', 'GiB')[power]}"
-    unit = " a second" if name.endswith("_per_s") else " s" if name.endswith("_s") else ""
+    unit = " per second" if name.endswith("_per_s") else " s" if name.endswith("_s") else ""
     return f"{round(value, 3):,}{unit}"

@@ -14,7 +14,7 @@ TICK_S = 0.001
 CALLERS = 5
 """freezegun gives the real time if an ignored module is among this many callers."""
 FROZEN = (
-    "{} stands still, as under freezegun, so timeouts would be wrong and nothing was done: write "
+    "{} is frozen, as under freezegun, so timeouts would be wrong and nothing was done: write "
     'freeze_time(…, ignore=["dkv"], real_asyncio=True), or use time-machine'
 )
 

@@ -60,7 +60,7 @@ def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]
     for title, voters in _groups(roster, survey, sorted(damaged)).items():
         if name in voters and len(set(voters) - damaged) < quorum(len(voters)):
             others = ", ".join(sorted(damaged.intersection(voters) - {name}))
-            beside = f", and {others} not mended yet" if others else ""
+            beside = f", and {others} not repaired yet" if others else ""
             return f"with {name} damaged{beside}, {title} of {counted(len(voters), 'voter')} has no healthy majority"
     return ""
 

@@ -48,7 +48,7 @@ class Tally:
         failures = ", ".join(f"{count:,} {code}" for code, count in Counter(self.failures).most_common())
         return (
             f"the flood of {self.in_flight} {self.kind} got {self.succeeded:,} done in {self.seconds:.1f} s, "
-            f"{self.per_s:,.1f} a second; {f'failed: {failures}' if failures else 'none failed'}"
+            f"{self.per_s:,.1f} per second; {f'failed: {failures}' if failures else 'none failed'}"
             + (f"; {self.unknown:,} of unknown outcome" if self.unknown else "")
         )
 
