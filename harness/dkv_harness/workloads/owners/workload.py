@@ -14,6 +14,7 @@ from typing import NamedTuple
 from dkv.client import AsyncClient, Client, DkvError
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Family
+from dkv_harness.faults.injectors.client_proxy import ClientProxy
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.faults.plan.workloads import OWNERS
 from dkv_harness.history.records import Check, Validity
@@ -45,7 +46,13 @@ CLIENT_TIMEOUT_S = 3.0
 Steps = Callable[[Script], Awaitable[None]]
 SCRIPTS: Sequence[Sequence[Steps]] = (
     (locks.queue, locks.renewal, locks.succession, locks.revocation, locks.listing),
-    (clients.calls, clients.held_locks, clients.ephemeral_key, clients.overwritten_ephemeral_key),
+    (
+        clients.calls,
+        clients.held_locks,
+        clients.cut_off_holder,
+        clients.ephemeral_key,
+        clients.overwritten_ephemeral_key,
+    ),
     (keys.crowd, keys.crowd, keys.conditional_headers, keys.silent_transaction, keys.brief_state),
 )
 TOKEN_SCRIPTS = (tokens.rights, tokens.foreign_cursors, tokens.revocation)
@@ -229,6 +236,16 @@ async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
     def bearer_of(token: str) -> AsyncClient:
         return AsyncClient(addresses, CLIENT_TIMEOUT_S, token=token, ca=user.ca)
 
+    @asynccontextmanager
+    async def proxied(kind: type[Client | AsyncClient], node: str) -> AsyncIterator[tuple[EitherClient, ClientProxy]]:
+        proxy = ClientProxy(system.addresses()[node])
+        async with proxy.listening() as address:
+            client = EitherClient(kind([address], CLIENT_TIMEOUT_S, token=user.token, ca=user.ca))
+            try:
+                yield client, proxy
+            finally:
+                await client.close()
+
     async with AsyncExitStack() as stack:
         admin = await stack.enter_async_context(system.session(system.nodes, CLIENT_TIMEOUT_S, as_admin=True))
         both = []
@@ -236,7 +253,7 @@ async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
             api = kind(addresses, CLIENT_TIMEOUT_S, session=True, spread_reads=True, token=user.token, ca=user.ca)
             both.append(EitherClient(api))
             stack.push_async_callback(both[-1].close)
-        yield Cast(admin, both, bearer_of)
+        yield Cast(admin, both, bearer_of, proxied)
 
 
 def _first_delay_s(plan: Plan) -> float:

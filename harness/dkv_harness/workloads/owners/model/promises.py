@@ -36,6 +36,7 @@ class Promise(StrEnum):
     LOCK_REVOCATION = "a revoked lock is not renewed"
     CLIENT_CALLS = "clients return what was stored"
     CLIENT_LOCKS = "clients renew their locks"
+    CUT_OFF_HOLDER = "a disconnected client gives up its lock"
     EPHEMERAL = "ephemeral keys follow their block"
     RIGHTS = "access tokens have just their rights"
     TOKEN_REVOCATION = "a revoked token sees nothing new"
@@ -49,7 +50,7 @@ NEVER_CHECKED = (
     "the time that an outage adds to a time to live",
     "how soon clients renew and delete ephemeral keys",
     "web origins",
-    "balancers",
+    "load balancers",
     "refused certificates",
     "replaced root tokens and gossip keys",
     "interrupted and forked clients",

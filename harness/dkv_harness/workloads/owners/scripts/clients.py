@@ -75,6 +75,27 @@ async def held_locks(script: Script) -> None:
         script.expect_that(Promise.LOCK_REVOCATION, not held.is_held, f"{held.name!r} is held beyond its last time")
 
 
+async def cut_off_holder(script: Script) -> None:
+    """A holder that is cut off from the cluster knows that its lock is lost before another client gets it."""
+    other, rival = script.rng.sample(script.cast.clients, 2)
+    name = f"{script.prefix}lock"
+    script.rely_on_time()
+    async with (
+        script.cast.proxied(type(other.api), script.shared.caller.node()) as (holder, proxy),
+        holder.entered(holder.api.lock(name, ttl=TTL_S, timeout=WAIT_S)) as held,
+    ):
+        script.expect_new_token(held.token)
+        await asyncio.sleep(script.rng.uniform(0, TTL_S / 2))
+        cut_s = script.clock()
+        script.session.note(cut_s, f"the holder of {name} with token {held.token}", "cut off from the cluster")
+        with proxy.cut():
+            async with rival.entered(rival.api.lock(name, ttl=TTL_S, timeout=TTL_S + WAIT_S)) as successor:
+                script.session.note(cut_s, f"another client waits for {name}", f"token {successor.token}")
+                sentence = f"two clients hold {name!r}: `is_held` is still true at the one that is cut off"
+                script.expect_that(Promise.CUT_OFF_HOLDER, not held.is_held, sentence)
+                script.expect_new_token(successor.token)
+
+
 async def ephemeral_key(script: Script) -> None:
     """An ephemeral key has its block's last value, and goes with the block."""
     client, other = script.rng.sample(script.cast.clients, 2)

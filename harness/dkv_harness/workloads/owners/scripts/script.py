@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass
 from typing import Any
 
-from dkv.client import AsyncClient
+from dkv.client import AsyncClient, Client
 from dkv.client.requests.protocol import Request
+from dkv_harness.faults.injectors.client_proxy import ClientProxy
 from dkv_harness.workloads.owners.caller import TIMEOUT_S
 from dkv_harness.workloads.owners.model.lifetime import LATE_S, ROUNDING_S, Lifetime
 from dkv_harness.workloads.owners.model.promises import Promise
@@ -41,6 +42,8 @@ class Cast:
     clients: Sequence[EitherClient]
     bearer_of: Callable[[str], AsyncClient]
     """Makes a client that has the given access token."""
+    proxied: Callable[[type[Client | AsyncClient], str], AbstractAsyncContextManager[tuple[EitherClient, ClientProxy]]]
+    """Opens a client of the given class, which reaches the named node through a proxy of its own."""
     fencing_token: int = 0
 
 
