@@ -264,6 +264,9 @@ def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
         beside=deal.beside,
         is_dealt=True,
         is_two_phase=deal.is_two_phase,
+        first_turns=deal.first_turns,
+        on_minority=deal.on_minority,
+        idle_faults=deal.idle_faults,
     )
 
 

@@ -64,6 +64,8 @@ class Scope:
     """The remaining kinds, each with the reason why the series does not have it."""
     other_workloads: Collection[str] = ()
     """The system's workloads that the options exclude."""
+    occasional_checks: Mapping[str, str] = field(default_factory=dict)
+    """The checks that only some runs have, each with the reason to give if none had it."""
 
 
 @dataclass
@@ -114,6 +116,7 @@ class Coverage:
             if not self.total.faults.get(kind)
         }
         runs = self.total.workloads
+        occasional = self.scope.occasional_checks.items()
         others = (
             ("workloads", [name for name in self.scope.workloads if name not in runs], "in no decided run"),
             (
@@ -130,6 +133,7 @@ class Coverage:
         return [
             *faults_by_reason({**self.scope.unavailable, **idle, **self.scope.other_kinds}),
             *(f"{what} {', '.join(names)}: {why}" for what, names, why in others if names),
+            *(f'check "{name}": {why}' for name, why in occasional if name not in self.total.checks),
             *self.unjudged,
         ]
 

@@ -6,9 +6,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, TypeVar
 
+from dkv_harness.chaos import idle_phase, liveness
 from dkv_harness.chaos.coverage import Scope
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, Layout
 from dkv_harness.errors import UsageError
+from dkv_harness.experiment.final_phase import BOUND_S
 from dkv_harness.experiment.means import Means
 from dkv_harness.experiment.target import promise_for, workloads_of
 from dkv_harness.faults.catalog import EVERYTHING, KINDS
@@ -97,7 +99,33 @@ def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None
     if options["node_command"]:  # It may start a version that lacks the flags for delays.
         given |= {name: options[name] or 0.0 for name in ("round_trip_s", "flush_s")}
     fixed = Fixed(**{each.name: given[each.name] for each in fields(Fixed)})
-    return Offer(sizes=sizes, workloads=workloads, kinds=kinds, fixed=fixed, is_dkv=adapter is None), scope
+    offer = Offer(
+        sizes=sizes,
+        workloads=workloads,
+        kinds=kinds,
+        fixed=fixed,
+        is_dkv=adapter is None,
+        failover_s=_failover_s(adapter),
+    )
+    return offer, replace(scope, occasional_checks=_occasional_checks(offer))
+
+
+def _failover_s(adapter: Adapter | None) -> float | None:
+    if adapter is None:
+        return BOUND_S
+    return adapter.recovery_s if adapter.elects_by_majority else None
+
+
+def _occasional_checks(offer: Offer) -> dict[str, str]:
+    if offer.failover_s is None:
+        return {liveness.NAME: "the adapter does not set `elects_by_majority = True`"}
+    reasons = {
+        liveness.NAME: f"it needs its own run of over {offer.failover_s:g} s, which the budget, the options or the "
+        "machine's load did not allow"
+    }
+    if offer.is_dkv:
+        reasons[idle_phase.NAME] = "in no decided run"
+    return reasons
 
 
 def _sizes(options: Mapping[str, Any], adapter: type[Adapter] | None) -> list[Size]:

@@ -136,7 +136,7 @@ class Run:
         world.press = self._press
         self._last_write = LastWrite()
         recorder.listeners = (*recorder.listeners, self._last_write)
-        self._nemesis = Nemesis(world, plan.seed, clock, experiment.record_fault)
+        self._nemesis = Nemesis(world, plan.seed, clock, experiment.record_fault, prolong=self._prolong)
         self._clients = Clients(recorder, plan.model, target.client, plan.timeout_s, plan.duration_s, experiment.known)
         self._clients.own_client = self._own_client
         self._default_clients: DefaultClients | None = None
@@ -217,7 +217,6 @@ class Run:
         self._assumptions.append(assumptions.empty(found))
         if self._controller is not None:
             self._nemesis.own_kinds = self._controller.kinds
-            self._nemesis.prolong = self._controller.prolong
             await self._controller.begin()
         for side_client in self._side_clients:
             await side_client.prepare(self._context)
@@ -243,8 +242,15 @@ class Run:
     async def _run_clients(self, nemesis: asyncio.Task[None]) -> None:
         await self._clients.run(self._operations)
         self._experiment.announce("last faults")
-        await asyncio.wait((nemesis,), timeout=STRAGGLERS_S)
+        prolonged_s = sum(side_client.prolongs_s_max for side_client in self._side_clients)
+        await asyncio.wait((nemesis,), timeout=STRAGGLERS_S + prolonged_s)
         nemesis.cancel()
+
+    async def _prolong(self, fault: Fault) -> None:
+        if self._controller is not None:
+            await self._controller.prolong(fault)
+        for side_client in self._side_clients:
+            await side_client.prolong(fault)
 
     def _online_checks(self) -> list[Check]:
         return [check for side_client in self._side_clients for check in side_client.online_checks()]

@@ -51,6 +51,8 @@ FAILOVER_S = "failover_s"
 """The name of a parameter that any fault may have. Such a fault stays active beyond its planned duration until another
 node leads. The parameter's value limits that wait, in seconds from the fault's planned start.
 """
+UNTIL_SERVED = "until_served"
+"""The parameter of a fault that is healed only after the liveness check."""
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,6 +139,13 @@ class Kind(ABC):
 
     @abstractmethod
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft: ...
+
+    def vary(self, draft: Draft, turn: int) -> Draft:
+        """Return the variant of a draft for this turn of a budget. Consecutive turns go through all variants.
+
+        New targets belong here, because a change to ``draw`` would change the plan of every seed.
+        """
+        return draft
 
     def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
         """Return how many voters the fault makes unavailable. More than ``cluster.spare`` means a total outage."""

@@ -26,10 +26,10 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import ClusterShape
+from dkv_harness.faults.fault import UNTIL_SERVED, ClusterShape
 from dkv_harness.faults.plan import operations
 from dkv_harness.faults.plan.drawing import fits
-from dkv_harness.faults.plan.plan import ROUGH_EVERY, Pair, Plan
+from dkv_harness.faults.plan.plan import IDLE_FAULTS, ROUGH_EVERY, Pair, Plan
 from dkv_harness.faults.plan.workloads import WORKLOADS
 from dkv_harness.history.records import Assumption, Check, Validity, Verdict
 from dkv_harness.systems import Ability, Adapter
@@ -51,6 +51,10 @@ class Store(Adapter):
 
 class SlowToRecover(Store):
     recovery_s = 90.0
+
+
+class Electing(SlowToRecover):
+    elects_by_majority = True
 
 
 class Damageable(Store):
@@ -132,9 +136,11 @@ def test_ten_minutes_have_every_workload_and_kind(machine: Machine, seed: int) -
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 4
     assert {name for plan in machine.plans for name in plan.workloads} == set(WORKLOADS)
     assert {plan.nodes for plan in machine.plans} == {3, 4, 5}
-    assert len({plan.rate for plan in machine.plans}) == 3
-    assert all("owners" in plan.workloads for plan in machine.plans)
-    assert all(plan.tries_once(1) == (plan.workload != "lock") for plan in machine.plans)
+    assert len({plan.rate for plan in machine.plans}) == 4
+    with_owners = [plan for plan in machine.plans if "owners" in plan.workloads]
+    assert 1 / 3 < len(with_owners) / len(machine.plans) < 2 / 3
+    assert all(plan.tries_once(1) == (plan.workload != "lock") for plan in with_owners)
+    assert {IDLE_FAULTS in plan.mix for plan in machine.plans} == {True, False}
     assert {ROUGH_EVERY in plan.mix for plan in machine.plans} == {True, False}
     for option in ("tls", "tokens", "layout", "production", "round_trip_s", "flush_s"):
         assert len({getattr(setting.cluster, option) for setting in machine.settings}) > 1
@@ -162,7 +168,7 @@ def test_given_options_are_fixed_even_at_their_defaults(machine: Machine) -> Non
     given = "--nodes 5 --groups 1 --workload register --rate 300 --time 9 --faults pause --tls --backups 0"
     machine.chaos(f"--budget 2m {given} --setting keep_entries=7")
     plans = {(p.nodes, p.workloads, p.rate, p.duration_s, p.settings["keep_entries"]) for p in machine.plans}
-    assert plans == {(5, ("register", "owners"), 300, 9, 7)}
+    assert plans == {(5, ("register", "owners"), 300, 9, 7), (5, ("register",), 300, 9, 7)}
     assert {(each.cluster.layout.groups, each.cluster.tls, each.backups) for each in machine.settings} == {(1, True, 0)}
     assert {KINDS[kind].family for kind in machine.kinds} == {"pause"}
     assert not any(ROUGH_EVERY in plan.mix for plan in machine.plans)
@@ -181,6 +187,33 @@ def test_green_names_the_promises_that_were_checked_and_those_that_were_not(mach
     assert "promises checked kept 4" in " ".join(checked.split())
     assert 'promises "idle": not checked' in left_out
     assert "limits and quotas" in left_out
+
+
+@pytest.mark.parametrize(
+    ("options", "durations_s"),
+    [
+        ("--budget 2m", [25]),
+        ("--budget 2m --nodes 2", []),
+        ("--budget 2m --groups 2 --replicas 2", []),
+        ("--budget 2m --lasting 1s", []),
+        (f"--budget 5m --system {__name__}:Electing", [95]),
+        (f"--budget 3m --system {__name__}:Electing", []),
+        (f"--budget 3m --system {__name__}:Store", []),
+    ],
+)
+def test_liveness_runs(machine: Machine, options: str, durations_s: list[float]) -> None:
+    assert machine.chaos(f"{options} --seed 1").exit_code == 0
+    plans = [plan for plan in machine.plans if any(UNTIL_SERVED in fault.parameters for fault in plan.faults)]
+    assert [plan.duration_s for plan in plans] == durations_s
+
+
+@pytest.mark.parametrize(
+    ("adapter", "why"), [("Store", "the adapter"), ("Electing", "it needs its own run of over 90 s")]
+)
+def test_unchecked_liveness_is_reported(machine: Machine, adapter: str, why: str) -> None:
+    assert (
+        f'check "liveness during faults": {why}' in machine.chaos(f"--budget 1m --system {__name__}:{adapter}").stdout
+    )
 
 
 def test_given_replicas_get_as_many_nodes(machine: Machine) -> None:

@@ -44,7 +44,7 @@ async def write(system: FakeSystem) -> None:
 
 
 async def life(
-    kind: str, seed: int, system: FakeSystem, pressed: list[tuple[str, int]] | None = None
+    kind: str, seed: int, system: FakeSystem, pressed: list[tuple[str, int]] | None = None, turn: int | None = None
 ) -> tuple[Fault, Injection, bool | None, list[str]]:
     """The fault from draw to heal; what stood between."""
     rng = random.Random(seed)
@@ -57,7 +57,8 @@ async def life(
     world.press, world.poll = press, partial(look, world)
     background = [asyncio.ensure_future(watch(world)), asyncio.ensure_future(write(system))]
     await asyncio.sleep(0.5)
-    fault = as_fault(kind, KINDS[kind].draw(rng, ClusterShape(len(system.nodes))))
+    draft = KINDS[kind].draw(rng, ClusterShape(len(system.nodes)))
+    fault = as_fault(kind, draft if turn is None else KINDS[kind].vary(draft, turn))
     nodes = resolve(fault.targets, world.survey, (), rng)
     injection = await KINDS[kind].inject(world, fault, nodes, rng)
     await asyncio.sleep(fault.duration_s)

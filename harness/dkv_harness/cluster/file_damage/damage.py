@@ -55,6 +55,8 @@ class Aim:
     kind: DamageKind | None = None
     file: str | None = None
     offset: int | None = None
+    preferred: str | None = None
+    """A part of a file name. If any files have it, the largest of them is damaged."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +100,7 @@ def choose(files: Sequence[DataFile], aim: Aim, rng: random.Random) -> Damage:
     if not (kinds := [kind for kind in able if able[kind]]):
         raise Refused(f"{_why_not(files, aim)}; nothing was changed")
     kind = rng.choice(kinds)
-    file = _pick(able[kind], rng)
+    file = _pick(_preferred(able[kind], aim) or able[kind], rng)
     if kind is DamageKind.LOSE_FILE:
         return Damage(kind, file)
     offset = _place(file, rng) if aim.offset is None else aim.offset
@@ -127,6 +129,11 @@ def _why_not(files: Sequence[DataFile], aim: Aim) -> str:
         return f"{aim.kind} takes the whole file, and no offset"
     name = aim.file or max(sizes, key=sizes.__getitem__)
     return f"{name}{'' if aim.file else ', its largest file,'} has {sizes[name]} bytes, and no byte {aim.offset or 0}"
+
+
+def _preferred(files: Sequence[DataFile], aim: Aim) -> list[DataFile]:
+    matching = [file for file in files if aim.preferred and aim.preferred in file.name]
+    return sorted(matching, key=lambda file: file.size_bytes)[-1:]
 
 
 def _pick(files: Sequence[DataFile], rng: random.Random) -> DataFile:

@@ -8,6 +8,7 @@ replaced as the system's manual prescribes (``World.tend_damaged``). Until then 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
@@ -31,6 +32,13 @@ SPARE_S = UNDECIDED_S + 1.0
 POLL_S = 0.2
 """SPARE_S is how long ``victims`` waits until every Raft group can spare a voter, since a membership change may be
 under way or have an unknown outcome. POLL_S is the poll interval during that wait.
+"""
+SEGMENT = "segment-"
+PREFERRED_FILES = (SEGMENT, "checkpoint", "journal")
+"""dkv's types of file, which a budget damages in turn. Left to chance, most damage would hit the journal."""
+SEGMENT_WRITE_BYTES = 300_000
+"""A write of this size goes straight into a new segment. So that segment has data which the node still needs: no
+checkpoint covers it yet, and no client overwrites it.
 """
 
 
@@ -88,13 +96,21 @@ class Corruption(Kind):
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*DOWN_S)), draw_targets(rng, cluster), {"stopped": rng.random() < STOPPED_SHARE})
 
+    def vary(self, draft: Draft, turn: int) -> Draft:
+        return replace(
+            draft, parameters={**draft.parameters, "preferred": PREFERRED_FILES[turn % len(PREFERRED_FILES)]}
+        )
+
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         is_named = set(fault.targets) == set(nodes)
         again = [] if is_named else [name for name in world.survey.names if name in world.damaged.counted]
         names = await victims(world, fault, nodes, again)
         if is_named and len(names) < len(nodes):
             raise Refused(f"{', '.join(nodes)} would not be a minority in some group: nothing was damaged")
-        aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"))
+        preferred = fault.parameters.get("preferred")
+        if preferred == SEGMENT and world.hooks is not None:  # Only dkv has fault hooks.
+            await world.press(names[0], 1, SEGMENT_WRITE_BYTES)
+        aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"), preferred)
         await (world.system.terminate if fault.parameters.get("stopped") else world.system.kill)(names)
         return Injection(tuple(names), detail=await damage(world, names, aim, rng), at_s=world.clock())
 

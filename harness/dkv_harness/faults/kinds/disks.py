@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.errors import Refused
+from dkv_harness.faults.fault import UNTIL_SERVED, ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability
 
@@ -13,6 +14,12 @@ if TYPE_CHECKING:
     import random
 
 DISK_FAULT_S = (0.5, 3.0)
+HANGS = {"fsync_delay_s": 0.15, "hangs_after_s": 0.6}
+"""The parameters of a disk that first slows down and then hangs. A dkv node flushes a slow disk in a thread, and so
+stays responsive. A sudden hang would block the whole node, which ``pause`` covers.
+"""
+HUNG = {"fsync_delay_s": 60.0}
+"""The longest delay that dkv's fault hook accepts."""
 
 
 class DiskKind(Kind):
@@ -22,7 +29,7 @@ class DiskKind(Kind):
     needs = frozenset({Ability.DISK})
 
     def state(self, fault: Fault) -> Mapping[str, Any]:
-        return dict(fault.parameters)
+        return {name: value for name, value in fault.parameters.items() if name not in (UNTIL_SERVED, "hangs_after_s")}
 
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         raise NotImplementedError
@@ -84,12 +91,33 @@ class DiskFull(DiskKind):
 
 
 class SlowFsync(DiskKind):
-    """Delays every fsync. Heartbeats must not wait for it."""
+    """Delays every fsync. With the parameter ``hangs_after_s`` the disk then hangs, until the node is restarted."""
 
     name = "slow-fsync"
 
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
         return {"fsync_delay_s": milli(rng.choice((rng.uniform(0.01, 0.1), rng.uniform(0.1, 0.8))))}
+
+    async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        injection = await super().inject(world, fault, nodes, rng)
+        if "hangs_after_s" not in fault.parameters:
+            return injection
+        await world.sleep(fault.parameters["hangs_after_s"])
+        if not await super().probe(world, fault, injection):
+            raise Refused("the node was not seen to flush, so a hung disk would have no effect")
+        for name in nodes:
+            await world.require_disk(name, HUNG)
+        return Injection(nodes, detail="its disk hangs", at_s=world.clock())
+
+    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
+        if "hangs_after_s" in fault.parameters:
+            return True  # ``inject`` has probed, because the node may no longer answer now.
+        return await super().probe(world, fault, injection)
+
+    async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
+        if "hangs_after_s" in fault.parameters and world.disks is None:
+            await world.system.kill(injection.nodes)  # The fault hook cannot end a delay that has begun.
+        await super().heal(world, fault, injection)
 
 
 class IoError(DiskKind):

@@ -6,10 +6,13 @@ refused change (no leader just now, or another change under way) is retried, as 
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
+from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import poll_until, slow_down
@@ -31,6 +34,10 @@ RETRY_TIMEOUT_S = 8.0
 AGAIN_S = 0.3
 WHOLE_S = 8.0
 """How long to wait for a leader after a partition, before checking which nodes are still members."""
+ABSENT_S_MAX = 6.0
+"""How long a follower stays cut off for a change that does not finish, perhaps because it needs that follower."""
+TRIM_S = 1.2
+"""How long it stays cut off afterwards, so that the others can trim the change from their logs."""
 
 
 async def retry_refused(world: World, change: Callable[[], Awaitable[T]]) -> T:
@@ -72,6 +79,30 @@ async def replace_removed(world: World, names: Iterable[str]) -> None:
             await retry_refused(world, world.changes.add)
 
 
+def _absentees(world: World, fault: Fault, spared: Collection[str] = ()) -> list[str]:
+    """Return the follower that is to miss a change, if the fault asks for one."""
+    if not fault.parameters.get("absent_follower"):
+        return []
+    return [name for name in world.survey.names if name != world.survey.claimant and name not in spared][:1]
+
+
+async def _change_without(world: World, fault: Fault, absent: Collection[str], change: Callable[[], Awaitable[T]]) -> T:
+    """Make a change while the nodes in ``absent`` are cut off."""
+    if not absent:
+        return await change()
+    await world.links.cut(
+        fault.number, both_ways([*absent], [name for name in world.survey.names if name not in absent])
+    )
+    changing = asyncio.ensure_future(change())
+    try:
+        await asyncio.wait([changing], timeout=ABSENT_S_MAX)
+        await world.sleep(TRIM_S)
+        await world.links.release(fault.number)
+        return await changing
+    finally:
+        changing.cancel()
+
+
 class MembersKind(Kind):
     """Base of the faults that change the membership, and restore the cluster's size when healed."""
 
@@ -88,21 +119,35 @@ class MembersKind(Kind):
 
 
 class Add(MembersKind):
-    """Adds a node. Healing makes it leave."""
+    """Adds a node. Healing makes it leave.
+
+    With the parameter ``absent_follower``, one follower misses the first change and another the second. Each must learn
+    of it later, perhaps from a snapshot. If the same one missed both, its outdated voters would be right again.
+    """
 
     name = "add"
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)))
 
+    def vary(self, draft: Draft, turn: int) -> Draft:
+        """Always cut off a follower, since the other kinds of this family add nodes to a healthy cluster."""
+        return Draft(ABSENT_S_MAX, parameters={"absent_follower": True})
+
+    def lost(self, draft: Draft | Fault, cluster: ClusterShape) -> int:
+        return int("absent_follower" in draft.parameters)
+
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        name = await retry_refused(world, world.changes.add)
-        return Injection((name,), at_s=world.clock())
+        absent = _absentees(world, fault)
+        name = await _change_without(world, fault, absent, partial(retry_refused, world, world.changes.add))
+        detail = f"{absent[0]} is cut off while it joins, and another follower while it leaves" if absent else ""
+        return Injection((name,), detail=detail, facts={each: {} for each in absent}, at_s=world.clock())
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         for name in injection.nodes:
             if name in world.system.nodes:
-                await take_out_member(world, name, world.changes.leave)
+                absent = _absentees(world, fault, spared=(name, *injection.facts))
+                await _change_without(world, fault, absent, partial(take_out_member, world, name, world.changes.leave))
 
 
 class Remove(MembersKind):
@@ -154,6 +199,9 @@ class SlowRemove(Remove):
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), ("follower",), {"delay_s": milli(rng.uniform(*SLOW_S))})
+
+    def vary(self, draft: Draft, turn: int) -> Draft:
+        return replace(draft, targets=("leader",)) if turn % 2 else draft
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await slow_down(world, fault, fault.parameters["delay_s"], rng)

@@ -37,6 +37,8 @@ FSYNC_DELAY_S = (0.05, 0.3)
 """Range of the followers' fsync delay in ``power-loss-slow-disks``. It is many round trips long, but under half an
 election timeout, so that no election starts.
 """
+SLOW_LEADER = {"slow_leader": True, "fsync_delay_s": 0.25, "volatile_s": 1.0}
+"""The leader is slow for several flushes, but not for so long that it hands over."""
 LAST_S = 12.0
 POLL_S = 0.1
 """LAST_S is how long ``power-loss-slow-disks`` waits for the restarted followers to elect a leader, and POLL_S is the
@@ -158,6 +160,9 @@ class SlowDiskPowerLoss(PowerLoss):
     The followers then elect a leader among themselves, so they must still have everything that they acknowledged. With
     the parameter ``uneven`` one follower keeps its fast disk, so that it is the only follower with all committed
     entries. The slow followers restart before that one, and so stand for election first.
+
+    With ``slow_leader`` the slow disks are those of a bare majority that includes the leader. That majority restarts
+    first, so the leader must not have counted a copy that it had yet to flush.
     """
 
     name = "power-loss-slow-disks"
@@ -173,7 +178,30 @@ class SlowDiskPowerLoss(PowerLoss):
         }
         return Draft(milli(parameters["volatile_s"] + parameters["down_s"] + ALONE_S), ("all",), parameters)
 
+    def vary(self, draft: Draft, turn: int) -> Draft:
+        if turn % 2:
+            return draft
+        return replace(draft, parameters={**draft.parameters, **SLOW_LEADER})
+
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        if fault.parameters.get("slow_leader"):
+            return await self._with_slow_leader(world, fault, nodes)
+        return await self._with_slow_followers(world, fault, nodes)
+
+    async def _with_slow_leader(self, world: World, fault: Fault, nodes: tuple[str, ...]) -> Injection:
+        leader_first = sorted(nodes, key=lambda name: name != world.survey.claimant)
+        majority = leader_first[: len(nodes) // 2 + 1]
+        slow = {"volatile": True, "fsync_delay_s": fault.parameters["fsync_delay_s"]}
+        for name in majority:
+            await world.require_disk(name, slow)
+        await world.sleep(fault.parameters["volatile_s"])
+        injection = await cut_power(world, nodes)
+        await world.sleep(fault.parameters["down_s"])
+        await world.launch(majority)
+        await self._led_by(majority, world, world.clock())
+        return _with_detail(injection, f"{', '.join(majority)} had slow disks, and restart first")
+
+    async def _with_slow_followers(self, world: World, fault: Fault, nodes: tuple[str, ...]) -> Injection:
         quick = [name for name in nodes if name != world.survey.claimant][:1] if fault.parameters["uneven"] else []
         slow = {"volatile": True, "fsync_delay_s": fault.parameters["fsync_delay_s"]}
         for name in nodes:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
@@ -137,3 +138,7 @@ class LateEntries(Shaping):
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         shape = {"messages": {str(MessageKind.APPEND_ENTRIES): {"delay_s": milli(rng.uniform(0.1, 0.6))}}}
         return Draft(milli(rng.uniform(*SHAPED_S)), ("follower",), {"shape": shape})
+
+    def vary(self, draft: Draft, turn: int) -> Draft:
+        """On the leader's links, the entries are late for all followers."""
+        return replace(draft, targets=("leader",)) if turn % 2 else draft

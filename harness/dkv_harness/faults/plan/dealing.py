@@ -4,6 +4,8 @@ This is swarm testing: short runs with few features each reach states that one r
 features suppress one another. But a budget has only some dozen runs, and independent draws would miss much. So each
 choice goes to what has had the fewest turns, and the seed only breaks ties.
 
+Every third run has a ``Focus``: it tests Raft or storage on a small cluster, with no other workload and no feature.
+
 Invariant: the same offer, seed, limits of time and reports of what fired give the same deals.
 """
 
@@ -13,18 +15,22 @@ import random
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
+from enum import StrEnum
 from typing import Any, TypeVar
 
 from dkv.notation import counted
 from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape, Family
+from dkv_harness.faults.kinds.corruption import FlipBit, ZeroBlock
 from dkv_harness.faults.kinds.membership import Add, Leave
 from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
-from dkv_harness.faults.kinds.power import KillAtInstall, PowerLoss
+from dkv_harness.faults.kinds.power import KillAtInstall, PowerLoss, SlowDiskPowerLoss
 from dkv_harness.faults.kinds.process import Kill, Pause
 from dkv_harness.faults.kinds.shards import MoveSlots
+from dkv_harness.faults.plan import minority_faults
 from dkv_harness.faults.plan.drawing import QUIET_S, STRANDED_S, WARM_UP_S
+from dkv_harness.faults.plan.minority_faults import HUNG_LEADER, MinorityFault
 from dkv_harness.faults.plan.operations import clients_for
 from dkv_harness.faults.plan.workloads import LIST_APPEND, LOCK, REGISTER, WATCH, WORKLOADS, Calls, Turn, Workload
 from dkv_harness.runtime.conditions_text import conditions_in
@@ -39,7 +45,8 @@ STRANDING_RUN_S = WARM_UP_S + STRANDED_S + QUIET_S[0]
 DKV_RATES = (60.0, 150.0, 150.0, 450.0)
 LOW_RATE = 60.0
 """The planned operations a second. Other systems and costly runs have LOW_RATE, which leaves time for restarts."""
-DELAYS_S = (*[(None, None)] * 5, (0.001, 0.002), (0.001, 0.008), (0.02, 0.002))
+REGIONS_S = (0.02, 0.002)
+DELAYS_S = (*[(None, None)] * 5, (0.001, 0.002), (0.001, 0.008), REGIONS_S)
 """The choices for what is added to a round trip and to a flush: nothing, zones, a slow disk, and regions."""
 SECURITY = ("", "", "", "", "tokens", "tokens", "tls", "production")
 SLOWER = 3
@@ -58,12 +65,40 @@ MISSES_PER_TURN = 3
 FIRST_KINDS = (Kill.name, Pause.name, IsolateLeader.name, PowerLoss.name, Add.name, Leave.name)
 """The faults that every cluster meets, which even a short budget must have."""
 SETTINGS: Mapping[str, Sequence[int | None]] = {
+    "checkpoint_entries": (None, None, None, None, 100_000),
     "keep_entries": (2, 20, 1000, 100_000),
     "snapshot_chunk_bytes": (None, 16_384),
     "busy_rounds": (None, None, 1),
     "apply_s": (None, None, 0),
 }
 """The choices for dkv's settings; None is the default. They lead small runs onto the paths of large or busy ones."""
+SNAPSHOT_SETTINGS = {"checkpoint_entries": 15, "keep_entries": 2}
+"""With these, a node that was absent for a second needs a snapshot."""
+FOCUS_EVERY = 3
+FOCUS_RATE = 300.0
+"""dkv's operations per second in a run with a focus, which has the CPU time that side clients would take."""
+STORAGE_KINDS = (SlowDiskPowerLoss.name, FlipBit.name, ZeroBlock.name)
+"""These have several variants each, which a single turn in a budget would not cover."""
+STORAGE_SETTINGS = {"checkpoint_entries": 250}
+"""Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log."""
+MINORITY_FAULTS = 5
+MINORITY_FAULT_S = 5.0
+"""A liveness run has MINORITY_FAULTS faults, and at least MINORITY_FAULT_S for each and for the recovery from it."""
+LEFT_OUT_EVERY = 4
+"""A workload that could share a run is left out once in so many times."""
+IDLE_EVERY = 4
+"""One in so many runs on dkv ends with an idle phase."""
+
+
+class Focus(StrEnum):
+    """What a run without side clients and features tests."""
+
+    LIVENESS = "liveness"
+    """The majority must serve while a fault on one node lasts."""
+    STORAGE = "storage"
+    """Power losses with slow disks, and damage to each type of file."""
+    LATENCY = "latency"
+    """Long round trips, so that rounds of replication and of reads overlap."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +140,8 @@ class Offer:
     kinds: Callable[[Size, int], Sequence[str]]
     fixed: Fixed
     is_dkv: bool
+    failover_s: float | None = None
+    """The time within which a majority serves without the other nodes. None if the system does not promise that."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -129,6 +166,13 @@ class Deal:
     production: bool
     round_trip_s: float | None
     flush_s: float | None
+    first_turns: Mapping[str, int]
+    """For each kind, the turn of its first fault, which selects the role and the variant (``draw_in_turn``)."""
+    idle_faults: tuple[str, ...] | None
+    """The kinds of fault in the idle phase, or None if the run has no such phase."""
+    focus: Focus | None = None
+    on_minority: tuple[MinorityFault, ...] = ()
+    """The faults of a liveness run, which has no others."""
 
     @property
     def node_options(self) -> dict[str, Any]:
@@ -137,8 +181,7 @@ class Deal:
         return {"layout": self.size.layout} | {name: getattr(self, name) for name in names}
 
     def __str__(self) -> str:
-        varied = [name for name in self.beside if WORKLOADS[name].turn is not Turn.BESIDE_ALL]
-        words = ["+".join((self.workload, *varied)), f"{self.rate:g}/s", counted(self.size.nodes, "node")]
+        words = ["+".join((self.workload, *self.beside)), f"{self.rate:g}/s", counted(self.size.nodes, "node")]
         conditions = conditions_in(self.node_options)
         features = {
             f"{self.size.layout.groups} groups": self.size.is_sharded,
@@ -147,6 +190,8 @@ class Deal:
             "tokens": self.tokens,
             "backups": self.backups,
             conditions: conditions,
+            "idle phase": self.idle_faults is not None,
+            f"focus on {self.focus}": self.focus,
         }
         return ", ".join([*words, *(word for word, is_on in features.items() if is_on)])
 
@@ -161,6 +206,9 @@ class Dealer:
         self._rng = random.Random(f"dkv-budget {seed}")
         self._runs = Counter[str]()
         """How many runs each workload was dealt."""
+        self._deals = 0
+        self._shared: set[str] = set()
+        """The workloads that have run beside another."""
         self._fired = Counter[str]()
         self._missed = Counter[str]()
         self._waiting: dict[str, list[int]] = {}
@@ -169,7 +217,7 @@ class Dealer:
     @property
     def next_seed(self) -> int:
         """The seed of the next run: the budget's, followed by the run's number."""
-        return self.seed * 1000 + self._runs.total() + 1
+        return self.seed * 1000 + self._deals + 1
 
     @property
     def shortest_s(self) -> float:
@@ -178,6 +226,14 @@ class Dealer:
 
     def deal(self, longest_s: float) -> Deal:
         """Choose the next run, which lasts for ``longest_s`` at most."""
+        size = min(self._offer.sizes, key=lambda size: (size.is_sharded, size.nodes))
+        focus = self._focus(size, longest_s)
+        deal = self._mixed(longest_s) if focus is None else self._focused(focus, size, longest_s)
+        self._deals += 1
+        return deal
+
+    def _mixed(self, longest_s: float) -> Deal:
+        """Deal a run with a random part of the side clients and features."""
         fixed = self._fixed
         is_dkv = self._offer.is_dkv
         seed = self.next_seed
@@ -189,7 +245,7 @@ class Dealer:
         if is_two_phase and security:
             security = "tokens"
         beside = self._beside(workload, size, has_room=not is_two_phase and security in ("", "tokens"))
-        duration_s = fixed.duration_s or min(longest_s, self.shortest_s + RUN_S - RUN_S_MIN)
+        duration_s = self._usual_s(longest_s)
         if self._strands((workload.name, *beside), kinds, longest_s):
             duration_s = STRANDING_RUN_S
             kinds = [IsolateFollower.name]
@@ -221,7 +277,115 @@ class Dealer:
             production=production,
             round_trip_s=round_trip_s if fixed.round_trip_s is None else fixed.round_trip_s,
             flush_s=flush_s if fixed.flush_s is None else fixed.flush_s,
+            first_turns=self._first_turns(kinds),
+            idle_faults=self._idle_faults(size),
         )
+
+    def _focus(self, size: Size, longest_s: float) -> Focus | None:
+        """Return the next run's focus, if one is due and the options, the system and the time allow it."""
+        if (self._deals + 1) % FOCUS_EVERY or REGISTER.name not in self._offer.workloads:
+            return None
+        is_dkv = self._offer.is_dkv
+        kinds = self._offer.kinds(size, self.next_seed)
+        is_possible = {
+            Focus.LIVENESS: self._can_check_liveness(size, kinds, longest_s),
+            Focus.STORAGE: is_dkv and any(kind in kinds for kind in STORAGE_KINDS),
+            Focus.LATENCY: is_dkv and self._fixed.round_trip_s != 0,
+        }
+        focus = [*Focus][self._deals // FOCUS_EVERY % len(Focus)]
+        return focus if is_possible[focus] else None
+
+    def _can_check_liveness(self, size: Size, kinds: Sequence[str], longest_s: float) -> bool:
+        fixed = self._fixed
+        if self._offer.failover_s is None or fixed.every_s or fixed.lasting_s:
+            return False
+        voters = min(size.nodes, size.layout.replicas or size.nodes)
+        has_faults = bool(minority_faults.among(kinds, is_dkv=self._offer.is_dkv))
+        return ClusterShape(voters).spare > 0 and has_faults and (fixed.duration_s or longest_s) >= self._liveness_s
+
+    @property
+    def _liveness_s(self) -> float:
+        """The length of a liveness run, which outlasts a failover."""
+        return max(MINORITY_FAULTS * MINORITY_FAULT_S, (self._offer.failover_s or 0.0) + MINORITY_FAULT_S)
+
+    def _usual_s(self, longest_s: float) -> float:
+        return self._fixed.duration_s or min(longest_s, self.shortest_s + RUN_S - RUN_S_MIN)
+
+    def _focused(self, focus: Focus, size: Size, longest_s: float) -> Deal:
+        """Deal a run that has only what its focus needs, and what the user has asked for."""
+        fixed = self._fixed
+        allowed = self._offer.kinds(size, self.next_seed)
+        workload = REGISTER if focus is Focus.LATENCY else self._cumulative_workload()
+        duration_s = self._usual_s(longest_s)
+        on_minority: list[MinorityFault] = []
+        if focus is Focus.LIVENESS:
+            duration_s = fixed.duration_s or self._liveness_s
+            on_minority = self._minority_faults(allowed)
+            kinds = [*dict.fromkeys(fault.kind for fault in on_minority)]
+        elif focus is Focus.STORAGE:
+            kinds = [kind for kind in STORAGE_KINDS if kind in allowed]
+        else:
+            shuffled = self._rng.sample(allowed, len(allowed))
+            kinds = self._few(sorted(shuffled, key=self._urgency), workload, size)
+        round_trip_s, flush_s = REGIONS_S if focus is Focus.LATENCY else (None, None)
+        is_quick = self._offer.is_dkv and not (fixed.tls or fixed.production)
+        rate = fixed.rate or (FOCUS_RATE if is_quick else LOW_RATE)
+        return Deal(
+            seed=self.next_seed,
+            size=size,
+            workload=workload.name,
+            beside=(),
+            kinds=tuple(kinds),
+            duration_s=duration_s,
+            rate=rate,
+            clients=fixed.clients or clients_for(rate),
+            settings=STORAGE_SETTINGS if focus is Focus.STORAGE else _needed_settings(kinds),
+            backups=fixed.backups or 0,
+            rough_callers=bool(fixed.rough_callers),
+            is_two_phase=False,
+            tls=fixed.tls,
+            tokens=fixed.tokens,
+            production=fixed.production,
+            round_trip_s=round_trip_s if fixed.round_trip_s is None else fixed.round_trip_s,
+            flush_s=flush_s if fixed.flush_s is None else fixed.flush_s,
+            first_turns=self._first_turns(kinds),
+            idle_faults=self._idle_faults(size),
+            focus=focus,
+            on_minority=tuple(on_minority),
+        )
+
+    def _cumulative_workload(self) -> Workload:
+        """Choose a workload in which no later write hides a lost one, if there is any, and count its run."""
+        offered = [WORKLOADS[name] for name in self._offered(Turn.OWN_RUN)]
+        names = [each.name for each in offered if each.calls is Calls.PLAIN and not each.is_on_registers]
+        workload = self._least_run(names or [REGISTER.name])
+        self._runs[workload.name] += 1
+        return workload
+
+    def _least_run(self, names: Sequence[str]) -> Workload:
+        shuffled = self._rng.sample(names, len(names))
+        return WORKLOADS[min(shuffled, key=lambda name: self._runs[name])]
+
+    def _minority_faults(self, kinds: Sequence[str]) -> list[MinorityFault]:
+        """Choose a liveness run's faults. A leader's hung disk is the hardest to notice, so every such run has it."""
+        tolerated = minority_faults.among(kinds, is_dkv=self._offer.is_dkv)
+        chosen = [fault for fault in tolerated if fault is HUNG_LEADER]
+        others = [fault for fault in tolerated if fault is not HUNG_LEADER]
+        while len(chosen) < MINORITY_FAULTS:
+            chosen.append(self._in_turn("minority", others))
+        return chosen
+
+    def _first_turns(self, kinds: Sequence[str]) -> dict[str, int]:
+        """Neighbours in the catalog begin at different turns, so that similar kinds cover different targets."""
+        return {kind: self.seed + [*KINDS].index(kind) + self._fired[kind] for kind in kinds}
+
+    def _idle_faults(self, size: Size) -> tuple[str, ...] | None:
+        if not self._offer.is_dkv or not self._once_in(IDLE_EVERY, f"idle {size.is_sharded}"):
+            return None
+        # A sharded cluster places its leaders by itself, and would undo the phase's transfer.
+        if size.is_sharded or IsolateLeader.name not in self._offer.kinds(size, self.next_seed):
+            return ()
+        return (IsolateLeader.name,)
 
     def slower(self, deal: Deal, in_doubt: Collection[str]) -> Deal:
         """Return the same run with less load. Workloads beside it that keep a pace of their own are dropped.
@@ -258,17 +422,23 @@ class Dealer:
         names = self._offered(Turn.OWN_RUN) or self._offer.workloads[:1]
         if REGISTER.name in names and not self._runs:
             return REGISTER
-        return WORKLOADS[self._in_turn("workload", names)]
+        return self._least_run(names)
 
     def _beside(self, workload: Workload, size: Size, *, has_room: bool) -> tuple[str, ...]:
         """Choose the workloads that share the run. Every second run that has room gets a heavy one."""
         names = self._offered(Turn.BESIDE_ALL)
         if workload.is_on_registers:
             names += self._offered(Turn.BESIDE_REGISTERS)
+        names = [name for name in names if not self._leaves_out(name)]
+        self._shared.update(names)
         heavy = self._offered(Turn.BESIDE_SOME)
         if heavy and has_room and self._once_in(2, f"beside {size.is_sharded}"):
             names.append(self._in_turn(f"heavy {size.is_sharded}", heavy))
         return tuple(name for name in names if name != workload.name)
+
+    def _leaves_out(self, workload: str) -> bool:
+        """A workload is never left out the first time, so that a short budget has it too."""
+        return workload in self._shared and self._once_in(LEFT_OUT_EVERY, f"without {workload}")
 
     def _size_and_kinds(self, workload: Workload, seed: int) -> tuple[Size, list[str]]:
         """Choose a cluster that allows the most urgent kind. Return it with all its kinds, by urgency."""
@@ -322,7 +492,7 @@ class Dealer:
             would_wait = kind.awaits_join and any(KINDS[other].awaits_join for other in harsh + mild)
             if name in forced or would_wait:
                 continue
-            is_harsh = kind.lost(kind.draw(self._rng, cluster), cluster) > 0
+            is_harsh = kind.lost(kind.vary(kind.draw(self._rng, cluster), 0), cluster) > 0
             if is_harsh and len(harsh) < HARSH_KINDS:
                 harsh.append(name)
             elif not is_harsh and len(mild) < MILD_KINDS:
@@ -331,6 +501,9 @@ class Dealer:
 
     def _settings(self, kinds: Collection[str]) -> dict[str, int]:
         drawn = {name: self._in_turn(name, choices) for name, choices in SETTINGS.items()}
-        if KillAtInstall.name in kinds:  # It fires only if an absent node needs a snapshot.
-            drawn["keep_entries"] = SETTINGS["keep_entries"][0]
-        return {name: value for name, value in drawn.items() if value is not None}
+        return {name: value for name, value in drawn.items() if value is not None} | _needed_settings(kinds)
+
+
+def _needed_settings(kinds: Collection[str]) -> dict[str, int]:
+    needs_snapshots = KillAtInstall.name in kinds or Add.name in kinds
+    return dict(SNAPSHOT_SETTINGS) if needs_snapshots else {}

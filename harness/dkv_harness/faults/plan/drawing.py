@@ -11,7 +11,7 @@ is short, comes alone, and has healthy time before and after it.
 from __future__ import annotations
 
 import random
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any
@@ -19,14 +19,16 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Draft, Family, Fault, milli
+from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Draft, Family, Fault, Kind, milli
 from dkv_harness.faults.kinds.partitions import CUT_S, IsolateFollower, IsolateLeader, MinorityLeader, Partition
 from dkv_harness.faults.kinds.process import Pause
 from dkv_harness.faults.kinds.shards import AddGroup, Moves, MoveSlots
-from dkv_harness.faults.plan import operations
+from dkv_harness.faults.plan import minority_faults, operations
+from dkv_harness.faults.plan.minority_faults import MinorityFault
 from dkv_harness.faults.plan.plan import (
     BESIDE,
     DEFAULTS_EVERY,
+    IDLE_FAULTS,
     ROUGH_EVERY,
     SINGLE_TRIES_EVERY,
     Plan,
@@ -71,6 +73,8 @@ SHORTEST_S = 0.2
 MILD_S_MAX = 4.0
 MILD_PLACES = 20
 """In a dealt run a mild fault lasts for MILD_S_MAX at most, at the best of MILD_PLACES drawn times."""
+ROLE_DRAWS = 32
+"""Enough draws of a kind to see each role that it can target."""
 AT_ONCE_MAX = 4
 """The most faults that are active at the same time. With more, a failure would be too hard to explain."""
 WAIT_S_MAX = 6.0
@@ -186,6 +190,14 @@ def _numbered(faults: Sequence[Fault]) -> tuple[Fault, ...]:
     return tuple(msgspec.structs.replace(fault, number=number) for number, fault in enumerate(ordered, 1))
 
 
+def draw_in_turn(kind: Kind, rng: random.Random, cluster: ClusterShape, turn: int) -> Draft:
+    """Draw a fault so that consecutive turns go through all roles that the kind targets, and all its variants."""
+    drafts = [kind.draw(rng, cluster) for _ in range(ROLE_DRAWS)]
+    by_role = {draft.targets[:1]: draft for draft in drafts}
+    role = sorted(by_role)[turn % len(by_role)]
+    return kind.vary(by_role[role], turn)
+
+
 def dealt_schedule(
     rng: random.Random,
     kinds: Sequence[str],
@@ -193,6 +205,7 @@ def dealt_schedule(
     end_s: float,
     fixed: Sequence[Fault] = (),
     lasting_s: float | None = None,
+    first_turns: Mapping[str, int] | None = None,
 ) -> tuple[Fault, ...]:
     """Place a fault of each kind in turn, as early as it fits, and go round again until the run is full.
 
@@ -201,10 +214,12 @@ def dealt_schedule(
     """
     faults = list(fixed)
     waiting = deque(kinds)
+    turns = Counter(first_turns)
     mild: dict[str, Draft] = {}
     while waiting:
         kind = KINDS[waiting.popleft()]
-        draft = kind.draw(rng, cluster)
+        draft = draw_in_turn(kind, rng, cluster, turns[kind.name])
+        turns[kind.name] += 1
         lost = kind.lost(draft, cluster)
         duration_s = min(lasting_s or draft.duration_s, TOTAL_S_MAX if lost > cluster.spare else end_s - WARM_UP_S)
         if not (lost or kind.awaits_join or isinstance(kind, Moves)):
@@ -383,6 +398,9 @@ def draw(
     beside: Sequence[str] = (),
     is_dealt: bool = False,
     is_two_phase: bool = False,
+    first_turns: Mapping[str, int] | None = None,
+    on_minority: Sequence[MinorityFault] = (),
+    idle_faults: Sequence[str] | None = None,
 ) -> tuple[Plan, list[PlannedOperation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
 
@@ -391,7 +409,8 @@ def draw(
     ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
     settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead. ``beside``
     names workloads that share the run. With ``is_dealt``, each of ``kinds`` comes in turn (``dealt_schedule``).
-    With ``is_two_phase``, clients get the longest timeout and a longer quiet period.
+    With ``is_two_phase``, clients get the longest timeout and a longer quiet period. The last three arguments are
+    those of a budget's ``Deal``.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
     # So that 60 and 60.0 give the same plan.
@@ -410,13 +429,17 @@ def draw(
         quiet_s = min(quiet_s, QUIET_S[0])
     chaos_s = milli(duration_s - quiet_s)
     cluster = ClusterShape(nodes)
-    if every_s is None:
+    if on_minority:
+        every_s = milli(duration_s / len(on_minority))
+        faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
+        faults = minority_faults.schedule(on_minority, WARM_UP_S, every_s)
+    elif every_s is None:
         fixed = _stranding((workload, *beside), kinds, chaos_s, is_dealt=is_dealt)
         if (system, workload) == ("dkv", LOCK.name) and Pause.name in kinds and cluster.spare and lasting_s is None:
             fixed += _outlasting(chaos_s)
         if is_dealt:
             faults_mix = Mix(0.0, chaos_s, (dict.fromkeys(kinds, 1.0),))
-            faults = dealt_schedule(for_faults, kinds, cluster, chaos_s, fixed, lasting_s)
+            faults = dealt_schedule(for_faults, kinds, cluster, chaos_s, fixed, lasting_s, first_turns)
         else:
             faults_mix = draw_mix(for_faults, kinds, chaos_s)
             faults = schedule(for_faults, faults_mix, cluster, chaos_s, fixed, lasting_s)
@@ -431,6 +454,8 @@ def draw(
     pace |= {DEFAULTS_EVERY: 3} if default_clients else {}
     pace |= {ROUGH_EVERY: 4} if rough_callers else {}
     pace |= {BESIDE: list(beside)} if beside else {}
+    if idle_faults is not None:
+        pace[IDLE_FAULTS] = list(idle_faults)
     if OWNERS.name in (workload, *beside) and workload != LOCK.name:  # A lock's requests always have ids.
         pace[SINGLE_TRIES_EVERY] = 6
     plan = Plan(

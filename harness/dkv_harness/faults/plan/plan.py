@@ -28,6 +28,8 @@ SINGLE_TRIES_EVERY = "single_tries_every"
 """The same for clients that send no ids and repeat nothing (``tries_once``)."""
 BESIDE = "workloads_beside"
 """The key in ``Plan.mix`` that lists the workloads whose own clients run beside those of ``Plan.workload``."""
+IDLE_FAULTS = "idle_faults"
+"""The key in ``Plan.mix`` of a run that ends with an idle phase. It lists the kinds that hit the leader then."""
 
 
 class PlannedOperation(msgspec.Struct, frozen=True, array_like=True):

@@ -50,6 +50,7 @@ class Turn(Enum):
     BESIDE_SOME = auto()
     """Its clients keep a pace of their own, and are too heavy to share a run with another of this kind."""
     BESIDE_ALL = auto()
+    """It can share a run with any workload."""
 
 
 _ON_REGISTERS = {"read": (0.3, 0.6), "write": (0.2, 0.5), "cas": (0.1, 0.4), "delete": (0.02, 0.1)}

@@ -1,0 +1,95 @@
+"""``IdlePhase`` checks that keys expire in a cluster to which nobody writes.
+
+Every write advances dkv's replicated clock, so load hides a timer that has stopped. Timers tend to stop when a role
+changes. So the phase may also depose the leader while an expiry is due, and then make the same node lead again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from contextlib import suppress
+
+from dkv.client import AsyncClient, DkvError
+from dkv_harness.errors import HarnessError
+from dkv_harness.experiment import checks
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.experiment.nemesis import Nemesis
+from dkv_harness.faults.fault import Fault
+from dkv_harness.faults.plan.plan import IDLE_FAULTS
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.systems.supervised.dkv import DkvSystem
+from dkv_harness.workloads.owners.model.lifetime import Lifetime
+from dkv_harness.workloads.side_client import RunContext, SideClient
+
+NAME = "expiry while idle"
+TTL_S = 0.6
+"""Long enough to inject a fault first, and shorter than an isolated leader keeps leading."""
+FAULT_S = 2.0
+"""Long enough for an isolated leader to step down."""
+GRACE_S = 4.0
+"""Added to the lateness that ``Lifetime`` allows, since reads that bypass the log do not prove that commits work."""
+WAIT_S_MAX = 20.0
+"""After this time a key goes unchecked. It takes so long only if reads are slow or fail."""
+POLL_S = 0.1
+
+
+class IdlePhase(SideClient):
+    """Runs after the final reads, and must follow all side clients that write then."""
+
+    def __init__(self, system: DkvSystem, experiment: Experiment) -> None:
+        self._system = system
+        self._experiment = experiment
+        self._expired = 0
+        self._violation: Check | None = None
+
+    async def after_reads(self, context: RunContext) -> None:
+        context.announce("checking expiry in the idle cluster")
+        experiment = self._experiment
+        leader = experiment.world.survey.claimant
+        first_number = max((fault.number for fault in experiment.plan.faults), default=0) + 1
+        async with self._system.session(self._system.nodes) as client:
+            for number, kind in enumerate(experiment.plan.mix[IDLE_FAULTS], first_number):
+                with suppress(DkvError):
+                    await client.set(f"idle/{kind}", "", ttl=TTL_S)
+                    await self._inject(number, kind, leader)
+                    await self._await_expiry(client, f"idle/{kind}")
+                with suppress(HarnessError):
+                    await self._system.transfer(leader)
+            with suppress(DkvError):
+                await client.set("idle/last", "", ttl=TTL_S)
+                await self._await_expiry(client, "idle/last")
+
+    async def finish(self, context: RunContext) -> list[Check]:
+        if self._violation is not None:
+            return [self._violation]
+        if not self._expired:
+            return [checks.not_applicable(NAME, "requests to the idle cluster were too slow, or failed")]
+        return [Check(name=NAME, validity=Validity.VALID, detail={"keys": self._expired})]
+
+    async def _inject(self, number: int, kind: str, node: str) -> None:
+        experiment = self._experiment
+        fault = Fault(number=number, kind=kind, start_s=experiment.clock(), duration_s=FAULT_S, targets=(node,))
+        await Nemesis(experiment.world, experiment.plan.seed, experiment.clock, experiment.record_fault).run([fault])
+
+    async def _await_expiry(self, client: AsyncClient, key: str) -> None:
+        clock = self._experiment.clock
+        began_s = clock()
+        lifetime = Lifetime(TTL_S + GRACE_S, began_s, clocks_right_until_s=math.inf)
+        while self._violation is None and (sent_s := clock()) < began_s + WAIT_S_MAX:
+            if await client.get(key) is None:
+                self._expired += 1
+                return
+            if lifetime.note_alive(sent_s, clock()) and lifetime.most_left_s < 0:
+                await self._report(key, began_s)
+            await asyncio.sleep(POLL_S)
+
+    async def _report(self, key: str, began_s: float) -> None:
+        waited_s = self._experiment.clock() - began_s
+        world = self._experiment.world
+        await world.poll()
+        sentence = (
+            f"key {key!r} has a TTL of {TTL_S:g} s, but still exists after {waited_s:.1f} s without writes; "
+            f"the leader is {world.survey.claimant or 'unknown'}"
+        )
+        self._violation = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=key, time_s=began_s)

@@ -1,0 +1,122 @@
+"""``Liveness`` checks that the healthy majority serves requests while a fault on one node lasts.
+
+Healing hides the bugs in which a faulty node blocks the others, such as a leader that cannot write but keeps leading.
+So the fault stays until the others have served a write and a read, which costs a sound system little time.
+
+Time counts towards the bound only while all the other nodes answer status requests promptly. So an overloaded machine
+causes no violation: the fault then goes unchecked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Sequence
+
+from dkv_harness.experiment import checks, onsets
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.experiment.final_phase import BOUND_S
+from dkv_harness.faults.fault import UNTIL_SERVED, Fault
+from dkv_harness.history.records import Check, Phase, Validity
+from dkv_harness.interfaces import NotApplied, Unknown
+from dkv_harness.systems import registry
+from dkv_harness.workloads.side_client import SideClient
+
+NAME = "liveness during faults"
+KEY = "liveness"
+TIMEOUTS_S = (1.0, 5.0)
+"""The timeout of a request doubles from the first value to the second, so that a slow cluster passes too."""
+RETRY_S = 0.1
+STEP_S = 0.25
+"""The bound is counted in sleeps of this length, however long each really takes."""
+STATUS_AGE_S_MAX = 3.0
+"""A node that hangs delays each poll by a second, so the latest poll may have begun over two seconds ago."""
+GIVE_UP_FACTOR = 2
+"""A fault is healed unchecked after this multiple of the bound."""
+SHOWN_REQUESTS = 8
+
+
+class Liveness(SideClient):
+    """Prolongs and checks the faults that have the parameter ``UNTIL_SERVED``. They must not overlap."""
+
+    def __init__(self, experiment: Experiment) -> None:
+        self._experiment = experiment
+        self._bound_s = experiment.target.recovery_s or BOUND_S
+        self.prolongs_s_max = GIVE_UP_FACTOR * self._bound_s
+        self._failures: deque[str] = deque(maxlen=SHOWN_REQUESTS)
+        self._tolerated = 0
+        self._violation: Check | None = None
+
+    async def prolong(self, fault: Fault) -> None:
+        if UNTIL_SERVED not in fault.parameters or self._violation is not None:
+            return
+        experiment = self._experiment
+        injected = next(each for each in experiment.faults if (each.fault, each.phase) == (fault.number, Phase.INJECT))
+        healthy = [node for node in experiment.target.system.nodes if node not in injected.nodes]
+        self._failures.clear()
+        served: set[str] = set()
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(self._request_until_served(node, served)) for node in healthy]
+            is_overdue = await self._wait(healthy, served)
+            for task in tasks:
+                task.cancel()
+        if self._are_enough(served, healthy):
+            self._tolerated += 1
+        elif is_overdue:
+            stalled = [node for node in healthy if node not in served]
+            sentence = (
+                f"{', '.join(stalled)} did not serve a write and a read within {self._bound_s:g} s, although only "
+                f"{', '.join(injected.nodes)} had a fault ({injected.detail or fault.kind})"
+            )
+            check = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, last_operations=(*self._failures,))
+            self._violation = onsets.dated(check, injected.ended_s, stalled)
+
+    def online_checks(self) -> list[Check]:
+        if self._violation is not None:
+            return [self._violation]
+        if not self._tolerated:
+            return [checks.not_applicable(NAME, "the other nodes were not responsive for long enough during any fault")]
+        return [Check(name=NAME, validity=Validity.VALID, detail={"faults": self._tolerated})]
+
+    async def _wait(self, healthy: Sequence[str], served: set[str]) -> bool:
+        """Wait until enough nodes have served, or the time is up. Return whether the bound was exceeded."""
+        clock = self._experiment.clock
+        give_up_s = clock() + self.prolongs_s_max
+        counted_s = 0.0
+        while not self._are_enough(served, healthy) and clock() < give_up_s:
+            if counted_s >= self._bound_s:
+                return True
+            await asyncio.sleep(STEP_S)
+            if self._are_responsive(healthy):
+                counted_s += STEP_S
+        return False
+
+    def _are_enough(self, served: set[str], healthy: Sequence[str]) -> bool:
+        """Every node of dkv forwards requests. In another store, perhaps only the leader accepts them."""
+        if self._experiment.plan.system == registry.DKV:
+            return served.issuperset(healthy)
+        return bool(served)
+
+    def _are_responsive(self, nodes: Sequence[str]) -> bool:
+        world = self._experiment.world
+        answered = {name for name, sample in world.survey.samples.items() if sample.role}
+        return answered.issuperset(nodes) and world.clock() - world.surveyed_s <= STATUS_AGE_S_MAX
+
+    async def _request_until_served(self, node: str, served: set[str]) -> None:
+        clock = self._experiment.clock
+        timeout_s, timeout_s_max = TIMEOUTS_S
+        while node not in served:
+            client = self._experiment.target.client_at(node, timeout_s)
+            sent_s = clock()
+            request = "write"
+            try:
+                await client.write(KEY, node)
+                request = "read"
+                await client.read(KEY)
+                served.add(node)
+            except (NotApplied, Unknown) as error:
+                self._failures.append(f"{sent_s:.3f} to {clock():.3f} s  {node} {request} {KEY} → {error.code}")
+            finally:
+                await client.close()
+            timeout_s = min(2 * timeout_s, timeout_s_max)
+            await asyncio.sleep(RETRY_S)

@@ -1,0 +1,50 @@
+"""The liveness check, on the fake system in virtual time."""
+
+import asyncio
+
+from dkv_harness.chaos import liveness
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.minority_faults import COMPLETE_FAILURES, MinorityFault
+
+from tests.harness.chaos.runs import executed
+from tests.harness.fake_system import FakeSystem
+
+ISOLATED_LEADER = [MinorityFault("isolate-leader", "leader")]
+
+
+def checked(path, faults, target=FakeSystem.target):
+    options = {"seed": 1, "nodes": 3, "kinds": (), "workload": "register", "clients": 2, "rate": 5, "system": "fake"}
+    verdict = executed(path, draw(duration_s=5 * len(faults), on_minority=faults, **options), target=target)
+    return next(check for check in verdict.checks if check.name == liveness.NAME)
+
+
+def without_failover(system):
+    elect = system._elect
+    system._elect = lambda: None if system.cuts else elect()
+    return system.target()
+
+
+def overloaded(system):
+    survey = system.survey
+
+    async def slow_survey(**options):
+        await asyncio.sleep(4 if system.cuts else 0)
+        return await survey(**options)
+
+    system.survey = slow_survey
+    return without_failover(system)
+
+
+def test_sound_system_tolerates_each_fault(tmp_path):
+    assert checked(tmp_path, COMPLETE_FAILURES).detail == {"faults": len(COMPLETE_FAILURES)}
+
+
+def test_recovery_only_after_healing_is_a_violation(tmp_path):
+    check = checked(tmp_path, ISOLATED_LEADER, without_failover)
+    assert check.validity == "invalid"
+    assert check.time_s < 1
+    assert "write liveness" in check.last_operations[-1]
+
+
+def test_overloaded_machine_leaves_the_check_out(tmp_path):
+    assert checked(tmp_path, ISOLATED_LEADER, overloaded).why_not_run

@@ -1,0 +1,57 @@
+"""The roles and variants that a budget's faults take in turn."""
+
+import random
+
+import pytest
+from dkv_harness.cluster.file_damage.damage import Aim, DataFile, choose
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.fault import ClusterShape
+from dkv_harness.faults.plan.drawing import draw_in_turn
+
+from tests.harness.fake_system import FakeSystem
+from tests.harness.faults.life_cycle import life
+from tests.harness.virtual_time import run
+
+
+@pytest.mark.parametrize(
+    ("kind", "roles"),
+    [
+        ("kill", {"leader", "follower"}),
+        ("slow-remove", {"leader", "follower"}),
+        ("late-entries", {"leader", "follower"}),
+        ("power-loss", {"leader", "follower", "all"}),
+    ],
+)
+def test_consecutive_turns_reach_every_role(kind, roles):
+    drafts = [draw_in_turn(KINDS[kind], random.Random(turn), ClusterShape(3), turn) for turn in range(len(roles))]
+    assert {draft.targets[0] for draft in drafts} == roles
+
+
+def test_slow_leader_restarts_with_a_bare_majority():
+    system = FakeSystem(5)
+    _, _, _, during = run(life("power-loss-slow-disks", 1, system, turn=0))
+    assert sorted(during) == ["dead"] * 2 + ["running"] * 3
+
+
+def test_different_followers_miss_the_join_and_the_leave():
+    system = FakeSystem(3)
+    cuts = []
+
+    async def set_links(verb, names, links, shapes):
+        sources = [source for source, _ in links]
+        cuts.append(max(sources, key=sources.count, default=None))
+
+    system.set_links = set_links
+    run(life("add", 1, system, turn=0))
+    assert set(cuts[::2]) == set(system.nodes) - {system.leader}
+    assert cuts[1::2] == [None, None]
+
+
+@pytest.mark.parametrize(
+    ("preferred", "hit"), [("segment-", {"segment-2"}), ("absent", {"segment-1", "segment-2", "journal"})]
+)
+def test_damage_hits_the_largest_preferred_file(preferred, hit):
+    files = [
+        DataFile(name, 10 + place, 0, (range(10),)) for place, name in enumerate(["segment-1", "segment-2", "journal"])
+    ]
+    assert {choose(files, Aim(preferred=preferred), random.Random(seed)).file.name for seed in range(40)} == hit
