@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from tests.zoo.backups import BACKUPS
+from tests.zoo.blind_spots import BLIND_SPOTS
 from tests.zoo.callers import CALLERS
 from tests.zoo.consensus import CONSENSUS
 from tests.zoo.counts import COUNTS
@@ -19,6 +20,6 @@ MUTANTS = {
     for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS, *COUNTS)
 }
 
-SETS = {"held-out": HELD_OUT, "promises": PROMISES}
+SETS = {"held-out": HELD_OUT, "promises": PROMISES, "blind-spots": BLIND_SPOTS}
 """Further mutants, for which no options are chosen. A node can carry a whole set."""
-SCORED = HELD_OUT | PROMISES
+SCORED = {name: mutant for mutants in SETS.values() for name, mutant in mutants.items()}

@@ -22,6 +22,11 @@ def carry(folder: str) -> None:
     """Apply the mutants that the score in this folder lists, and record their effects there."""
     reload_signals.ignore()
     _import_node()
+    apply_carried(folder)
+
+
+def apply_carried(folder: str) -> None:
+    """Like ``carry``, for any process. The testbed needs it for the mutants of the Python client."""
     from tests.zoo import effects
     from tests.zoo.mutants import SCORED
 
