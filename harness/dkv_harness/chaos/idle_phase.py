@@ -9,13 +9,15 @@ from __future__ import annotations
 import asyncio
 import math
 from contextlib import suppress
+from functools import partial
 
-from dkv.client import AsyncClient, DkvError
+from dkv.client import AsyncClient, DkvError, Set
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.fault import Fault
+from dkv_harness.faults.kinds.membership import retry_refused
 from dkv_harness.faults.plan.plan import IDLE_FAULTS
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.systems.supervised.dkv import DkvSystem
@@ -24,7 +26,8 @@ from dkv_harness.workloads.side_client import RunContext, SideClient
 
 NAME = "expiry while idle"
 TTL_S = 0.6
-"""Long enough to inject a fault first, and shorter than an isolated leader keeps leading."""
+STAGGERED_TTLS_S = (0.3, 0.6, 0.9, 1.2, 1.5)
+"""One of these ends while the isolated leader still leads, even if the fault is injected late."""
 FAULT_S = 2.0
 """Long enough for an isolated leader to step down."""
 GRACE_S = 4.0
@@ -51,11 +54,11 @@ class IdlePhase(SideClient):
         async with self._system.session(self._system.nodes) as client:
             for number, kind in enumerate(experiment.plan.mix[IDLE_FAULTS], first_number):
                 with suppress(DkvError):
-                    await client.set(f"idle/{kind}", "", ttl=TTL_S)
+                    await client.batch([Set(f"idle/{ttl_s}", "", ttl=ttl_s) for ttl_s in STAGGERED_TTLS_S])
                     await self._inject(number, kind, leader)
-                    await self._await_expiry(client, f"idle/{kind}")
+                    await self._await_expiry(client, f"idle/{TTL_S}")
                 with suppress(HarnessError):
-                    await self._system.transfer(leader)
+                    await retry_refused(experiment.world, partial(self._system.transfer, leader))
             with suppress(DkvError):
                 await client.set("idle/last", "", ttl=TTL_S)
                 await self._await_expiry(client, "idle/last")

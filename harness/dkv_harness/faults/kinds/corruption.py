@@ -8,6 +8,7 @@ replaced as the system's manual prescribes (``World.tend_damaged``). Until then 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -16,7 +17,7 @@ from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import draw_targets
 from dkv_harness.faults.world import World
-from dkv_harness.interfaces import Ability
+from dkv_harness.interfaces import Ability, NotApplied, Unknown
 
 if TYPE_CHECKING:
     import random
@@ -36,6 +37,7 @@ under way or have an unknown outcome. POLL_S is the poll interval during that wa
 SEGMENT = "segment-"
 PREFERRED_FILES = (SEGMENT, "checkpoint", "journal")
 """dkv's types of file, which a budget damages in turn. Left to chance, most damage would hit the journal."""
+SEGMENT_WRITE_TIMEOUT_S = 2.0
 SEGMENT_WRITE_BYTES = 300_000
 """A write of this size goes straight into a new segment. So that segment has data which the node still needs: no
 checkpoint covers it yet, and no client overwrites it.
@@ -82,6 +84,17 @@ async def damage(world: World, names: Sequence[str], aim: Aim, rng: random.Rando
     return "; ".join(sentences)
 
 
+async def _fill_segment(world: World) -> None:
+    """Write a large value outside the history. If that fails, an older segment is damaged."""
+    client = world.system.client(SEGMENT_WRITE_TIMEOUT_S)
+    try:
+        with suppress(NotApplied, Unknown):
+            await client.write("large", "." * SEGMENT_WRITE_BYTES)
+    finally:
+        await client.close()
+    await world.sleep(POLL_S)  # The target may not have been in the majority that acknowledged it.
+
+
 class Corruption(Kind):
     """Base of the faults that stop nodes and damage one file of each. A subclass's ``name`` is its ``DamageKind``.
 
@@ -102,14 +115,14 @@ class Corruption(Kind):
         )
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        preferred = fault.parameters.get("preferred")
+        if preferred == SEGMENT and world.hooks is not None:  # Only dkv has fault hooks.
+            await _fill_segment(world)
         is_named = set(fault.targets) == set(nodes)
         again = [] if is_named else [name for name in world.survey.names if name in world.damaged.counted]
         names = await victims(world, fault, nodes, again)
         if is_named and len(names) < len(nodes):
             raise Refused(f"{', '.join(nodes)} would not be a minority in some group: nothing was damaged")
-        preferred = fault.parameters.get("preferred")
-        if preferred == SEGMENT and world.hooks is not None:  # Only dkv has fault hooks.
-            await world.press(names[0], 1, SEGMENT_WRITE_BYTES)
         aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"), preferred)
         await (world.system.terminate if fault.parameters.get("stopped") else world.system.kill)(names)
         return Injection(tuple(names), detail=await damage(world, names, aim, rng), at_s=world.clock())

@@ -4,13 +4,14 @@ This is swarm testing: short runs with few features each reach states that one r
 features suppress one another. But a budget has only some dozen runs, and independent draws would miss much. So each
 choice goes to what has had the fewest turns, and the seed only breaks ties.
 
-Every third run has a ``Focus``: it tests Raft or storage on a small cluster, with no other workload and no feature.
+Two runs in five have a ``Focus``: they test Raft or storage on a small cluster, with no other workload and no feature.
 
 Invariant: the same offer, seed, limits of time and reports of what fired give the same deals.
 """
 
 from __future__ import annotations
 
+import itertools
 import random
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -74,13 +75,16 @@ SETTINGS: Mapping[str, Sequence[int | None]] = {
 """The choices for dkv's settings; None is the default. They lead small runs onto the paths of large or busy ones."""
 SNAPSHOT_SETTINGS = {"checkpoint_entries": 15, "keep_entries": 2}
 """With these, a node that was absent for a second needs a snapshot."""
-FOCUS_EVERY = 3
+FOCUS_CYCLE = (False, False, True, False, True)
+"""Which runs have a focus. The first two have none, so that a short budget has the owners and FIRST_KINDS."""
 FOCUS_RATE = 300.0
 """dkv's operations per second in a run with a focus, which has the CPU time that side clients would take."""
 STORAGE_KINDS = (SlowDiskPowerLoss.name, FlipBit.name, ZeroBlock.name)
 """These have several variants each, which a single turn in a budget would not cover."""
-STORAGE_SETTINGS = {"checkpoint_entries": 250}
-"""Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log."""
+STORAGE_SETTINGS = {"checkpoint_entries": 400, "keep_entries": 100_000}
+"""Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log. The log is kept,
+because a snapshot from the leader would replace whatever a node has recovered wrongly.
+"""
 MINORITY_FAULTS = 5
 MINORITY_FAULT_S = 5.0
 """A liveness run has MINORITY_FAULTS faults, and at least MINORITY_FAULT_S for each and for the recovery from it."""
@@ -99,6 +103,8 @@ class Focus(StrEnum):
     """Power losses with slow disks, and damage to each type of file."""
     LATENCY = "latency"
     """Long round trips, so that rounds of replication and of reads overlap."""
+    MEMBERSHIP = "membership"
+    """Changes of the voters, of which absent nodes learn from snapshots."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,6 +213,7 @@ class Dealer:
         self._runs = Counter[str]()
         """How many runs each workload was dealt."""
         self._deals = 0
+        self._focuses = itertools.cycle(Focus)
         self._shared: set[str] = set()
         """The workloads that have run beside another."""
         self._fired = Counter[str]()
@@ -283,7 +290,7 @@ class Dealer:
 
     def _focus(self, size: Size, longest_s: float) -> Focus | None:
         """Return the next run's focus, if one is due and the options, the system and the time allow it."""
-        if (self._deals + 1) % FOCUS_EVERY or REGISTER.name not in self._offer.workloads:
+        if not FOCUS_CYCLE[self._deals % len(FOCUS_CYCLE)] or REGISTER.name not in self._offer.workloads:
             return None
         is_dkv = self._offer.is_dkv
         kinds = self._offer.kinds(size, self.next_seed)
@@ -291,8 +298,9 @@ class Dealer:
             Focus.LIVENESS: self._can_check_liveness(size, kinds, longest_s),
             Focus.STORAGE: is_dkv and any(kind in kinds for kind in STORAGE_KINDS),
             Focus.LATENCY: is_dkv and self._fixed.round_trip_s != 0,
+            Focus.MEMBERSHIP: Add.name in kinds,
         }
-        focus = [*Focus][self._deals // FOCUS_EVERY % len(Focus)]
+        focus = next(self._focuses)
         return focus if is_possible[focus] else None
 
     def _can_check_liveness(self, size: Size, kinds: Sequence[str], longest_s: float) -> bool:
@@ -327,6 +335,8 @@ class Dealer:
         else:
             shuffled = self._rng.sample(allowed, len(allowed))
             kinds = self._few(sorted(shuffled, key=self._urgency), workload, size)
+        if focus is Focus.MEMBERSHIP:
+            kinds = [*dict.fromkeys([Add.name, *kinds])]
         round_trip_s, flush_s = REGIONS_S if focus is Focus.LATENCY else (None, None)
         is_quick = self._offer.is_dkv and not (fixed.tls or fixed.production)
         rate = fixed.rate or (FOCUS_RATE if is_quick else LOW_RATE)

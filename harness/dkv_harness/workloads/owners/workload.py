@@ -46,14 +46,9 @@ CLIENT_TIMEOUT_S = 3.0
 Steps = Callable[[Script], Awaitable[None]]
 SCRIPTS: Sequence[Sequence[Steps]] = (
     (locks.queue, locks.renewal, locks.succession, locks.revocation, locks.listing),
-    (
-        clients.calls,
-        clients.held_locks,
-        clients.cut_off_holder,
-        clients.ephemeral_key,
-        clients.overwritten_ephemeral_key,
-    ),
+    (clients.calls, clients.held_locks, clients.ephemeral_key, clients.overwritten_ephemeral_key),
     (keys.crowd, keys.crowd, keys.conditional_headers, keys.silent_transaction, keys.brief_state),
+    (clients.cut_off_holder,),
 )
 TOKEN_SCRIPTS = (tokens.rights, tokens.foreign_cursors, tokens.revocation)
 """The scripts of each row take turns, and the rows run side by side."""

@@ -14,6 +14,9 @@ TTL_S = 1.2
 HELD_S = 1.5 * TTL_S
 """A block lasts so long that only renewals keep its lock or key."""
 WAIT_S = 2.0
+PROXIED_TTL_S = 2.0
+PROXIED_WAIT_S = 8.0
+"""A proxied client needs new connections, which pass through the testbed's busy event loop."""
 
 
 async def calls(script: Script) -> None:
@@ -82,14 +85,14 @@ async def cut_off_holder(script: Script) -> None:
     script.rely_on_time()
     async with (
         script.cast.proxied(type(other.api), script.shared.caller.node()) as (holder, proxy),
-        holder.entered(holder.api.lock(name, ttl=TTL_S, timeout=WAIT_S)) as held,
+        holder.entered(holder.api.lock(name, ttl=PROXIED_TTL_S, timeout=PROXIED_WAIT_S)) as held,
     ):
         script.expect_new_token(held.token)
-        await asyncio.sleep(script.rng.uniform(0, TTL_S / 2))
+        await asyncio.sleep(script.rng.uniform(0, PROXIED_TTL_S / 2))
         cut_s = script.clock()
         script.session.note(cut_s, f"the holder of {name} with token {held.token}", "cut off from the cluster")
         with proxy.cut():
-            async with rival.entered(rival.api.lock(name, ttl=TTL_S, timeout=TTL_S + WAIT_S)) as successor:
+            async with rival.entered(rival.api.lock(name, ttl=PROXIED_TTL_S, timeout=PROXIED_WAIT_S)) as successor:
                 script.session.note(cut_s, f"another client waits for {name}", f"token {successor.token}")
                 sentence = f"two clients hold {name!r}: `is_held` is still true at the one that is cut off"
                 script.expect_that(Promise.CUT_OFF_HOLDER, not held.is_held, sentence)
