@@ -17,7 +17,6 @@ from tests.harness.virtual_time import run
     ("kind", "roles"),
     [
         ("kill", {"leader", "follower"}),
-        ("slow-remove", {"leader", "follower"}),
         ("late-entries", {"leader", "follower"}),
         ("power-loss", {"leader", "follower", "all"}),
     ],

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -199,9 +198,6 @@ class SlowRemove(Remove):
 
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), ("follower",), {"delay_s": milli(rng.uniform(*SLOW_S))})
-
-    def vary(self, draft: Draft, turn: int) -> Draft:
-        return replace(draft, targets=("leader",)) if turn % 2 else draft
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         await slow_down(world, fault, fault.parameters["delay_s"], rng)
