@@ -85,6 +85,8 @@ STORAGE_SETTINGS = {"checkpoint_entries": 400, "keep_entries": 100_000}
 """Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log. The log is kept,
 because a snapshot from the leader would replace whatever a node has recovered wrongly.
 """
+MEMBERSHIP_EXTRA_S = 6.0
+"""A join and a leave take this much longer than the shortest run."""
 MINORITY_FAULTS = 5
 MINORITY_FAULT_S = 5.0
 """A liveness run has MINORITY_FAULTS faults, and at least MINORITY_FAULT_S for each and for the recovery from it."""
@@ -332,11 +334,12 @@ class Dealer:
             kinds = [*dict.fromkeys(fault.kind for fault in on_minority)]
         elif focus is Focus.STORAGE:
             kinds = [kind for kind in STORAGE_KINDS if kind in allowed]
+        elif focus is Focus.MEMBERSHIP:
+            duration_s = self._usual_s(min(longest_s, self.shortest_s + MEMBERSHIP_EXTRA_S))
+            kinds = [Add.name]  # Other faults would stop the writes that make a snapshot necessary.
         else:
             shuffled = self._rng.sample(allowed, len(allowed))
             kinds = self._few(sorted(shuffled, key=self._urgency), workload, size)
-        if focus is Focus.MEMBERSHIP:
-            kinds = [*dict.fromkeys([Add.name, *kinds])]
         round_trip_s, flush_s = REGIONS_S if focus is Focus.LATENCY else (None, None)
         is_quick = self._offer.is_dkv and not (fixed.tls or fixed.production)
         rate = fixed.rate or (FOCUS_RATE if is_quick else LOW_RATE)
