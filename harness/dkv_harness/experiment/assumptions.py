@@ -134,7 +134,11 @@ def rate(planned: float, done: int, elapsed_s: float) -> Assumption:
 
 def awake(lost_s: float) -> Assumption:
     """Return the assumption that the testbed was never suspended. ``lost_s`` comes from ``runtime.awake_clock``."""
-    sentence = f"the testbed paused for {lost_s:.1f} s, and its nodes with it" if lost_s else "the testbed never paused"
+    sentence = (
+        f"the testbed was suspended for {lost_s:.1f} s, and its nodes with it"
+        if lost_s
+        else "the testbed was never suspended"
+    )
     return Assumption(name=AWAKE, held=not lost_s, sentence=sentence)
 
 
