@@ -111,7 +111,7 @@ class WriteIds:
         self._store.keys.check_leader()
         raise NoLeader(
             f"This node's log has not come to feature level {level}, from which the request's mark is. Nothing was "
-            "done; ask again in a moment, or another node.",
+            "done; retry in a moment, or try another node.",
             retry_after_s=0.05,
         )
 

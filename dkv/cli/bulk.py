@@ -67,7 +67,7 @@ class Progress:
 @client_command("scan", timeout_help=TIMEOUT_HELP)
 @click.argument("prefix", default="")
 @click.option("--keys", is_flag=True, help="Without the values.")
-@click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="The most keys to list.")
+@click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="The maximum number of keys.")
 @click.option("--after", default="", metavar="KEY", help="Only keys after this one.")
 @click.option("--snapshot", is_flag=True, help="Read one consistent state, even beyond a thousand keys.")
 @level_option
@@ -155,7 +155,7 @@ def _count(options: Options, prefix: str, level: ReadLevel) -> None:
 @client_command("export", timeout_help=TIMEOUT_HELP)
 @click.argument("prefix", default="")
 def _export(options: Options, prefix: str) -> None:
-    """Write all keys that begin with PREFIX to standard output, as they were at one moment.
+    """Write all keys that begin with PREFIX to standard output, as a consistent snapshot.
 
     Each line is a JSON object with key, val and, where the key expires, ttl in seconds. Exit code 0 means that all of
     them were written.
@@ -235,7 +235,7 @@ def _interrupted_between_writes() -> Iterator[list[int]]:
 def _import(options: Options, file: BinaryIO, keep: bool, first: int) -> None:
     """Set the keys in FILE, which "dkv export" wrote. Without FILE, or with "-", read standard input.
 
-    If a key has several lines, the last wins. If the import ends early, it says from which line to go on.
+    If a key has several lines, the last wins. If the import ends early, it prints the line from which to resume.
 
     \b
     Examples:

@@ -158,7 +158,7 @@ def check_room(count: int) -> None:
     if count > (most := room(processors, free_bytes)):
         raise Refused(
             f"{count} nodes are more than this machine can be expected to hold, which is {most}: {NODES_PER_PROCESSOR} "
-            f"for each of its processors ({processors}), and {NODE_BYTES >> 20} MiB for each node (free: "
+            f"for each of its CPUs ({processors}), and {NODE_BYTES >> 20} MiB for each node (free: "
             f"{free_bytes >> 20} MiB). `up --force` starts them all the same"
         )
 

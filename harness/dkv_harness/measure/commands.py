@@ -103,7 +103,7 @@ def _facts(curve: Curve, fixed: Mapping[str, str], keys: int) -> dict[str, str]:
         "keys": f"{keys:,}",
         "command": manifest["command"],
         "testbed": f"dkv {dkv.BUILD}",
-        "host": f"{host['system']}, {counted(host['processors'], 'processor')}, "
+        "host": f"{host['system']}, {counted(host['processors'], 'CPU')}, "
         f"load average before {wording.number(host['load_average_before'])}",
         "begun": fields.in_words(manifest["began"], "began"),
     }

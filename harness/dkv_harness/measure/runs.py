@@ -103,7 +103,7 @@ async def run(
         if code == NeedsKvUser.EXIT_CODE:
             shutil.rmtree(folder)
             raise Unpaced(NEEDS_KV_USER)
-        raise HarnessError(f"Locust kept no figures ({describe_exit(code)}): {_last_line(folder / LOG)}")
+        raise HarnessError(f"Locust kept no results ({describe_exit(code)}): {_last_line(folder / LOG)}")
     kept = recording.read(folder)
     if kept.manifest["conditions"] is None:  # They are known of every cluster of the testbed.
         raise HarnessError("the load went to another cluster: give a KvUser no host, neither in its class nor by -H")

@@ -381,7 +381,7 @@ def generator_warnings(rows: Sequence[Cost]) -> Iterator[str]:
     if overloaded:
         others = "; the other rows do not" if excused else ""
         where = ", ".join(overloaded)
-        yield f"the load generator delayed most requests in {where}, whose figures include that delay{others}"
+        yield f"the load generator delayed most requests in {where}, whose results include that delay{others}"
 
 
 def _generator_delays(rows: Sequence[Cost]) -> tuple[int, list[str]]:

@@ -210,34 +210,34 @@ class FigureName:
 
 
 OVERVIEW = {
-    "lone-set": "1 client sets",
-    "lone-get": "1 client gets",
-    "get-among-sets": "1 gets while 8 set",
-    "busy-set": "64 clients set",
-    "busy-get": "64 clients get",
-    "follower-set": "64 set at a follower",
-    "large-set": "64 set 64 KiB",
+    "lone-set": "Writes, 1 client",
+    "lone-get": "Reads, 1 client",
+    "get-among-sets": "Reads under 8 writers",
+    "busy-set": "Writes, 64 clients",
+    "busy-get": "Reads, 64 clients",
+    "follower-set": "Writes via a follower, 64 clients",
+    "large-set": "Writes of 64 KiB, 64 clients",
 }
 """The loads of ``--figures overview``."""
 
 FIGURES: dict[str, FigureName] = {
     **{
-        f"{load}-{figure}": FigureName(f"{label}: {figure}", more_is_better=figure == "rate")
+        f"{load}-{figure}": FigureName(f"{label}: {what}", more_is_better=figure == "rate")
         for load, label in OVERVIEW.items()
-        for figure in ("rate", "mean", "p99")
+        for figure, what in {"rate": "throughput", "mean": "mean latency", "p99": "p99 latency"}.items()
     },
     "failover": FigureName("leader killed (kill -9) → next acknowledged write"),
-    "false-elections": FigureName("elections without a reason in 10 minutes under full load"),
+    "false-elections": FigureName("spurious elections in 10 minutes under full load"),
     "first-write": FigureName("start of the nodes → first acknowledged write"),
     "restart": FigureName("restart of a node → it serves again"),
     "memory-per-key": FigureName("memory per key per node (values of 100 B)"),
     "disk-per-key": FigureName("disk per key per node (values of 100 B)"),
     "disk-per-write": FigureName("disk per set, all nodes"),
-    "wire-per-write": FigureName("between the nodes per set, all of them"),
-    "cpu-per-operation": FigureName("processor per set, all nodes"),
+    "wire-per-write": FigureName("peer traffic per set, all nodes"),
+    "cpu-per-operation": FigureName("CPU time per set, all nodes"),
     "watch-delay": FigureName("set sent → the last of 100 watchers has its event"),
     "install-time": FigureName("snapshot install at a new node"),
-    "install-p99-ratio": FigureName("p99 of sets while a snapshot is installed, beside the usual"),
+    "install-p99-ratio": FigureName("p99 of sets while a snapshot is installed, relative to normal"),
     "rate-by-nodes": FigureName("sets at the leader, 64 connections, as the cluster grows", more_is_better=True),
     "rate-by-keys": FigureName("sets at the leader, 64 connections, as the keys grow", more_is_better=True),
     "log-path-rate": FigureName("Raft and log in process, 64 outstanding", more_is_better=True),
@@ -262,7 +262,7 @@ FIGURES: dict[str, FigureName] = {
     **{
         f"{name}-{clients}": FigureName(f"{what}, {clients} clients", more_is_better=name == "rate")
         for clients in (64, 256)
-        for name, what in {"rate": "sets", "cpu": "processor per set", "p99": "p99", "generator": "generator"}.items()
+        for name, what in {"rate": "sets", "cpu": "CPU time per set", "p99": "p99", "generator": "generator"}.items()
     },
     **{
         f"{load}-n{node}": FigureName(f"share of n{node} in the sets, {what}")
@@ -271,9 +271,9 @@ FIGURES: dict[str, FigureName] = {
     },
     "batch": FigureName("median of a batch of 100, 1 client"),
     "idle": FigureName("share of a core that an idle node takes"),
-    "uneven-slots": FigureName("slots of a group, most less fewest"),
-    "uneven-replicas": FigureName("replicas of a node, most less fewest"),
-    "uneven-leaderships": FigureName("leaderships of a node, most less fewest"),
+    "uneven-slots": FigureName("slots of a group, max minus min"),
+    "uneven-replicas": FigureName("replicas of a node, max minus min"),
+    "uneven-leaderships": FigureName("leaderships of a node, max minus min"),
     "join-replicas": FigureName("a node joins: replicas that it takes"),
     "join-leaderships": FigureName("a node joins: leaderships that it takes"),
     "join-others": FigureName("a node joins: moves that are not to it"),
@@ -288,7 +288,7 @@ FIGURES: dict[str, FigureName] = {
     "unbalanced-group": FigureName("share of the busiest group, hot keys"),
     "balanced-group": FigureName("share of the busiest group, after balancing"),
     "set-rate": FigureName("sets, 64 clients", more_is_better=True),
-    "set-cpu": FigureName("processor time of a set, 64 clients"),
+    "set-cpu": FigureName("CPU time per set, 64 clients"),
     "batch-time": FigureName("batch of 100, over groups with `atomic=false`"),
     "shared-rate": FigureName("sets with an equal share of a core for each node", more_is_better=True),
     "shared-use": FigureName("mean use of the nodes' shares", more_is_better=True),

@@ -21,7 +21,7 @@ def test_room_is_what_processors_and_memory_give(processors: int, free_bytes: in
 def test_more_than_there_is_room_for_is_refused_with_the_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dkv_harness.runtime.linux.processors", lambda: 1)
     startup.check_room(1)
-    with pytest.raises(Refused, match=r"99 nodes are more .* processors \(1\).*`up --force`"):
+    with pytest.raises(Refused, match=r"99 nodes are more .* CPUs \(1\).*`up --force`"):
         startup.check_room(99)
 
 
