@@ -47,12 +47,13 @@ BROAD_EXCEPT = {
     "dkv/client/locking/locks.py": "thrown into the steps, which give the lock back and raise it again",
     "dkv/api/server.py": "a bug in a handler becomes a 500 with its traceback in the log",
     "dkv/api/lane/hot.py": "the same, for a request without a task",
+    "dkv/api/lane/bundled.py": "the same, for a write in a bundle",
     "dkv/raft/host.py": "ends the process",
     "dkv/raft/pysyncobj_engine.py": "becomes a FatalError",
     "harness/dkv_harness/cli/check.py": "becomes the verdict unknown: Python would exit with 1, another verdict",
     "harness/dkv_harness/exits.py": "becomes trouble with the testbed, for the same reason",
     "harness/dkv_harness/load/patches/raised.py": "fails the load test as dkv's defect, and not as the locustfile's",
-    "dkv/cli/importer.py": "a thread hands its error to whoever waits for its batch",
+    "dkv/cli/slow_requests.py": "a thread hands its error to whoever waits for its request",
 }
 """File → why it may catch everything."""
 

@@ -107,6 +107,19 @@ def keep_alive(sock: Any, idle_s: int, interval_s: int, probes: int) -> None:
             sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
+_TCP_INFO_BYTES: Final = struct.Struct("=120xQQ")
+"""``tcpi_bytes_acked`` and ``tcpi_bytes_received`` in ``struct tcp_info``."""
+
+
+def transferred_bytes(sock: Any) -> int:
+    """Return how many bytes have crossed the network in both directions, or 0 if the system does not tell."""
+    if hasattr(socket, "TCP_INFO"):
+        with suppress(OSError, struct.error):
+            info = sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES.size)
+            return int(sum(_TCP_INFO_BYTES.unpack(info)))
+    return 0
+
+
 def give_up_after(sock: Any, unacknowledged_ms: int) -> None:
     """Have the kernel close the connection when sent data stay unacknowledged for ``unacknowledged_ms``.
 

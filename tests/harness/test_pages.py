@@ -34,7 +34,7 @@ ODD_FROM_EVEN = between([NODES[::2], NODES[1::2]])
     [
         ({"promise": None, "git": "", "nodes": [], "undone": 0}, "undone 0"),
         ({"memory_bytes": 25273532416, "log_bytes": 1023}, "memory 23.5 GiB, log 1023 B"),
-        ({"first_write_s": 0.00612, "sent_per_s": 1200}, "first write 0.006 s, sent 1,200 a second"),
+        ({"first_write_s": 0.00612, "sent_per_s": 1200}, "first write 0.006 s, sent 1,200 per second"),
         ({"restored": [{"node": "n1"}, {"tls": True}]}, "restored node n1; TLS yes"),
         ({"began": "2026-12-28T09:39:57+00:00"}, "began 2026-12-28 09:39:57 UTC"),
     ],

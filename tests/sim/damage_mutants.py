@@ -175,7 +175,7 @@ RULES = (
     Rule("a start flushes the records that it has read", CRASHES, f"{LOST}|{FALSE_ALARM}",
          (edit(LogFiles, "load", ("self._journal.sync()", "pass")),)),
     Rule("a segment has a checksum", _sweep("segment", "flipped"), LOST,
-         (put(segments, "xxh3_128_digest", lambda body: bytes(16)),)),
+         (put(segments, "_digest", lambda *parts: bytes(16)),)),
     Rule("a trace of membership is no empty directory", _sweep("whole log", "missing"), "would found a cluster",
          (put(damage, "TRACES", ()),)),
     Rule("the checkpoints of all groups are read at the start", _sweep("checkpoint-2", "zeros"), "checkpoint",

@@ -18,10 +18,7 @@ import errno
 import math
 import os
 import select
-import socket
 import ssl
-import struct
-import sys
 import threading
 import time
 from contextlib import suppress
@@ -34,6 +31,7 @@ from dkv.client.requests.steps import CONNECT_TIMEOUT_S, TIMED_OUT, Failed, Fail
 from dkv.client.transport.dialling import dial, not_connected
 from dkv.client.transport.http1 import ReplyStream, Target, encoded
 from dkv.client.transport.pacing import Permits, check_spare_files
+from dkv.runtime import linux
 
 READ_BYTES = 64 * 1024
 
@@ -61,9 +59,6 @@ THREAD_POLL_SHARE = 0.25
 """How often a caller that is waiting on sockets checks whether a thread has finished sending another of its requests:
 after ``THREAD_POLL_SHARE`` of the time that the thread has taken so far, within the two bounds.
 """
-
-_TCP_INFO_BYTES = struct.Struct("=120xQQ")
-"""``tcpi_bytes_acked`` and ``tcpi_bytes_received`` in Linux's ``struct tcp_info``."""
 
 
 class Connection:
@@ -129,12 +124,7 @@ class Connection:
         return self._sock.fileno()
 
     def transferred_bytes(self) -> int:
-        """Return how many bytes have crossed the network in both directions, or 0 if the system does not tell."""
-        if sys.platform == "linux":
-            with suppress(OSError, struct.error):
-                info = self._sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES.size)
-                return int(sum(_TCP_INFO_BYTES.unpack(info)))
-        return 0
+        return linux.transferred_bytes(self._sock)
 
     def is_dropped(self) -> bool:
         """Return whether the node has closed this idle connection or sent unexpected data, so that it is unusable."""

@@ -199,4 +199,4 @@ def test_impossible_latency_is_not_blamed_on_a_busy_machine(fastest_ms, answered
         steps.append(limit.judged(rate_per_s, window, terms))
     sentence = limit.limited_by(steps, terms, Diagnosis(cause))
     assert sentence.startswith(limited_by)
-    assert sentence.endswith("--dkv-require 'p99<400ms,failures=0'" if limited_by == "the requirement" else "--cpu")
+    assert sentence.endswith("--dkv-require 'p99<400ms,failures=0'" if limited_by == "the requirement" else "--cpu`")
