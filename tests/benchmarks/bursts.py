@@ -189,13 +189,14 @@ def main():
     parser.add_argument("shapes", nargs="*", default=["4000x100000", "1000x1000000"], help="SENDERSxBYTES")
     parser.add_argument("--bursts", type=int, default=5, help="of each shape")
     parser.add_argument("--locks", type=int, default=1, help="how many the modest program holds")
-    parser.add_argument("--quota", default="33%", help="the nodes' --state-bytes-max")
+    parser.add_argument("--quota", help="the nodes' --state-bytes-max (default: theirs, or that of --production)")
     parser.add_argument("--groups", type=int, default=1)
     parser.add_argument("--production", action="store_true", help="TLS, tokens, and the quota of a node with 1 GiB")
     parser.add_argument("--build", help=callers.BUILD_HELP)
     options = parser.parse_args()
     allow_open_files()
-    command = callers.node_command(options.build, "--state-bytes-max", options.quota, "--on-follower", "forward")
+    quota = ["--state-bytes-max", options.quota] if options.quota else []
+    command = callers.node_command(options.build, *quota, "--on-follower", "forward")
     flags = ["--node-command", command]
     if options.groups > 1:
         flags += ["--groups", str(options.groups)]
