@@ -10,6 +10,7 @@ from tests.zoo.counts import COUNTS
 from tests.zoo.held_out import HELD_OUT
 from tests.zoo.pipelines import PIPELINES
 from tests.zoo.promises import PROMISES
+from tests.zoo.reported import REPORTED
 from tests.zoo.serving import SERVING
 from tests.zoo.shards import SHARDS
 from tests.zoo.storage import STORAGE
@@ -20,6 +21,6 @@ MUTANTS = {
     for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS, *COUNTS)
 }
 
-SETS = {"held-out": HELD_OUT, "promises": PROMISES, "blind-spots": BLIND_SPOTS}
+SETS = {"held-out": HELD_OUT, "promises": PROMISES, "blind-spots": BLIND_SPOTS, "reported": REPORTED}
 """Further mutants, for which no options are chosen. A node can carry a whole set."""
 SCORED = {name: mutant for mutants in SETS.values() for name, mutant in mutants.items()}
