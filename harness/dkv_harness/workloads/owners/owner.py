@@ -113,7 +113,7 @@ class Owner:
             name, is_key = self.session.prefix, False
             if kind is Watch.BRIEF:
                 name, is_key = rng.choice([(self.drawing.key(), True), (self.drawing.folder(), False)])
-            watcher = Watcher(self.session, self.timeline, self._client, name, is_key=is_key)
+            watcher = Watcher(self.session, self.timeline, self._client, name, kind.name.lower(), is_key=is_key)
             await watcher.open(by_scan=kind is Watch.LATE or rng.random() < 0.5)
             if not watcher.is_open:
                 return
@@ -146,7 +146,8 @@ class Owner:
         silent_s = 0.0
         while watcher.is_open and (lacking := watcher.mirror.lacks(self._clock())):
             template = "a watch has been silent for {:g} s in a healed cluster, and has not told {}"
-            self.timeline.tally.expect(Promise.WATCHES, silent_s < SILENCE_S, template, SILENCE_S, lacking)
+            with watcher.explaining():
+                self.timeline.tally.expect(Promise.WATCHES, silent_s < SILENCE_S, template, SILENCE_S, lacking)
             heard_s = watcher.heard_s
             await asyncio.sleep(POLL_S)
             silent_s = silent_s + POLL_S if watcher.heard_s == heard_s else 0.0

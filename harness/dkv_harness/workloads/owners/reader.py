@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from dkv_harness.workloads.owners.caller import TIMEOUT_S
 from dkv_harness.workloads.owners.drawing import BYTES, Drawing
+from dkv_harness.workloads.owners.model.notes import Note
 from dkv_harness.workloads.owners.model.operations import Command, Item, Listing, Window
-from dkv_harness.workloads.owners.model.promises import Promise
+from dkv_harness.workloads.owners.model.promises import Broken, Promise
 from dkv_harness.workloads.owners.model.reads import judge_awaited, judge_count, judge_items, judge_listing
 from dkv_harness.workloads.owners.model.timeline import Timeline
 from dkv_harness.workloads.owners.session import Session
@@ -129,22 +129,22 @@ class Reader:
         await self._scan(self._level(), rng.choice((2, 6)), query)
 
     async def _scan(self, level: Level, pages_max: int, query: Json) -> bool:
-        pages, first_page_s = await self.pages(level, pages_max, query)
+        pages, notes = await self.pages(level, pages_max, query)
         if not pages:
             return False
         if "snapshot" in query:
-            window = self._window(level, until_s=first_page_s)
+            window = self._window(level, until_s=notes[0].ended_s)
         else:
             is_by_group = self._timeline.is_sharded and "delimiter" in query
             window = self._window(level, is_one_state=len(pages) == 1 and not is_by_group)
         is_complete = pages[-1]["next"] is None and len(pages) < pages_max
-        self._judge(judge_listing, window, listing_of(pages, query, is_complete=is_complete))
+        self._judge(judge_listing, window, listing_of(pages, query, is_complete=is_complete), notes=notes)
         return is_complete
 
-    async def pages(self, level: Level, pages_max: int, query: Json) -> tuple[list[Json], float]:
-        """Fetch a scan's pages, each at any node, until one fails. Also return when the first one came."""
+    async def pages(self, level: Level, pages_max: int, query: Json) -> tuple[list[Json], list[Note]]:
+        """Fetch a scan's pages, each at any node, until one fails. Also return the note of each page."""
         pages: list[Json] = []
-        first_page_s = math.inf
+        notes: list[Note] = []
         limit = query.get("limit", PAGE_KEYS)
         for number in range(1, pages_max + 1):
             response = await self._ask(level, "/v1/kv", last=number == pages_max or None, **query)
@@ -152,14 +152,14 @@ class Reader:
                 break
             page = response.body
             pages.append(page)
-            first_page_s = min(first_page_s, self._clock())
+            notes.append(self._session.latest)
             size = len(page["items"]) + len(page.get("folders", ()))
             self._expect(Promise.SCANS, size <= limit, "a page with the limit {} has {} keys", limit, size)
             if page["next"] is None:
                 break
             query = {"token": page["next"], "limit": limit, "keys": query.get("keys")}
             await self._session.pause(0.5)
-        return pages, first_page_s
+        return pages, notes
 
     def _prefix(self) -> str:
         return self._rng.choice((self._session.prefix, self._drawing.folder()))
@@ -191,8 +191,18 @@ class Reader:
     async def _ask(self, level: Level, path: str, node: str = "", **query: Any) -> Response:
         return await self._session.send_valid(request("GET", path, headers=level.headers, **level.query, **query), node)
 
-    def _judge(self, judge: Callable[..., None], *arguments: object) -> None:
-        self._timeline.when_settled(partial(judge, self._timeline, *arguments))
+    def _judge(self, judge: Callable[..., None], *arguments: object, notes: Sequence[Note] = ()) -> None:
+        """Judge a read once no write is open. ``notes`` are those of its requests, by default the latest one."""
+        evidence = notes or [self._session.latest]
+
+        def judge_with_evidence() -> None:
+            try:
+                judge(self._timeline, *arguments)
+            except Broken as broken:
+                broken.evidence = evidence
+                raise
+
+        self._timeline.when_settled(judge_with_evidence)
 
 
 def listing_of(pages: list[Json], query: Json, *, is_complete: bool) -> Listing:

@@ -87,7 +87,7 @@ async def _whole_listing(reader: Reader, level: Level, prefix: str) -> Listing:
     """Raises ``HarnessError`` if no scan comes to its end, so that keys which nobody has seen do not pass."""
     query = {"prefix": prefix}
     for _ in range(SCANS_MAX):
-        pages, _first_page_s = await reader.pages(level, PAGES_MAX, query)
+        pages, _notes = await reader.pages(level, PAGES_MAX, query)
         if pages and pages[-1]["next"] is None:
             return listing_of(pages, query, is_complete=True)
         await asyncio.sleep(SCAN_PAUSE_S)

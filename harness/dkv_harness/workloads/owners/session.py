@@ -10,18 +10,16 @@ from dataclasses import dataclass, field
 from urllib.parse import unquote
 
 from dkv.client.requests.protocol import Request
-from dkv_harness.runtime.terminal import shortened
 from dkv_harness.workloads.owners.caller import TIMEOUT_S, Caller
+from dkv_harness.workloads.owners.model.notes import Note, shown
 from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally
 from dkv_harness.workloads.owners.pace import Pace
 from dkv_harness.workloads.owners.wire import Response
 
 KEPT_OPERATIONS = 400
 """Some seconds of an owner's work, from which a report picks."""
-LAST_OPERATIONS = 8
-"""A report shows this many operations, and before them as many that name the violation's key."""
-TEXT_CHARS_MAX = 1500
-SHOWN_CHARS_MAX = 300
+TEXT_CHARS_MAX = 2500
+"""Only the batches and pages of thousands of keys are longer."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -48,14 +46,19 @@ class Session:
     shared: Shared
     prefix: str
     rng: random.Random
-    _operations: deque[tuple[str, str]] = field(default_factory=lambda: deque(maxlen=KEPT_OPERATIONS))
+    _notes: deque[Note] = field(default_factory=lambda: deque(maxlen=KEPT_OPERATIONS))
+
+    @property
+    def latest(self) -> Note:
+        """The note of the request that has just returned. Take it before the next ``await``."""
+        return self._notes[-1]
 
     async def send(self, request: Request, node: str = "", timeout_s: float = TIMEOUT_S) -> Response:
         """Send a request once, by default to any node."""
         caller = self.shared.caller
         sent_s = self.shared.clock()
         node, response = await caller.send(request, node or caller.node(), timeout_s)
-        self.note(sent_s, f"{node} {_asked(request)}", _answered(response))
+        self.note(sent_s, f"{node} {_asked(request)}", _answered(response), request.headers.get("Idempotency-Key", ""))
         return response
 
     async def send_valid(self, request: Request, node: str = "", timeout_s: float = TIMEOUT_S) -> Response:
@@ -66,8 +69,8 @@ class Session:
             self.shared.tally.expect(Promise.REQUESTS, is_accepted, "{} got {}", request.path, response.body)
         return response
 
-    def note(self, sent_s: float, asked: str, answered: str) -> None:
-        self._operations.append((f"{sent_s:.3f} to {self.shared.clock():.3f} s  {asked}", answered))
+    def note(self, sent_s: float, asked: str, answered: str, write_id: str = "") -> None:
+        self._notes.append(Note(sent_s, self.shared.clock(), asked, answered, write_id))
 
     async def pause(self, mean_pauses: float = 1.0) -> None:
         await self.shared.pace.sleep(self.rng.uniform(0, 2 * mean_pauses))
@@ -80,23 +83,13 @@ class Session:
         except* Broken as group:
             broken = group.exceptions[0]
             assert isinstance(broken, Broken), "a session has nested its task groups"
-            key = self._key_in(str(broken))
-            self.shared.report(broken, key, self._last_operations(key))
+            key = self.key_in(str(broken))
+            self.shared.report(broken, key, shown([*self._notes], broken.evidence, key, self.prefix))
 
-    def _key_in(self, sentence: str) -> str:
+    def key_in(self, sentence: str) -> str:
         """Return the first of the session's keys that a sentence quotes by ``repr``, or else the prefix."""
         quoted = sentence.partition(f"'{self.prefix}")[2].partition("'")[0]
         return self.prefix + quoted.encode("ascii", "backslashreplace").decode("unicode_escape", "ignore")
-
-    def _last_operations(self, key: str) -> list[str]:
-        operations = [*self._operations]
-        spellings = [key + end for end in '"? ']
-        on_key = [each for each in operations[:-LAST_OPERATIONS] if any(text in each[0] for text in spellings)]
-        lines = []
-        for texts in on_key[-LAST_OPERATIONS:] + operations[-LAST_OPERATIONS:]:
-            asked, answered = (shortened(text.replace(self.prefix, "…/"), SHOWN_CHARS_MAX) for text in texts)
-            lines.append(f"{asked} → {answered}")
-        return lines
 
 
 def _asked(request: Request) -> str:

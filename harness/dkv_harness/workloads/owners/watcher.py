@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import starmap
 
 from dkv.client import AsyncClient, BadRequest, DkvError
 from dkv.client.watches.watch_aio import AsyncWatch
+from dkv_harness.workloads.owners.model.notes import Note
 from dkv_harness.workloads.owners.model.operations import Change
 from dkv_harness.workloads.owners.model.promises import Broken, Promise
 from dkv_harness.workloads.owners.model.timeline import Timeline
@@ -21,12 +25,21 @@ EVENTS_AT_A_NODE = (1, 3, 10, 30, 100, 700)
 """The choices for how many events a watcher takes before it resumes. Many of these ends fall within one write."""
 DAWDLES_S = (0.0, 0.0, 0.0, 0.0, 0.3, 2.0)
 """The choices for how long it leaves a stream unread, and for how long it then stays away."""
+KEPT_EVENTS = 1000
+SHOWN_EVENTS = 4
+SHOWN_RESUMES = 3
+"""A report shows a watch's start, its last SHOWN_RESUMES resumes, and its last SHOWN_EVENTS events on the key."""
 
 
 class Watcher:
-    """Watches ``name``, a prefix unless ``is_key``. No write may be sent from its creation until ``open`` returns."""
+    """Watches ``name``, a prefix unless ``is_key``. No write may be sent from its creation until ``open`` returns.
 
-    def __init__(self, session: Session, timeline: Timeline, client: AsyncClient, name: str, *, is_key: bool) -> None:
+    ``kind`` distinguishes an owner's watches in a report.
+    """
+
+    def __init__(
+        self, session: Session, timeline: Timeline, client: AsyncClient, name: str, kind: str, *, is_key: bool
+    ) -> None:
         self.mirror = Mirror(timeline, name, is_key=is_key)
         self.is_open = False
         self.heard_s = 0.0
@@ -38,19 +51,24 @@ class Watcher:
         self._watch = partial(client.watch, key=name) if is_key else partial(client.watch, name)
         self._events: AsyncWatch = self._watch()
         self._next_page: str | None = None
+        self._title = f"{kind} watch {name}"
+        self._start: list[Note] = []
+        self._resumes: list[Note] = []
+        self._judged = deque[tuple[float, Change]](maxlen=KEPT_EVENTS)
 
     async def open(self, *, by_scan: bool) -> None:
         """Begin at a scan's cursor, or without one. ``is_open`` says whether that has worked."""
         if by_scan:
             page = await self._session.send_valid(request("GET", "/v1/kv", prefix=self._name, limit=2), "", OPEN_S)
             if not page.code:
-                self._events = self._watch(token=page.body["token"])
+                self._start_at(page.body["token"], "a scan")
                 self._next_page = page.body["next"]
                 self.is_open = True
             return
         with suppress(DkvError, TimeoutError):
             async with asyncio.timeout(OPEN_S):
                 await self._events.__aenter__()
+            self._start.append(self._note("starts without a cursor"))
             self.is_open = True
 
     async def follow(self, lasting_s: float | None) -> None:
@@ -71,13 +89,28 @@ class Watcher:
             self.is_open = False
             await self._events.aclose()
 
+    @contextmanager
+    def explaining(self) -> Iterator[None]:
+        """Add the watch's last steps to a violation about its silence."""
+        try:
+            yield
+        except Broken as broken:
+            self._explain(broken, self._note("is silent"))
+            raise
+
     async def _turn_page(self) -> None:
         """Take the cursor of the scan's next page, which must deliver every change since the first page too."""
         if self._next_page is not None:
             await self._session.pause(4)
             page = await self._session.send_valid(request("GET", "/v1/kv", token=self._next_page, limit=2))
             if not page.code:
-                self._events = self._watch(token=page.body["token"])
+                self._start_at(page.body["token"], "that scan's second page instead")
+
+    def _start_at(self, cursor: str, source: str) -> None:
+        """Use the cursor of the page that has just arrived."""
+        self._events = self._watch(token=cursor)
+        self._start.append(self._session.latest)
+        self._start.append(self._note(f"starts at the cursor of {source}"))
 
     async def _take_events(self) -> str:
         """Take some events, and return the cursor after them."""
@@ -88,19 +121,37 @@ class Watcher:
             change = await self._take_event()
         while self.hurries:
             await self._take_event()
-        self._note(f"resumes after {change}")
+        self._resumes.append(self._note(f"resumes after {change}"))
         return self._events.token
 
     async def _take_event(self) -> Change:
         event = await anext(self._events)
         self.heard_s = self._session.shared.clock()
         change = Change(event.kind, event.key, event.val, event.revision)
-        self._timeline.when_settled(partial(self.mirror.hear, change, self.heard_s))
+        self._timeline.when_settled(partial(self._judge, change, self.heard_s))
         return change
+
+    def _judge(self, change: Change, heard_s: float) -> None:
+        try:
+            self.mirror.hear(change, heard_s)
+        except Broken as broken:
+            self._explain(broken, self._event_note(heard_s, change))
+            raise
+        self._judged.append((heard_s, change))
+
+    def _explain(self, broken: Broken, wrong: Note) -> None:
+        key = self._session.key_in(str(broken))
+        events = [each for each in self._judged if each[1].key == key][-SHOWN_EVENTS:]
+        resumes = [note for note in self._resumes if note.ended_s < wrong.ended_s][-SHOWN_RESUMES:]
+        broken.evidence = [*self._start, *resumes, *starmap(self._event_note, events), wrong]
+
+    def _event_note(self, heard_s: float, change: Change) -> Note:
+        return Note(heard_s, heard_s, self._title, str(change))
 
     async def _dawdle(self) -> None:
         if not self.hurries:
             await asyncio.sleep(self._session.rng.choice(DAWDLES_S))
 
-    def _note(self, what: str) -> None:
-        self._session.note(self._session.shared.clock(), f"watch {self._name}", what)
+    def _note(self, what: str) -> Note:
+        self._session.note(self._session.shared.clock(), self._title, what)
+        return self._session.latest

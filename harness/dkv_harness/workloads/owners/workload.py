@@ -210,13 +210,15 @@ class Owners(SideClient):
         return random.Random(f"dkv-owners {self._plan.seed} {name}")
 
     def _report(self, broken: Broken, key: str, last_operations: list[str]) -> None:
+        """Keep the first violation. It is dated by its evidence, which may have waited seconds for an open write."""
         if self._violation is None:
+            age_s = self._shared.clock() - broken.evidence[-1].ended_s if broken.evidence else 0.0
             self._violation = Check(
                 name=NAME,
                 validity=Validity.INVALID,
                 sentence=str(broken),
                 key=key,
-                time_s=self._run_clock(),
+                time_s=self._run_clock() - age_s,
                 last_operations=tuple(last_operations),
                 detail={"promise": str(broken.promise)},
             )

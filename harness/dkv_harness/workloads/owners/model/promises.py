@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from enum import StrEnum
+
+from dkv_harness.workloads.owners.model.notes import Note
 
 
 class Promise(StrEnum):
@@ -60,11 +63,12 @@ NEVER_CHECKED = (
 
 
 class Broken(Exception):
-    """An answer has broken a promise."""
+    """An answer has broken a promise. ``evidence`` ends with that answer, if it is not simply the latest one."""
 
     def __init__(self, promise: Promise, sentence: str) -> None:
         super().__init__(f'the promise "{promise}" is broken: {sentence}')
         self.promise = promise
+        self.evidence: Sequence[Note] = ()
 
 
 class Tally:

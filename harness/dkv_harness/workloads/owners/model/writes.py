@@ -58,9 +58,24 @@ def judge_write(timeline: Timeline, write: Write, answer: Answer, sent_s: float,
 
 def judge_repetition(tally: Tally, write: Write, first: Answer, again: Answer) -> None:
     """Judge a further answer under the same id. Raises ``Broken``."""
-    is_same = replace(first, results=()) == replace(again, results=()) and len(first.results) == len(again.results)
-    is_same = is_same and all(map(_agree, first.results, again.results))
-    tally.expect(Promise.IDS, is_same, "{} got {}, and under the same id {}", write, first, again)
+    template = "{} got {}, and under the same id {}"
+    is_alike = replace(first, results=()) == replace(again, results=()) and len(first.results) == len(again.results)
+    tally.expect(Promise.IDS, is_alike, template, write, first, again)
+    for command, result, repeated in zip(_commands_run(write, first), first.results, again.results, strict=False):
+        if not _agree(result, repeated):
+            raise Broken(Promise.IDS, template.format(command, result, repeated))
+
+
+def _commands_run(write: Write, answer: Answer) -> Sequence[Command]:
+    match write:
+        case Command():
+            return [write]
+        case Batch():
+            return write.commands
+        case Txn():
+            return write.then if answer.succeeded else write.otherwise or ()
+        case DeletePrefix():
+            return ()
 
 
 def predict(command: Command, row: Row | None, new_revision: int) -> Result:
