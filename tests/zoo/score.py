@@ -70,7 +70,8 @@ class Scorer:
         acted = effects.read(run / EFFECTS)
         if wrong := set(names) - {NOBODY, *acted}:
             raise SystemExit(f"{', '.join(wrong)} did not act in {run}: name one of {', '.join([*acted, NOBODY])}")
-        self._close(dict.fromkeys(names, _violated(run)[0]), "named")
+        checks = _violated(run)
+        self._close({name: suspects.likeliest_check(name, checks, acted) for name in names}, "named")
 
     def work(self, replays_max: int) -> Exit:
         sheet = self.sheet

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from dkv_harness.history.records import Check
 
@@ -25,15 +25,26 @@ def ranked(check: Check, effects: Effects, unnoticed: Mapping[str, int]) -> list
 
     This is a guess, which orders the replays and credits nobody.
     """
-    keys = _keys_of(check)
-    stems = _stems(f"{check.name} {check.sentence}")
 
     def likelihood(name: str) -> int:
-        shared = stems & _stems(f"{name} {SCORED[name].sentence}")
-        nearness = 6 if effects[name] & keys else 3 * _has_prefix_of(effects[name], keys)
-        return nearness + len(shared) - min(unnoticed.get(name, 0), 4)
+        return _fit(name, check, effects) - min(unnoticed.get(name, 0), 4)
 
     return sorted(effects, key=likelihood, reverse=True)
+
+
+def likeliest_check(name: str, checks: Sequence[Check], effects: Effects) -> Check:
+    """Guess which of a run's violations a named mutant has caused. This labels a finding, and changes no score."""
+    if name not in effects:
+        return checks[0]
+    return max(checks, key=lambda check: _fit(name, check, effects))
+
+
+def _fit(name: str, check: Check, effects: Effects) -> int:
+    """How well a mutant's keys and description match a violation."""
+    keys = _keys_of(check)
+    shared = _stems(f"{check.name} {check.sentence}") & _stems(f"{name} {SCORED[name].sentence}")
+    nearness = 6 if effects[name] & keys else 3 * _has_prefix_of(effects[name], keys)
+    return nearness + len(shared)
 
 
 def _keys_of(check: Check) -> set[str]:

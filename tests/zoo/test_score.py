@@ -73,6 +73,12 @@ def test_an_ambiguous_violation_waits_for_a_name(tmp_path: Path, blamed: str, fo
     assert set(HELD_OUT) - set(sheet.left) == found
 
 
+def test_named_mutants_are_credited_to_their_own_checks() -> None:
+    checks = [violated("k1"), violated("k2")]
+    effects = {A: {"k2"}, B: {"k1"}}
+    assert [suspects.likeliest_check(name, checks, effects).key for name in (A, B, NOBODY)] == ["k2", "k1", "k1"]
+
+
 @pytest.mark.plain
 def test_the_scored_mutants_fit_into_one_node() -> None:
     assert not SCORED.keys() & MUTANTS.keys()
