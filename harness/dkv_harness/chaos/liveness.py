@@ -45,6 +45,7 @@ class Liveness(SideClient):
         self.prolongs_s_max = GIVE_UP_FACTOR * self._bound_s
         self._failures: deque[str] = deque(maxlen=SHOWN_REQUESTS)
         self._tolerated = 0
+        self._why_unchecked = "no fault lasted until its check"
         self._violation: Check | None = None
 
     async def prolong(self, fault: Fault) -> None:
@@ -70,12 +71,14 @@ class Liveness(SideClient):
             )
             check = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, last_operations=(*self._failures,))
             self._violation = onsets.dated(check, injected.ended_s, stalled)
+        else:
+            self._why_unchecked = "the other nodes were not responsive for long enough during any fault"
 
     def online_checks(self) -> list[Check]:
         if self._violation is not None:
             return [self._violation]
         if not self._tolerated:
-            return [checks.not_applicable(NAME, "the other nodes were not responsive for long enough during any fault")]
+            return [checks.not_applicable(NAME, self._why_unchecked)]
         return [Check(name=NAME, validity=Validity.VALID, detail={"faults": self._tolerated})]
 
     async def _wait(self, healthy: Sequence[str], served: set[str]) -> bool:

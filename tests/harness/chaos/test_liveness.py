@@ -1,6 +1,7 @@
 """The liveness check, on the fake system in virtual time."""
 
 import asyncio
+from unittest.mock import Mock
 
 from dkv_harness.chaos import liveness
 from dkv_harness.faults.plan.drawing import draw
@@ -47,4 +48,9 @@ def test_recovery_only_after_healing_is_a_violation(tmp_path):
 
 
 def test_overloaded_machine_leaves_the_check_out(tmp_path):
-    assert checked(tmp_path, ISOLATED_LEADER, overloaded).why_not_run
+    assert "not responsive" in checked(tmp_path, ISOLATED_LEADER, overloaded).why_not_run
+
+
+def test_run_that_stopped_before_the_check_does_not_blame_the_nodes():
+    (check,) = liveness.Liveness(Mock(target=Mock(recovery_s=20))).online_checks()
+    assert check.why_not_run == "no fault lasted until its check"
