@@ -20,13 +20,15 @@ from dkv_harness.cluster.access.exchange import Unanswered, body_of, exchange
 from dkv_harness.experiment import checks, invariants, shard_checks
 from dkv_harness.experiment.observer import POLL_S, Observer
 from dkv_harness.history.records import Check, NodeSample, Validity
-from dkv_harness.report.operations import shown
+from dkv_harness.report.operations import DESCRIPTION_CHARS_MAX, shown
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
 CHECKS = (invariants.PREFIX, checks.DIGESTS, shard_checks.REPLICAS)
 SEARCH_S = 5.0
 """The time for the whole search. It is short, because a run that stops at a violation pauses its nodes only then."""
 SHOWN_MAX = 3
+CONTEXT_CHARS = 12
+"""Two long values are shown from this many characters before their first difference."""
 
 
 class Row(NamedTuple):
@@ -38,6 +40,12 @@ class Row(NamedTuple):
 
     def __str__(self) -> str:
         return f"{shown(self.value)} (revision {self.revision}{', with a TTL' if self.has_ttl else ''})"
+
+    def from_char(self, start: int) -> Row:
+        """Drop the start of a value that is too long to be shown whole."""
+        if start <= 0 or len(self.value) <= DESCRIPTION_CHARS_MAX:
+            return self
+        return self._replace(value=f"…{self.value[start:]}")
 
 
 Differences = dict[str, tuple[Row | None, Row | None]]
@@ -64,7 +72,15 @@ class Divergence(NamedTuple):
 
     def _describe(self, key: str) -> str:
         at_one, at_other = self.rows[key]
+        if at_one and at_other and at_one.value != at_other.value:
+            start = _common_length(at_one.value, at_other.value) - CONTEXT_CHARS
+            at_one, at_other = at_one.from_char(start), at_other.from_char(start)
         return f"{key!r} is {at_one or 'missing'} at {self.one} and {at_other or 'missing'} at {self.other}"
+
+
+def _common_length(one: str, other: str) -> int:
+    differing = (place for place, (a, b) in enumerate(zip(one, other, strict=False)) if a != b)
+    return next(differing, min(len(one), len(other)))
 
 
 def differences(one: Mapping[str, Row], other: Mapping[str, Row]) -> Differences:

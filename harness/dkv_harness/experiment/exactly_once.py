@@ -9,6 +9,7 @@ from itertools import pairwise
 from typing import Any
 
 from dkv_harness.experiment.checks import listed
+from dkv_harness.experiment.onsets import dated
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import (
     Check,
@@ -46,10 +47,20 @@ def presence(
         if final.key is not None and (sentence := flaw(final, keys.get(final.key, _KeyWrites()))):
             if model != "counter" and (loss := _loss(events, finals, leaders)):
                 sentence = f"{loss}; {sentence}"
-            return Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=final.key, time_s=final.time_s)
+            check = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, key=final.key, time_s=final.time_s)
+            if model != "counter" and (missing := _first_missing(events, final)):
+                return dated(check, missing.time_s)
+            return check
     if not finals:
         return Check(name=NAME, validity=Validity.UNKNOWN, sentence="no key was read after the last write")
     return Check(name=NAME, validity=Validity.VALID)
+
+
+def _first_missing(events: Sequence[Event], final: Event) -> Event | None:
+    """Return the acknowledgement of the first element that the final read lacks."""
+    present = set(final.value or ())
+    writes = (event for event in events if event.type is EventType.OK and event.f in CHANGES and event.key == final.key)
+    return next((write for write in writes if write.value not in present), None)
 
 
 def _loss(events: Sequence[Event], finals: Sequence[Event], leaders: Iterable[tuple[str, float]]) -> str:

@@ -164,11 +164,10 @@ class Nemesis:
             # Heal it anyway: the fault may have been injected in part, or may still take effect.
             await self._heal(kind, fault, Injection(nodes, at_s=self.world.clock()))
             return None
-        except asyncio.CancelledError:
+        except asyncio.CancelledError as interruption:
             # A fault of several steps often causes the violation before its last step, so the report must show it.
-            self._record_phase(
-                fault, Phase.INJECT, began, nodes=nodes, detail="the run stopped while it was being injected"
-            )
+            details = ["the run stopped while it was being injected", *getattr(interruption, "__notes__", ())]
+            self._record_phase(fault, Phase.INJECT, began, nodes=nodes, detail="; ".join(details))
             raise
         self._record_phase(fault, Phase.INJECT, began, injection=injection)
         return injection

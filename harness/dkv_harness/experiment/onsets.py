@@ -39,22 +39,30 @@ def last_served_s(events: Iterable[Event], node: str | None, keys: Iterable[str]
 
 
 class Onsets:
-    """Remembers from the polls when each node last applied an entry, and last named its leader's voters."""
+    """Remembers from the polls when each node last applied an entry, and when its voters were last plausible."""
 
     def __init__(self) -> None:
         self._furthest: dict[str, NodeSample] = {}
-        self.same_voters_s: dict[tuple[int, str], float] = {}
-        """By group and node."""
+        self.plausible_voters_s: dict[tuple[int, str], float] = {}
+        """By group and node: when it last named its leader's voters, or its log was too short to have them."""
+        self._voters: dict[int, tuple[set[str], int]] = {}
+        """By group: the leader's voters, and its last index when it was first seen with them."""
 
     def feed(self, samples: Sequence[NodeSample]) -> None:
         for sample in samples:
             if sample.applied > self._furthest.setdefault(sample.node, sample).applied:
                 self._furthest[sample.node] = sample
         for group, replicas in by_group(samples).items():
-            of_leaders = [set(its.voters) for its in replicas.values() if its.role == "leader"]
+            leaders = [its for its in replicas.values() if its.role == "leader"]
+            if not leaders:
+                continue
+            leader = max(leaders, key=lambda its: its.term)
+            if group not in self._voters or self._voters[group][0] != set(leader.voters):
+                self._voters[group] = set(leader.voters), leader.last
+            voters, since_index = self._voters[group]
             for node, its in replicas.items():
-                if set(its.voters) in of_leaders:
-                    self.same_voters_s[group, node] = samples[0].time_s
+                if set(its.voters) == voters or its.last < since_index:
+                    self.plausible_voters_s[group, node] = samples[0].time_s
 
     def stalled_s(self, nodes: Iterable[str]) -> float:
         """Return when the first of these nodes stopped applying new entries."""

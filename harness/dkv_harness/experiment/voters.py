@@ -38,7 +38,7 @@ def equal_voters(samples: Sequence[NodeSample], onsets: Onsets) -> list[Check]:
             if group != HOME:
                 sentence = f"in group {group}, {sentence}"
             check = Check(name=NAME, validity=Validity.INVALID, sentence=sentence)
-            return [dated(check, onsets.same_voters_s.get((group, node), 0.0))]
+            return [dated(check, onsets.plausible_voters_s.get((group, node), 0.0))]
     if not compared:
         return [not_applicable(NAME, "no follower had applied the same log as its leader")]
     return [Check(name=NAME, validity=Validity.VALID, detail={"followers": compared})]

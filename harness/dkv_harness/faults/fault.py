@@ -9,8 +9,10 @@ were hit and when, goes into faults.jsonl.
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -53,6 +55,16 @@ node leads. The parameter's value limits that wait, in seconds from the fault's 
 """
 UNTIL_SERVED = "until_served"
 """The parameter of a fault that is healed only after the liveness check."""
+
+
+@contextmanager
+def if_interrupted(detail: str) -> Iterator[None]:
+    """Give a fault this detail if the run stops within the block, before ``inject`` has returned one."""
+    try:
+        yield
+    except asyncio.CancelledError as interruption:
+        interruption.add_note(detail)
+        raise
 
 
 class Fault(msgspec.Struct, frozen=True, kw_only=True):

@@ -12,7 +12,7 @@ from itertools import islice
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.report import summary
-from dkv_harness.report.operations import READS, answered, describe
+from dkv_harness.report.operations import READS, answered, describe, shown
 from dkv_harness.report.recording import Recording
 
 ONSET = "onset_s"
@@ -22,6 +22,8 @@ STALLED = "stalled_nodes"
 SHOWN_MAX = 8
 VIOLATIONS_MAX = 10
 """Each violation costs a pass over the history, and a checked history may have one for each of its keys."""
+GROWING = ("append", "set")
+"""The models whose values only gain elements."""
 FORWARDING = "A follower forwards a write to its leader, so a wrong write may be the fault of either node."
 
 
@@ -33,6 +35,8 @@ def related_operations(recording: Recording, check: Check) -> list[str]:
     operations = _on_key(recording, check) or _first_failures(recording, check)
     roles = [_role(recording, operation) for operation in operations]
     lines = [*map(_line, operations, roles)]
+    if recording.header.workload in GROWING and (lacking := _lacking(check)):
+        lines.append(lacking)
     if recording.header.system == "dkv":
         of_writes = (role for each, role in zip(operations, roles, strict=True) if each.known and each.f not in READS)
         if any("follower" in role for role in of_writes):
@@ -48,6 +52,19 @@ def _on_key(recording: Recording, check: Check) -> list[Operation]:
     writes = [each for each in earlier if each.f not in READS and each.type != "fail"][-SHOWN_MAX:]
     proof = {(each.process, each.invoke_s) for each in summary.story(check)}
     return [each for each in earlier if each in writes or (each.process, each.invoke_s) in proof]
+
+
+def _lacking(check: Check) -> str:
+    """Name the elements of an earlier read that the wrong read of a list or set lacks. Long values are shown cut."""
+    proof = summary.story(check)
+    wrong = summary.culprit(check, proof)
+    lists = [each for each in proof if each.f in READS and isinstance(each.result, list | tuple)]
+    if wrong is None or wrong not in lists or wrong is lists[0]:
+        return ""
+    missing = [element for element in lists[0].result if element not in wrong.result]
+    if not missing:
+        return ""
+    return f"The read at {wrong.invoke_s:.3f} s lacks {shown(missing)} of the read at {lists[0].invoke_s:.3f} s."
 
 
 def _first_failures(recording: Recording, check: Check) -> list[Operation]:

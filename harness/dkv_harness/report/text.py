@@ -41,12 +41,23 @@ The rest are replaced by a count, so that lines about failed requests do not cro
 """
 LINE_CHARS_MAX = 300
 """Longer log lines are cut, except a node's last one, which may be the traceback of a crash."""
+STATE_LINE = re.compile(r"logger=dkv\.(raft|cluster)\b")
+STATE_LINES = 4
+"""How many of a dkv node's lines on Raft, storage and membership are added from before its last lines.
+
+They are rare and often show the cause, but a restart or some failed requests suffice to displace them.
+"""
+FURTHER_VIOLATIONS = 2
+APART_S = 3.0
+"""So many further violations get their own faults and log lines, if they are APART_S away from those shown."""
 
 
 def render(recording: Recording) -> str:
     """Render report.txt as sections with headings. Empty sections are left out."""
     verdict = recording.verdict
     head = [summary.WORDS[verdict.validity].upper(), *_wrapped(summary.headline(recording))]
+    if others := _violated_names(recording)[1:]:
+        head += _wrapped(f"Also violated: {', '.join(others)}")
     sections = [
         ("", head),
         ("run", table(summary.facts(recording))),
@@ -68,6 +79,10 @@ def render(recording: Recording) -> str:
         ("latency", _latency(recording)),
     ]
     return "\n".join(_section(heading, lines) for heading, lines in sections if lines)
+
+
+def _violated_names(recording: Recording) -> list[str]:
+    return [*dict.fromkeys(check.name for check in recording.verdict.checks if check.validity is Validity.INVALID)]
 
 
 def _section(heading: str, lines: Iterable[str]) -> str:
@@ -161,19 +176,34 @@ def lead_up(recording: Recording) -> list[tuple[str, list[str]]]:
     """Return sections with the last faults and each node's last lines before the violation.
 
     For an undecided run they are those before its end. A valid run has none. The cause of a lasting problem may
-    lie on either side of its onset, so the first faults and lines after that are shown too.
+    lie on either side of its onset, so the first faults and lines after that are shown too. Violations at other times
+    follow with their own sections.
     """
     if recording.verdict.validity is Validity.VALID:
         return []
-    moment_s = summary.moment_s(recording)
     violation = summary.violation(recording)
-    has_onset = violation is not None and ONSET in violation[0].detail
-    event = "violation" if violation else "end"
-    moment = f"the {'onset' if has_onset else event} at {moment_s:.3f} s"
+    if violation is None:
+        return _around(recording, summary.moment_s(recording), "end", has_onset=False)
+    first, first_s = violation
+    has_onset = ONSET in first.detail
+    sections = _around(recording, first_s, "onset" if has_onset else "violation", has_onset=has_onset)
+    shown_s = [first_s]
+    for check in recording.verdict.checks:
+        if check.validity is not Validity.INVALID or check.time_s is None or len(shown_s) > FURTHER_VIOLATIONS:
+            continue
+        if all(abs(check.time_s - time_s) >= APART_S for time_s in shown_s):
+            shown_s.append(check.time_s)
+            sections += _around(recording, check.time_s, f"violation of {check.name}", has_onset=ONSET in check.detail)
+    return sections
+
+
+def _around(recording: Recording, moment_s: float, event: str, *, has_onset: bool) -> list[tuple[str, list[str]]]:
+    moment = f"the {event} at {moment_s:.3f} s"
     before = f"before {moment}"
     sections = [
         (f"last faults {before}", _last_faults(recording, moment_s)),
         (f"last log lines {before}", _last_lines(recording, moment_s, LAST_LINES, are_messages=False)),
+        (f"earlier lines on Raft, storage and membership {before}", _state_lines(recording, moment_s)),
         (f"last messages {before}", _last_lines(recording, moment_s, LAST_MESSAGES, are_messages=True)),
     ]
     if has_onset:
@@ -230,6 +260,17 @@ def _last_lines(recording: Recording, moment_s: float, count: int, *, are_messag
         lines.append(clean(node) + (", before its crash" if len(lived) < len(own) else ""))
         last = lived[-count:] if are_messages else tracebacks.last_lines(_folded(lived), count)
         lines += _log_lines(last)
+    return lines
+
+
+def _state_lines(recording: Recording, moment_s: float) -> list[str]:
+    """Format each node's last lines since the load began that match STATE_LINE and precede ``_last_lines``."""
+    earlier = [line for line in recording.logs.lines if not line.is_message and line.time_s <= moment_s + LOG_POLL_S]
+    lines = []
+    for node in sorted({line.node for line in earlier}, key=by_number):
+        own = _folded(line for line in earlier if line.node == node and not line.is_after_crash)
+        if found := [line for line in own[:-LAST_LINES] if line.time_s > 0 and STATE_LINE.search(line.text)]:
+            lines += [clean(node), *_log_lines(found[-STATE_LINES:])]
     return lines
 
 

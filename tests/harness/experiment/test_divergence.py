@@ -24,3 +24,10 @@ def test_only_digests_at_the_same_index_are_compared():
         for node, (applied, digest) in states.items()
     ]
     assert diverged_pair(samples) == (1, "n3", "n4")
+
+
+def test_long_values_are_shown_from_their_first_difference():
+    rows = {"k": tuple(Row(f"{'a' * 100}{middle}{'z' * 100}", 5) for middle in ("ONE", "OTHER"))}
+    sentence = Divergence("n1", "n2", rows).explain(VIOLATION).sentence
+    assert "aONEz" in sentence
+    assert "aOTHERz" in sentence

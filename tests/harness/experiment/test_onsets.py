@@ -1,5 +1,6 @@
 """When a lasting problem began."""
 
+from dkv_harness.experiment.exactly_once import presence
 from dkv_harness.experiment.onsets import Onsets, last_served_s
 from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import NodeSample
@@ -25,3 +26,9 @@ def test_applying_old_entries_after_a_restart_is_no_progress():
     for time_s, applied in enumerate([3, 7, 0, 5, 7]):
         onsets.feed([NodeSample(time_s=time_s, node="n1", process="running", applied=applied)])
     assert onsets.stalled_s(["n1"]) == 1
+
+
+def test_lost_write_is_dated_by_its_acknowledgement():
+    adds = [Event(process=0, type=EventType.OK, f="add", key="k", value=f"v{at}", time_s=at) for at in (1, 2, 3)]
+    final = Event(process=0, type=EventType.OK, f="read", key="k", value=["v1", "v3"], time_s=20)
+    assert presence([*adds, final], [final], "set").time_s == 2

@@ -59,3 +59,11 @@ def test_violation_is_dated_by_the_last_agreement():
         poll = [node("n1", time_s, role="leader", voters=voters), node("n2", time_s, voters=OTHERS)]
         onsets.feed(poll)
     assert equal_voters(poll, onsets)[0].time_s == 1
+
+
+def test_violation_is_not_dated_while_the_node_is_behind():
+    onsets = Onsets()
+    for time_s, last in enumerate([5, 5, 5, 9, 9]):
+        poll = [node("n1", time_s, role="leader"), node("n2", time_s, voters=OTHERS, last=last)]
+        onsets.feed(poll)
+    assert equal_voters(poll, onsets)[0].time_s == 2

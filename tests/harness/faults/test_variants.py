@@ -1,15 +1,17 @@
 """The roles and variants that a budget's faults take in turn."""
 
+import asyncio
 import random
 
 import pytest
 from dkv_harness.cluster.file_damage.damage import Aim, DataFile, choose
+from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.plan.drawing import draw_in_turn
 
 from tests.harness.fake_system import FakeSystem
-from tests.harness.faults.life_cycle import life
+from tests.harness.faults.life_cycle import as_fault, life, look
 from tests.harness.virtual_time import run
 
 
@@ -30,6 +32,24 @@ def test_slow_leader_restarts_with_a_bare_majority():
     system = FakeSystem(5)
     _, _, _, during = run(life("power-loss-slow-disks", 1, system, turn=0))
     assert sorted(during) == ["dead"] * 2 + ["running"] * 3
+
+
+def test_interrupted_power_loss_names_the_slow_disks():
+    records = []
+
+    async def interrupt():
+        system = FakeSystem(3)
+        await system.start()
+        world = system.target().world(asyncio.get_running_loop().time)
+        await asyncio.sleep(0.5)
+        await look(world)
+        draft = draw_in_turn(KINDS["power-loss-slow-disks"], random.Random(1), ClusterShape(3), 0)
+        injecting = Nemesis(world, 1, world.clock, records.append).run([as_fault("power-loss-slow-disks", draft)])
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(injecting, 1.05)
+
+    run(interrupt())
+    assert records[0].detail.endswith("being injected; n2, n1 had slow disks, and restart first")
 
 
 def test_different_followers_miss_the_join_and_the_leave():

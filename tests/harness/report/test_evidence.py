@@ -22,7 +22,9 @@ def write(time_s, key="k", node="n2", error=None):
 
 
 def related(check, *operations):
-    recording = replace(parse("run", {}), header=Header(system="dkv"), operations=operations, samples=SAMPLES)
+    recording = replace(
+        parse("run", {}), header=Header(system="dkv", workload="set"), operations=operations, samples=SAMPLES
+    )
     return related_operations(replace(recording, verdict=verdict([check], [], {})), check)
 
 
@@ -39,3 +41,12 @@ def test_stall_shows_each_error_of_its_node_once():
     check = dated(Check(name="progress", validity=Validity.INVALID), 2.0, ["n2"])
     failures = [write(1, error="OLD"), write(3, error="FULL"), write(4, error="FULL"), write(5, node="n1", error="X")]
     assert related(check, *failures) == ["3.000 to 3.100 s  n2 (leader)  k  write v  fail  FULL"]
+
+
+def test_elements_that_a_read_lacks_are_named():
+    results = {1: ["a", "b", "c"], 3: ["a", "c"]}
+    reads = [
+        Operation(0, "read", "k", None, 0, at, EventType.OK, return_s=at + 1, result=results[at]) for at in results
+    ]
+    check = Check(name="linearizability", validity=Validity.INVALID, operations=tuple(each.as_dict() for each in reads))
+    assert related(check) == ['The read at 3.000 s lacks ["b"] of the read at 1.000 s.']

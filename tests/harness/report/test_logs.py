@@ -47,8 +47,15 @@ def excerpt(written: Written, moment_s: float = 0.0) -> logs.Excerpt:
     return logs.excerpt(looks, moment_s, lambda name, start, end: contents[name][start:end])
 
 
-def run_with(run: Path, written: Written, check: Check, faults: Sequence[FaultRecord] = (), **figures: float) -> Path:
-    verdict = Verdict(validity=check.validity, sentence="", checks=(check,), assumptions=(), statistics=figures)
+def run_with(
+    run: Path,
+    written: Written,
+    check: Check,
+    faults: Sequence[FaultRecord] = (),
+    others: Sequence[Check] = (),
+    **figures: float,
+) -> Path:
+    verdict = Verdict(validity=check.validity, sentence="", checks=(check, *others), assumptions=(), statistics=figures)
     synthetic.write_files(run, {}, Header(), [], list(faults), [], verdict)
     looks, contents = followed(written)
     (run / "logs.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(looks))
@@ -313,3 +320,20 @@ def test_lasting_problem_shows_what_followed_its_onset(tmp_path: Path) -> None:
     shown = (run / files.TEXT).read_text("utf-8")
     assert "FIRST FAULTS AFTER THE ONSET AT 2.000 S\n     2.200 s  f0 n1, healed at 3.000 s\n" in shown
     assert "FIRST LOG LINES AFTER THE ONSET AT 2.000 S\n  n1\n     2.500 s  the disk failed\n" in shown
+
+
+def test_a_restart_does_not_displace_a_line_on_storage(tmp_path: Path) -> None:
+    damage = "segment-4 is damaged logger=dkv.raft.storage"
+    written = [(1.0, N1, f"{damage}\n"), *((2.0 + n, N1, f"starting {'x' * n}\n") for n in range(30))]
+    shown = (run_with(tmp_path, written, broken_at(40.0)) / files.TEXT).read_text("utf-8")
+    assert f"MEMBERSHIP BEFORE THE VIOLATION AT 40.000 S\n  n1\n     1.000 s  {damage}\n" in shown
+
+
+def test_a_violation_at_another_time_has_its_own_lines(tmp_path: Path) -> None:
+    times_s = {"near": 2.5, "far": 9.0}
+    others = [Check(name=name, validity=Validity.INVALID, time_s=time_s) for name, time_s in times_s.items()]
+    run = run_with(tmp_path, [(8.0, N1, "late\n")], broken_at(2.0), others=others)
+    shown = (run / files.TEXT).read_text("utf-8")
+    assert "Also violated: near, far\n" in shown
+    assert "LAST LOG LINES BEFORE THE VIOLATION OF FAR AT 9.000 S\n  n1\n     8.000 s  late\n" in shown
+    assert "OF NEAR" not in shown

@@ -17,7 +17,7 @@ from dkv.notation import counted
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.disk.operations import Loss
-from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, if_interrupted, milli
 from dkv_harness.faults.kinds.process import OUTAGE_S, all_dead, draw_targets, poll_for, slow_down
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability
@@ -194,12 +194,14 @@ class SlowDiskPowerLoss(PowerLoss):
         slow = {"volatile": True, "fsync_delay_s": fault.parameters["fsync_delay_s"]}
         for name in majority:
             await world.require_disk(name, slow)
-        await world.sleep(fault.parameters["volatile_s"])
-        injection = await cut_power(world, nodes)
-        await world.sleep(fault.parameters["down_s"])
-        await world.launch(majority)
-        await self._led_by(majority, world, world.clock())
-        return _with_detail(injection, f"{', '.join(majority)} had slow disks, and restart first")
+        detail = f"{', '.join(majority)} had slow disks, and restart first"
+        with if_interrupted(detail):
+            await world.sleep(fault.parameters["volatile_s"])
+            injection = await cut_power(world, nodes)
+            await world.sleep(fault.parameters["down_s"])
+            await world.launch(majority)
+            await self._led_by(majority, world, world.clock())
+        return _with_detail(injection, detail)
 
     async def _with_slow_followers(self, world: World, fault: Fault, nodes: tuple[str, ...]) -> Injection:
         quick = [name for name in nodes if name != world.survey.claimant][:1] if fault.parameters["uneven"] else []
@@ -210,11 +212,13 @@ class SlowDiskPowerLoss(PowerLoss):
         await world.sleep(fault.parameters["volatile_s"])
         leader = world.survey.claimant if world.survey.claimant in nodes else nodes[-1]
         others = [name for name in nodes if name != leader]
-        injection = await cut_power(world, nodes)
-        await world.sleep(fault.parameters["down_s"])
-        await self._bring_back([name for name in others if name not in quick], quick, world)
-        led = await self._led_by(others, world, injection.at_s + fault.parameters["down_s"])
-        detail = f"{leader} comes back last" + ("" if led else f", though none of the others led within {LAST_S:g} s")
+        detail = f"{leader} comes back last"
+        with if_interrupted(detail):
+            injection = await cut_power(world, nodes)
+            await world.sleep(fault.parameters["down_s"])
+            await self._bring_back([name for name in others if name not in quick], quick, world)
+            if not await self._led_by(others, world, injection.at_s + fault.parameters["down_s"]):
+                detail += f", though none of the others led within {LAST_S:g} s"
         return _with_detail(replace(injection, nodes=(*others, leader)), detail)
 
     async def _bring_back(self, first: Sequence[str], then: Sequence[str], world: World) -> None:
