@@ -26,7 +26,7 @@ from dkv_harness.workloads.owners.model.promises import Broken, Promise, Tally
 from dkv_harness.workloads.owners.owner import Owner
 from dkv_harness.workloads.owners.pace import Pace
 from dkv_harness.workloads.owners.restores import Original, check_keys
-from dkv_harness.workloads.owners.scripts import clients, keys, locks, tokens
+from dkv_harness.workloads.owners.scripts import clients, keys, locks, tokens, transactions
 from dkv_harness.workloads.owners.scripts.either_client import EitherClient
 from dkv_harness.workloads.owners.scripts.script import Cast, Inconclusive, Script
 from dkv_harness.workloads.owners.session import Session, Shared
@@ -51,6 +51,7 @@ SCRIPTS: Sequence[Sequence[Steps]] = (
     (clients.cut_off_holder,),
 )
 TOKEN_SCRIPTS = (tokens.rights, tokens.foreign_cursors, tokens.revocation)
+SHARD_SCRIPTS = (transactions.atomic_visibility,)
 """The scripts of each row take turns, and the rows run side by side."""
 
 
@@ -119,7 +120,11 @@ class Owners(SideClient):
         group = context.tasks
         self._origin_s = steady_s() - self._run_clock()
         self._tasks = [group.create_task(self._own(role)) for role in self._roles()]
-        rows = [*SCRIPTS, TOKEN_SCRIPTS] if self._system.spec.tokens else SCRIPTS
+        rows = [*SCRIPTS]
+        if self._system.spec.tokens:
+            rows.append(TOKEN_SCRIPTS)
+        if self._shared.is_sharded:
+            rows.append(SHARD_SCRIPTS)
         scripts = [group.create_task(self._perform(row, f"script{number}")) for number, row in enumerate(rows, 1)]
         self._tasks += scripts
         try:

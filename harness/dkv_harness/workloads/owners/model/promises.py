@@ -18,6 +18,7 @@ class Promise(StrEnum):
     CONDITIONS = "conditions decide"
     COUNTERS = "counters add within bounds"
     TRANSACTIONS = "comparisons choose the branch"
+    ATOMIC_VISIBILITY = "a batch takes effect at once in all groups"
     PREFIX_DELETIONS = "a prefix is deleted whole"
     IDS = "an id takes effect once"
     READS = "reads see acknowledged writes"
