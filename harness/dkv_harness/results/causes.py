@@ -220,14 +220,18 @@ def _delay(profile: Profile, read_ms: float | None, write_ms: float | None, leas
     """Name the disk or the network, whichever takes longer, if that is ``least_ms`` and much of the latency."""
     nodes = profile.nodes.values()
     leaders = [node for node in nodes if node.commit_ms is not None]
-    delays = [(_typical_ms(node.round_trip_ms for node in leaders or nodes), Limiter.NETWORK, "peer round trip")]
+    if leaders:
+        round_trip_ms = _common_ms(node.round_trip_ms for node in leaders)
+    else:
+        round_trip_ms = _typical_ms(node.round_trip_ms for node in nodes)
+    delays = [(round_trip_ms, Limiter.NETWORK, "peer round trip")]
     kind = "reads"
     latency_ms = read_ms or 0
     if write_ms and leaders:
         kind = "writes"
         latency_ms = write_ms
         delays.append((_typical_ms(node.fsync_ms for node in nodes), Limiter.DISK, "fsync"))
-        delays.append((_typical_ms(node.fsync_ms for node in leaders), Limiter.DISK, "fsync"))
+        delays.append((_common_ms(node.fsync_ms for node in leaders), Limiter.DISK, "fsync"))
     for delay_ms, cause, quantity in sorted(delays, reverse=True):
         is_waited_for = delay_ms < 1.5 * latency_ms  # A stale read, for one, needs no round trip.
         if is_waited_for and delay_ms >= max(least_ms, LATENCY_SHARE_MIN * latency_ms):
@@ -240,3 +244,11 @@ def _delay(profile: Profile, read_ms: float | None, write_ms: float | None, leas
 def _typical_ms(times_ms: Iterable[float | None]) -> float:
     """Return the time within which a majority is done, or 0 if no time is known."""
     return median_high([time_ms for time_ms in times_ms if time_ms is not None] or [0.0])
+
+
+def _common_ms(times_ms: Iterable[float | None]) -> float:
+    """Return the time that all leaders take at least, or 0 if no time is known.
+
+    One that was paused, and so replaced, has counted the pause into its round trips and perhaps into an fsync.
+    """
+    return min((time_ms for time_ms in times_ms if time_ms is not None), default=0.0)

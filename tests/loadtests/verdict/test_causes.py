@@ -65,6 +65,15 @@ def test_slow_disk_outside_the_majority_is_no_cause():
     assert diagnosis(9, {}, {}, last={"fsync_ms": 8}).cause == "unclear"
 
 
+@pytest.mark.parametrize("inflated", ["round_trip_ms", "fsync_ms"])
+def test_pause_of_a_former_leader_is_no_slow_network_or_disk(inflated):
+    assert diagnosis(4.9, {}, {}, last={"commit_ms": 9, inflated: 4.6}).cause == "unclear"
+
+
+def test_distance_is_still_the_cause_after_a_failover():
+    assert diagnosis(12.4, {"round_trip_ms": 11.1}, {}, last={"commit_ms": 12, "round_trip_ms": 90}).cause == "network"
+
+
 @pytest.mark.parametrize(("read_ms", "cause"), [(11.5, "network"), (0.4, "unclear")])
 def test_reads_wait_for_no_disk(read_ms, cause):
     assert diagnosis(None, {"round_trip_ms": 11, "fsync_ms": 11.2}, {}, read_ms=read_ms).cause == cause
