@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from dkv.notation import counted
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
 from dkv_harness.history.records import DISK_MODEL, Assumption, Check, Validity
@@ -122,12 +123,13 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
     end_s = recording.duration_s
     count = Counter(operation.type for operation in operations)
     mismatches = sum(map(mismatched, operations))
+    mismatch_note = counted(mismatches, "cas mismatch", "cas mismatches") if mismatches else ""
     latency = statistics.latency(operations)
     available = statistics.availability(operations)
     silence = f"longest silence {duration(statistics.longest_silence(operations, end_s).length_s)}"
     found = [
         Figure(f"{count[EventType.OK]:,}", "ok"),
-        Figure(f"{count[EventType.FAIL]:,}", "failed", f"{mismatches:,} cas mismatches" if mismatches else ""),
+        Figure(f"{count[EventType.FAIL]:,}", "failed", mismatch_note),
         Figure(f"{count[EventType.INFO]:,}", "unknown"),
         _throughput(recording, count[EventType.OK]),
         Figure(duration(latency.p50_s) if latency else "–", "p50"),
