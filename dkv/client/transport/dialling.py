@@ -10,7 +10,7 @@ from typing import Any
 
 from dkv.client.interruptions import raise_if_interruption
 from dkv.client.requests.steps import TIMED_OUT, Failed, Failure
-from dkv.client.transport import lookups, trust
+from dkv.client.transport import lookups, tls_threads, trust
 from dkv.client.transport.http1 import Target
 from dkv.client.transport.pacing import NoPermit
 from dkv.runtime.certificates import explain
@@ -26,6 +26,7 @@ def dial(node: str, timeout_s: float, tls: ssl.SSLContext | None, lookup_s: floa
     addresses = lookups.resolve(target.host, target.port, lookup_s)
     if tls is None:
         return _connect_to_any(addresses, timeout_s)
+    tls_threads.note_use()
 
     def connect(context: ssl.SSLContext) -> socket.socket:
         with _connect_to_any(addresses, timeout_s) as sock:  # The wrapper takes the descriptor over.

@@ -1,0 +1,36 @@
+"""Lets the client's background requests over TLS end before the process exits.
+
+At exit, OpenSSL frees its global locks, and a daemon thread that is inside OpenSSL then crashes the process with
+SIGSEGV. A thread that only waits for a node is harmless, since Python stops it before it calls OpenSSL again.
+"""
+
+from __future__ import annotations
+
+import atexit
+import threading
+import time
+from typing import Final
+
+EXIT_WAIT_S = 0.2
+"""The longest delay of an exit. It is far more than the CPU time of a handshake, also on a busy machine."""
+
+REQUEST_THREADS: Final = ("dkv-send", "dkv-probe")
+"""The names of the threads that end after one request."""
+
+_has_used_tls = False
+
+
+def note_use() -> None:
+    """Note that this process has a connection with TLS. Without one, an exit waits for nothing."""
+    global _has_used_tls
+    _has_used_tls = True
+
+
+@atexit.register
+def _wait_at_exit() -> None:
+    if not _has_used_tls:
+        return
+    deadline = time.monotonic() + EXIT_WAIT_S
+    for thread in threading.enumerate():
+        if thread.name in REQUEST_THREADS and thread.is_alive():
+            thread.join(max(0.0, deadline - time.monotonic()))

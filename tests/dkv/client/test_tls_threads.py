@@ -1,0 +1,42 @@
+"""A process does not exit while a background request of the client may be inside OpenSSL."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
+
+PROGRAM = """
+import socket, ssl, sys, threading, time
+from dkv.client.transport import dialling, tls_threads
+
+tls_threads.EXIT_WAIT_S = float(sys.argv[1])
+listener = socket.create_server(("127.0.0.1", 0))
+
+def probe():
+    try:
+        dialling.dial("127.0.0.1:%d" % listener.getsockname()[1], 600, ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
+    except OSError:
+        print("the handshake ended", flush=True)
+
+threading.Thread(target=probe, name="dkv-probe", daemon=True).start()
+accepted, _ = listener.accept()
+accepted.recv(1)
+hang_up = threading.Timer(float(sys.argv[2]), accepted.close)
+hang_up.daemon = True
+hang_up.start()
+"""
+
+
+def output(*, exit_wait_s, handshake_s):
+    command = [sys.executable, "-c", PROGRAM, str(exit_wait_s), str(handshake_s)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
+
+
+def test_exit_waits_for_a_running_handshake():
+    assert output(exit_wait_s=60, handshake_s=0.5) == "the handshake ended\n"
+
+
+def test_exit_gives_up_on_a_silent_node():
+    assert output(exit_wait_s=0.2, handshake_s=600) == ""
