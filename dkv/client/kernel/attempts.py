@@ -52,6 +52,13 @@ class Attempt:
         """Whether the call has been sent again in another form, so that this attempt's answer is ignored."""
         self.blocked_s = 0.0
         """For how long the client's event loop was blocked while this attempt was open."""
+        self.stays_open = False
+        """Whether its timeout is all the time that the call had left (``hedging.stays_open``)."""
+
+    def is_past_half_time(self, now: float) -> bool:
+        """Whether the attempt stays open, and has used half of the time that it has beyond its wait."""
+        age_s = now - self.sent_at - self.blocked_s
+        return self.stays_open and age_s >= (self.send.timeout_s + self.call.wait_s) / 2
 
     def was_missed_by_client(self, failed: Failed) -> bool:
         """Whether the attempt has timed out with the client blocked for at least half of the time."""

@@ -50,6 +50,10 @@ class NodeChoice:
         self._failed: list[str] = []
         self._failed_at: float | None = None
 
+    @property
+    def has_copies(self) -> bool:
+        return self.copy_interval_s > 0 and not self._nodes.is_direct
+
     # Choosing
 
     def next(self, unanswered: list[Attempt], now: float, *, any_speed: bool = False) -> str:
@@ -101,8 +105,9 @@ class NodeChoice:
         if age_s < last.late_s:
             return None
         node = hedging.second_node(nodes, unanswered, self.slot, now)
-        if node is None and len(nodes) == 1 and age_s >= (last.send.timeout_s + last.call.wait_s) / 2:
-            node = last.node  # It may be a load balancer, where a new connection can reach another node.
+        if node is None and not self.has_copies and last.is_past_half_time(now):
+            # A single address is asked again. It may be a load balancer, where a new connection can reach another node.
+            node = self._other_than(unanswered, now)
         if node is not None:
             # A silent node failed at an unknown moment since the request. The middle of that time rules out the
             # connections that are as old as the request, and still allows those that other calls have just made.
@@ -125,8 +130,7 @@ class NodeChoice:
         if now - newest.sent_at < newest.call.hedge_s * attempts.count:
             return None
         self._failed_at = (newest.sent_at + now) / 2  # As in ``second``.
-        asked = [attempt.node for attempt in attempts.open]
-        return self._nodes.choose(now, at_leader=False, avoid=asked, any_speed=True, kind=self._kind)
+        return self._other_than(attempts.open, now)
 
     def for_copy(self, attempts: Attempts, now: float) -> str | None:
         """Return the address for a renewal's next copy, or None to keep waiting."""
@@ -135,7 +139,12 @@ class NodeChoice:
             return None
         if attempts.count >= hedging.COPIES_ON_OLD_CONNECTIONS:
             self._failed_at = newest.sent_at
-        return self._nodes.choose(now, at_leader=False, avoid=[newest.node], any_speed=True, kind=self._kind)
+        return self._other_than([newest], now)
+
+    def _other_than(self, attempts: list[Attempt], now: float) -> str:
+        """Return an address that none of ``attempts`` has asked, or else one that they have."""
+        asked = [attempt.node for attempt in attempts]
+        return self._nodes.choose(now, at_leader=False, avoid=asked, any_speed=True, kind=self._kind)
 
     def connection_age_s_max(self, now: float) -> float:
         """See ``Send.connection_age_s_max``."""

@@ -219,8 +219,8 @@ class Operation(Generic[T]):
             return self._resume(now)
         if not self._may_overlap(now):
             return self._wait(now)
-        node = self._choice.for_copy(self._attempts, now) if self._has_copies() else None
-        if node is None and not (self._has_copies() and len(self._nodes) == 1):
+        node = self._choice.for_copy(self._attempts, now) if self._choice.has_copies else None
+        if node is None and not (self._choice.has_copies and len(self._nodes) == 1):
             node = self._choice.second(self.unanswered, now)
         if node is None:
             node = self._choice.for_overdue(self._attempts, now)
@@ -306,11 +306,12 @@ class Operation(Generic[T]):
         choice = self._choice
         may_retry = choice.only is None and call.resendable and attempts.retry.allows(attempts.count + 1)
         may_overlap = may_retry and hedging.may_overlap(call)
-        # Give the attempt half of the time left, so that a retry is possible if the node is silent. With only one
-        # address it gets all of it, because the retry is then sent while this attempt stays open.
+        # Give the attempt half of the time left, so that a retry is possible if the node is silent. It gets all of it
+        # if the retry is sent while this attempt stays open.
         timeout_s = left_s
+        stays_open = may_overlap and hedging.stays_open(call, len(nodes))
         is_last_poll = hedging.is_last_poll(call, left_s)
-        if may_retry and not is_last_poll and not (may_overlap and len(nodes) == 1):
+        if may_retry and not is_last_poll and not stays_open:
             timeout_s = (left_s + call.wait_s) / 2
         group = nodes.routes.group_of(choice.slot)
         late_s = choice.late_s(call, node, group, may_overlap=may_overlap)
@@ -321,9 +322,11 @@ class Operation(Generic[T]):
         if may_overlap and call.kind is _RENEWAL:
             if not attempts.open:
                 choice.plan_copies(late_s, timeout_s)
-            if self._has_copies():
+            if choice.has_copies:
                 late_s = choice.copy_interval_s
-                timeout_s = min(timeout_s, hedging.COPY_TIMEOUT_INTERVALS * late_s) if attempts.open else timeout_s
+                stays_open = not any(each.stays_open for each in attempts.open)
+            if not stays_open:
+                timeout_s = min(timeout_s, hedging.COPY_TIMEOUT_INTERVALS * late_s)
         send = Send(
             node=node,
             request=self._request(timeout_s),
@@ -337,6 +340,7 @@ class Operation(Generic[T]):
             wait_s=call.wait_s,
         )
         attempt = Attempt(call, send, now, late_s, nodes.elections)
+        attempt.stays_open = stays_open
         self._node = node
         attempts.begin(attempt)
         choice.began(attempt, may_be_copied=may_overlap and attempts.count == 1)
@@ -357,9 +361,6 @@ class Operation(Generic[T]):
     def _may_overlap(self, now: float) -> bool:
         is_allowed = self._choice.only is None and hedging.may_overlap(self._call)
         return is_allowed and len(self.unanswered) < hedging.OPEN_MAX and self._attempts.allow_another(now)
-
-    def _has_copies(self) -> bool:
-        return self._choice.copy_interval_s > 0 and not self._nodes.is_direct
 
     # The outcome of an attempt
 
@@ -479,7 +480,7 @@ class Operation(Generic[T]):
         self._attempts.note_failure(failed, attempt.node)
         if failed.is_local:
             return self._begin_pause(now, None)
-        if self._has_copies() and self.unanswered:  # The balancer is not at fault, and the next copy has its time.
+        if self._choice.has_copies and self.unanswered:  # The balancer is not at fault, and the next copy has its time.
             if failed.failure is not Failure.NOT_SENT:
                 self._doubt(attempt)
             return self._wait(now)
@@ -591,7 +592,8 @@ class Operation(Generic[T]):
         """Send to ``node``, unless the call should keep waiting, as when that node has not answered it yet."""
         if self._has_moved_on() or len(self.unanswered) >= hedging.OPEN_MAX:
             return self._wait(now)
-        if len(self._nodes) > 1 and any(attempt.node == node for attempt in self.unanswered):
+        awaited = [attempt.node for attempt in self.unanswered if not attempt.is_past_half_time(now)]
+        if len(self._nodes) > 1 and node in awaited:
             return self._wait(now)
         return self._send(node, now)
 
@@ -633,7 +635,7 @@ class Operation(Generic[T]):
         if self._is_pausing():
             return self._pause.wait(now, poll_s if self.state is State.AWAITING_LEADER else _NEVER)
         assert self.unanswered, "the call would wait for nothing"
-        if self._has_copies():
+        if self._choice.has_copies:
             poll_s = min(self._choice.copy_interval_s / 4, POLL_S_MAX)
         return Wait(_NEVER, poll_s if self._may_overlap(now) else _NEVER)
 

@@ -218,6 +218,8 @@ class _KeyLease:
         self._registration = registration
         self._on_lost = on_lost
         self._is_failing = False
+        self._due_at = math.inf
+        """When the last renewal was due. The next one counts from then, since a slow answer uses up time to live."""
 
     def renewing(self) -> Steps:
         return self._registration.renewing()
@@ -232,9 +234,12 @@ class _KeyLease:
         interval_s = self._registration.ttl_s / 3
         grid_s = min(GRID_S, self._registration.ttl_s / 10)
         if error is None:
-            return (now + interval_s) // grid_s * grid_s
-        may_pass = error.retryable or error.outcome is Outcome.UNKNOWN
-        return now + min(interval_s, RETRY_S if may_pass else RENEWAL_TIMEOUT_S_MAX)
+            began_at = min(self._due_at, now)
+            self._due_at = max(now, (began_at + interval_s) // grid_s * grid_s)
+        else:
+            may_pass = error.retryable or error.outcome is Outcome.UNKNOWN
+            self._due_at = now + min(interval_s, RETRY_S if may_pass else RENEWAL_TIMEOUT_S_MAX)
+        return self._due_at
 
     def ends_at(self) -> float:
         return -math.inf if self._registration.is_lost else math.inf

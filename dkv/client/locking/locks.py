@@ -250,7 +250,8 @@ class Tenure:
         self.token = 0
         self.pid = os.getpid()
         self.label = f"{socket.gethostname()}:{self.pid}" if terms.label is None else terms.label
-        self._renewed_at = self._ends_at = float("-inf")
+        self._began_at = self._ends_at = float("-inf")
+        """When the present time to live began and when it ends, at the earliest."""
         self._ttl_s = terms.ttl_s
         """The time to live for which the present grant was asked. A waiter's is short until its first renewal."""
         self._is_over = False
@@ -270,7 +271,7 @@ class Tenure:
     @property
     def renews_at(self) -> float:
         """The time at which to renew: after a third of the time to live, which leaves two thirds for retries."""
-        return self._renewed_at + self._ttl_s / 3
+        return self._began_at + self._ttl_s / 3
 
     def end(self) -> None:
         """End the hold for good. The answer to a renewal that is still under way changes nothing."""
@@ -332,7 +333,8 @@ class Tenure:
         call = renew(self.terms.name, self.id, self.terms.ttl_s, self.token)
         timeout_s = min(max(self._ends_at - asked_at, RETRY_S), WAITING_TTL_S)
         grant = yield (call, timeout_s) if waiting is None else waiting.step(call, timeout_s)
-        if waiting is not None or asked_at + grant.waited >= self._renewed_at:  # Else a later copy has overtaken it.
+        is_overtaken = asked_at + grant.waited + grant.ttl < self._ends_at  # A later copy has promised more.
+        if waiting is not None or not is_overtaken:
             self._hold(grant, asked_at, self.terms.ttl_s)
 
     def giving_back(self) -> Steps:
@@ -348,9 +350,10 @@ class Tenure:
 
     def _hold(self, grant: GrantReply, asked_at: float, ttl_s: float) -> None:
         self.token = grant.token
-        self._renewed_at = asked_at + grant.waited
         self._ttl_s = ttl_s
-        self._ends_at = self._renewed_at + grant.ttl
+        self._ends_at = asked_at + grant.waited + grant.ttl
+        # The time to live runs from the request's entry in the log, which in a slow cluster is long before the answer.
+        self._began_at = max(asked_at, self._ends_at - ttl_s)
 
 
 def drive(steps: Steps, run: Callable[[Call[Any], float], Any], sleep: Callable[[float], None] | None = None) -> None:
