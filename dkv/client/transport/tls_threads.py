@@ -14,8 +14,8 @@ from typing import Final
 EXIT_WAIT_S = 0.2
 """The longest delay of an exit. It is far more than the CPU time of a handshake, also on a busy machine."""
 
-REQUEST_THREADS: Final = ("dkv-send", "dkv-probe")
-"""The names of the threads that end after one request."""
+REQUEST_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-renewal")
+"""The names of the threads that end with their request or renewal."""
 
 _has_used_tls = False
 

@@ -8,7 +8,8 @@ import pytest
 pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
 
 PROGRAM = """
-import socket, ssl, sys, threading, time
+import math, socket, ssl, sys, threading, time
+from dkv.client.locking.renewals import Renewals, Runner
 from dkv.client.transport import dialling, tls_threads
 
 tls_threads.EXIT_WAIT_S = float(sys.argv[1])
@@ -20,7 +21,17 @@ def probe():
     except OSError:
         print("the handshake ended", flush=True)
 
-threading.Thread(target=probe, name="dkv-probe", daemon=True).start()
+class Lease:
+    key, name, ttl_s = None, "l", math.inf
+    renewing = lambda self: (yield object(), 600)
+    next_at = lambda self, now, error: now if self not in renewals._due else math.inf
+    ends_at = lambda self: math.inf
+
+if sys.argv[3] == "renewal":
+    renewals = Renewals(lambda: Runner(lambda call, timeout_s: probe()), time.monotonic)
+    renewals.add(Lease())
+else:
+    threading.Thread(target=probe, name="dkv-probe", daemon=True).start()
 accepted, _ = listener.accept()
 accepted.recv(1)
 hang_up = threading.Timer(float(sys.argv[2]), accepted.close)
@@ -29,14 +40,15 @@ hang_up.start()
 """
 
 
-def output(*, exit_wait_s, handshake_s):
-    command = [sys.executable, "-c", PROGRAM, str(exit_wait_s), str(handshake_s)]
+def output(work, *, exit_wait_s, handshake_s):
+    command = [sys.executable, "-c", PROGRAM, str(exit_wait_s), str(handshake_s), work]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout
 
 
-def test_exit_waits_for_a_running_handshake():
-    assert output(exit_wait_s=60, handshake_s=0.5) == "the handshake ended\n"
+@pytest.mark.parametrize("work", ["probe", "renewal"])
+def test_exit_waits_for_a_running_handshake(work):
+    assert output(work, exit_wait_s=60, handshake_s=0.5) == "the handshake ended\n"
 
 
 def test_exit_gives_up_on_a_silent_node():
-    assert output(exit_wait_s=0.2, handshake_s=600) == ""
+    assert output("probe", exit_wait_s=0.2, handshake_s=600) == ""
