@@ -53,7 +53,7 @@ class Attempt:
         self.blocked_s = 0.0
         """For how long the client's event loop was blocked while this attempt was open."""
         self.stays_open = False
-        """Whether its timeout is all the time that the call had left (``hedging.stays_open``)."""
+        """Whether its timeout is all the time that the call had left (see ``hedging``)."""
 
     def is_past_half_time(self, now: float) -> bool:
         """Whether the attempt stays open, and has used half of the time that it has beyond its wait."""

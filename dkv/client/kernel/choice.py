@@ -106,7 +106,7 @@ class NodeChoice:
             return None
         node = hedging.second_node(nodes, unanswered, self.slot, now)
         if node is None and not self.has_copies and last.is_past_half_time(now):
-            # A single address is asked again. It may be a load balancer, where a new connection can reach another node.
+            # If there is only one address, it may be a load balancer, where a new connection can reach another node.
             node = self._other_than(unanswered, now)
         if node is not None:
             # A silent node failed at an unknown moment since the request. The middle of that time rules out the
@@ -158,6 +158,12 @@ class NodeChoice:
         self.blame(node, NO_REPLY, now)
         if self.only is None:
             self._probes.miss(node, now)
+
+    def _overtaken(self, attempt: Attempt, by_node: str, now: float) -> None:
+        """Distrust a node whose request a later one has beaten. Past half time, that counts as a timeout."""
+        self._nodes.latencies.of_node(attempt.node).is_suspect = True
+        if attempt.node != by_node and attempt.is_past_half_time(now):
+            self.lost(attempt.node, now)
 
     def blame(self, node: str, rule: Rule, now: float) -> None:
         """Make this call leave ``node``. The client stops trusting the node only as far as the ``rule`` reaches."""
@@ -231,7 +237,7 @@ class NodeChoice:
             nodes.hear_invitation(attempt.node, reply.headers, now)
         for other in unanswered:
             if other.sent_at < attempt.sent_at:
-                nodes.latencies.of_node(other.node).is_suspect = True
+                self._overtaken(other, attempt.node, now)
         # A deposed leader may still answer for writes that it committed, so an old attempt does not show who leads.
         is_current = is_newest and (attempt.elections == nodes.elections or nodes.leader is None)
         nodes.answered(attempt.node, at_leader=self._at_leader and is_current, slot=self.slot, kind=self._kind)

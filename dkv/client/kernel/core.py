@@ -306,10 +306,10 @@ class Operation(Generic[T]):
         choice = self._choice
         may_retry = choice.only is None and call.resendable and attempts.retry.allows(attempts.count + 1)
         may_overlap = may_retry and hedging.may_overlap(call)
-        # Give the attempt half of the time left, so that a retry is possible if the node is silent. It gets all of it
-        # if the retry is sent while this attempt stays open.
+        # Give the attempt half of the time left, so that a retry is possible if the node is silent. With only one
+        # address it gets all of it, because the retry is then sent while this attempt stays open.
         timeout_s = left_s
-        stays_open = may_overlap and hedging.stays_open(call, len(nodes))
+        stays_open = may_overlap and len(nodes) == 1
         is_last_poll = hedging.is_last_poll(call, left_s)
         if may_retry and not is_last_poll and not stays_open:
             timeout_s = (left_s + call.wait_s) / 2
@@ -324,9 +324,9 @@ class Operation(Generic[T]):
                 choice.plan_copies(late_s, timeout_s)
             if choice.has_copies:
                 late_s = choice.copy_interval_s
-                stays_open = not any(each.stays_open for each in attempts.open)
-            if not stays_open:
-                timeout_s = min(timeout_s, hedging.COPY_TIMEOUT_INTERVALS * late_s)
+            is_copy = choice.has_copies and any(each.stays_open for each in attempts.open)
+            stays_open = not is_copy
+            timeout_s = min(timeout_s, hedging.COPY_TIMEOUT_INTERVALS * late_s) if is_copy else left_s
         send = Send(
             node=node,
             request=self._request(timeout_s),

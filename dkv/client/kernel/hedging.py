@@ -8,7 +8,10 @@ The first request stays open, and the first answer ends the call (Dean and Barro
 - A call that only the leader serves is sent again only if there is a new leader. That is a retry, and is not charged.
 - A poll that has no time for a retry, as at the end of a wait, stays open to the end. If it is for a key and its answer
   is overdue, a second node is asked too.
-- A request that ``stays_open`` gets a second one at half of its time, when any other request would time out.
+- A request usually times out after half of its call's time. It *stays open* instead, and the retry is sent beside it,
+  if there is only one address or if it is a renewal. A renewal must get through a cluster that is slow as a whole,
+  where each retry with half the time of the last would fail too. Other calls keep to half, so that an overloaded node
+  refuses them in time, and does not get each of them twice.
 - A renewal that a load balancer may have passed to a frozen node is sent again and again, since each *copy* may reach
   another node. One request stays open for a cluster that is only slow. A copy is soon given up.
 - Behind a load balancer, a call with ``hedge_s`` is sent again after that time, for the same reason. Each further
@@ -45,7 +48,7 @@ since its ping must too. The default ``Retry`` allows 20 attempts, which take 4 
 """
 
 COPY_TIMEOUT_INTERVALS: Final = 2.0
-"""A copy's timeout. So a renewal has three requests open at most."""
+"""A copy's timeout. So a renewal has two copies open at most."""
 
 COPIES_ON_OLD_CONNECTIONS: Final = 4
 """A balancer of HTTP chooses a node for each request, so these first attempts take any idle connection. Later ones take
@@ -53,7 +56,6 @@ a new connection, for a balancer of TCP.
 """
 
 _SNAPSHOT: Final = Kind.SNAPSHOT
-_RENEWAL: Final = Kind.RENEWAL
 
 
 def copy_interval_s(late_s: float, timeout_s: float) -> float:
@@ -72,16 +74,6 @@ def may_overlap(call: Call[Any]) -> bool:
     That must be harmless even if the slower one reaches its node long after the call has ended.
     """
     return call.resendable and call.kind is not _SNAPSHOT
-
-
-def stays_open(call: Call[Any], addresses: int) -> bool:
-    """Return whether a request that ``may_overlap`` gets all the time that its call has left, and not half of it.
-
-    With one address, there is no other node to turn to. A renewal must also get through a cluster that is slow as a
-    whole, where each retry with half the time of the last would fail too. Other calls keep to half, so that an
-    overloaded node refuses them in time, and does not get each of them twice.
-    """
-    return addresses == 1 or call.kind is _RENEWAL
 
 
 def second_node(nodes: Nodes, unanswered: list[Attempt], slot: int | None, now: float) -> str | None:

@@ -208,9 +208,11 @@ class Registration:
 
 
 class _KeyLease:
-    """An ephemeral key as ``renewals.Lease``."""
+    """An ephemeral key as ``renewals.Lease``. ``began_at`` is when its first write was sent."""
 
-    def __init__(self, registration: Registration, on_lost: Callable[[], None] | None, late_run: Run) -> None:
+    def __init__(
+        self, registration: Registration, began_at: float, on_lost: Callable[[], None] | None, late_run: Run
+    ) -> None:
         self.key: str | None = registration.key
         self.name = registration.key
         self.ttl_s = registration.ttl_s
@@ -218,8 +220,8 @@ class _KeyLease:
         self._registration = registration
         self._on_lost = on_lost
         self._is_failing = False
-        self._due_at = math.inf
-        """When the last renewal was due. The next one counts from then, since a slow answer uses up time to live."""
+        self._due_at = began_at
+        """When the last request was due. The next one counts from then, since a slow answer uses up time to live."""
 
     def renewing(self) -> Steps:
         return self._registration.renewing()
@@ -234,8 +236,7 @@ class _KeyLease:
         interval_s = self._registration.ttl_s / 3
         grid_s = min(GRID_S, self._registration.ttl_s / 10)
         if error is None:
-            began_at = min(self._due_at, now)
-            self._due_at = max(now, (began_at + interval_s) // grid_s * grid_s)
+            self._due_at = max(now, (self._due_at + interval_s) // grid_s * grid_s)
         else:
             may_pass = error.retryable or error.outcome is Outcome.UNKNOWN
             self._due_at = now + min(interval_s, RETRY_S if may_pass else RENEWAL_TIMEOUT_S_MAX)
@@ -270,6 +271,7 @@ class _Block:
         self._registration: Registration | None = None
         self._lease: _KeyLease | None = None
         self._pid = 0
+        self._began_at = 0.0
         self._open: dict[int, Registration] = {}
         """The registration of the open block, by process id. ``setdefault`` is atomic, so only one caller enters."""
 
@@ -297,6 +299,7 @@ class _Block:
             raise BadArgument(f"This object keeps the key {self.key!r} already; make one for each block.")
         self._registration = registration
         self._pid = pid
+        self._began_at = self._renewals.clock()
 
     def _close_if_over(self, registration: Registration) -> None:
         """Let the object be entered again, if the registration has failed or was removed."""
@@ -315,7 +318,7 @@ class _Block:
         return self._registration
 
     def _keep(self, registration: Registration, on_lost: Callable[[], None] | None, late_run: Run) -> None:
-        self._lease = _KeyLease(registration, on_lost, late_run)
+        self._lease = _KeyLease(registration, self._began_at, on_lost, late_run)
         self._renewals.add(self._lease)
 
     def _changing(self, value: str | bytes) -> Steps:

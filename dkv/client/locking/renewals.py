@@ -149,7 +149,7 @@ class Renewals:
 
     def __init__(self, open_runner: Callable[[], Runner], clock: Callable[[], float]) -> None:
         self._open_runner = open_runner
-        self._clock = clock
+        self.clock = clock
         self._resetting: dict[int, threading.RLock] = {}
         """By process id, the lock under which one thread of a forked child resets this object."""
         self._reset()
@@ -180,7 +180,7 @@ class Renewals:
                 runner = self._open_runner()
                 start_thread(threading.Thread(target=self._schedule, args=(runner,), name="dkv-renewals", daemon=True))
                 self._runner = runner
-            self._set_due(lease, lease.next_at(self._clock(), None))
+            self._set_due(lease, lease.next_at(self.clock(), None))
 
     def discard(self, lease: Lease) -> None:
         """Stop renewing the lease and reporting its loss. This does not wait for a renewal that is under way."""
@@ -217,7 +217,7 @@ class Renewals:
                 if not self._due:
                     self._runner = None
                     break
-                now = self._clock()
+                now = self.clock()
                 for lease in self._due_by(now):
                     self._enqueue(lease, runner, now)
                 for lease in [lease for lease, at in self._late_at.items() if at <= now]:
@@ -227,7 +227,7 @@ class Renewals:
                 looks_at = [now + queue.crew.hangs_after_s for queue in self._queues.values() if queue.leases]
                 due_at = min(now + CLOCK_POLL_S, *looks_at, *self._due.values(), *self._late_at.values())
                 self._wake_at = max(due_at, now + min(len(self._due) * REST_S_PER_LEASE, REST_S_MAX))
-            self._alarm.acquire(timeout=max(0.0, min(self._wake_at - self._clock(), CLOCK_POLL_S)))
+            self._alarm.acquire(timeout=max(0.0, min(self._wake_at - self.clock(), CLOCK_POLL_S)))
         runner.close()
 
     def _due_by(self, now: float) -> list[Lease]:
@@ -305,10 +305,10 @@ class Renewals:
         for lease, error in renew_together(leases, runner.run) if runner is not None else ():
             with self._lock:
                 if isinstance(error, MethodNotAllowed):
-                    self._single_locks_until = self._clock() + SINGLE_LOCKS_S
+                    self._single_locks_until = self.clock() + SINGLE_LOCKS_S
                 if lease in self._renewing and lease in self._due:
                     (self._refused.add if isinstance(error, _OF_ONE_COMMAND) else self._refused.discard)(lease)
-                    self._set_due(lease, min(lease.next_at(self._clock(), error), lease.ends_at()))
+                    self._set_due(lease, min(lease.next_at(self.clock(), error), lease.ends_at()))
                 if error is None or lease in self._refused:
                     self._late_at.pop(lease, None)
                 self._renewing.discard(lease)
@@ -319,7 +319,7 @@ class Renewals:
         for lease, _ in renew_together(leases, leases[0].late_run) if leases else ():
             with self._lock:
                 if lease in self._late_at:
-                    self._set_late(lease, self._clock())
+                    self._set_late(lease, self.clock())
 
 
 def renew_together(leases: list[Lease], run: Run) -> Iterator[tuple[Lease, DkvError | None]]:

@@ -15,7 +15,7 @@ EXIT_WAIT_S = 0.2
 """The longest delay of an exit. It is far more than the CPU time of a handshake, also on a busy machine."""
 
 REQUEST_THREADS: Final = ("dkv-send", "dkv-probe", "dkv-renewal")
-"""The names of the threads that end with their request or renewal."""
+"""The names of the threads that end with their request, renewal or ``on_lost``."""
 
 _has_used_tls = False
 

@@ -5,6 +5,7 @@ import random
 from functools import partial
 
 import pytest
+from msgspec.structs import replace
 
 from dkv.client.kernel.hedging import OPEN_MAX
 from dkv.client.locking import locks
@@ -12,6 +13,7 @@ from dkv.client.locking.ephemeral import Registration, _KeyLease
 from dkv.client.locking.locks import GrantReply, Tenure, Terms
 from dkv.client.requests.steps import Done, Failed, Failure
 from dkv.errors import Unreachable
+from dkv.slots import slot_of
 from tests.dkv.client.model import NODES, A, Run, refusal, reply
 
 TTL_S = 6.0
@@ -27,8 +29,11 @@ WAYS = {
 }
 
 
-def renew(way, fate):
-    """Make one renewal, and return its trace. ``fate(node, number)`` gives a request's delay and outcome."""
+def renew(way, fate, left_s=LEFT_S):
+    """Make one renewal, and return its trace and the nodes asked.
+
+    ``fate(node, number)`` gives a request's delay and outcome.
+    """
     addresses, is_direct = WAYS[way]
     asked = []
 
@@ -41,9 +46,10 @@ def renew(way, fate):
         run.after(delay_s, partial(deliver, outcome))
 
     run = Run(serve, addresses=addresses)
+    run.nodes.latencies.of_calls(1, RENEWAL.queue or RENEWAL.f).record(0.002, 0.0)
     if is_direct:
         run.nodes.hear_leader(A, GRANT.headers)
-    run.call(RENEWAL, LEFT_S)
+    run.call(RENEWAL, left_s)
     run.finish()
     return run.traces[0], asked
 
@@ -76,6 +82,27 @@ def test_another_node_forwards_at_half_time_if_the_leader_cannot_be_reached():
     assert isinstance(trace.end, Done)
     assert trace.took_s == pytest.approx(LEFT_S / 2, abs=0.15)
     assert len(asked) == 2
+
+
+def test_the_next_renewal_of_a_key_avoids_a_group_leader_that_was_overtaken():
+    def serve(send, trace, deliver):
+        if trace is not None and send.node != A:
+            deliver(GRANT)
+
+    run = Run(serve)
+    run.nodes.hear_leader(A, GRANT.headers)
+    run.nodes.routes.is_sharded = True
+    run.nodes.routes.leaders[slot_of("k")] = A
+    renewal = replace(RENEWAL, routed_by="k")
+    run.call(renewal, LEFT_S)
+    run.after(LEFT_S, partial(run.call, renewal, LEFT_S))
+    run.finish()
+    assert [round(trace.took_s) for trace in run.traces] == [LEFT_S / 2, 0]
+
+
+def test_the_renewal_of_a_short_lock_gets_many_copies_behind_load_balancers():
+    _, asked = renew("forwarding nodes, or load balancers", lambda node, number: (math.inf, GRANT), left_s=0.66)
+    assert len(asked) >= 10
 
 
 def test_a_slow_leader_gets_one_request_until_half_time():
@@ -150,6 +177,6 @@ def test_the_late_answer_to_an_older_renewal_does_not_shorten_the_hold():
     ],
 )
 def test_the_interval_of_an_ephemeral_key_counts_from_the_start_of_the_last_renewal(ends, due):
-    lease = _KeyLease(Registration("k", "v", TTL_S), None, None)
-    assert lease.next_at(0.0, None) == 2.0
+    lease = _KeyLease(Registration("k", "v", TTL_S), 0.0, None, None)
+    assert lease.next_at(1.5, None) == 2.0
     assert [lease.next_at(now, error) for now, error in ends] == due
