@@ -147,11 +147,14 @@ class Directory:
         return [member for member in self.members() if member.name == name]
 
     def hint(self, identity: str | None) -> LeaderHint | None:
-        """Return the name and REST address of ``identity``, for redirects. Cached, as every reply needs it."""
+        """Return the name and REST address of ``identity``, for redirects. Cached, as every reply needs it.
+
+        A leader may have joined after the last row that this node has applied. Gossip then supplies its address.
+        """
         if identity is None:
             return None
         hint = self._leaders.get(identity)
-        if hint is None and (member := self.find(identity)) is not None:
+        if hint is None and (member := self.find(identity) or self._heard.get(identity)) is not None:
             hint = self._leaders[identity] = LeaderHint(member.name, member.rest)
         return hint
 

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from dkv.cluster.autopilot import Picture, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import replaces
+from dkv.cluster.peer_addresses import PeerAddresses
 from dkv.cluster.upgrade import check_version, lagging
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, checked, encode, key_of, members_in, name_in
 from dkv.errors import (
@@ -51,8 +52,8 @@ CALL_PAUSE_S = 0.5
 LIVE_S = 2.0
 """A voter counts as alive if it has answered the leader within ``LIVE_S``, which exceeds ``check_quorum_s`` (1.2 s)."""
 
-FORMER_ADDRESS_KEPT_S = 10.0
-"""How long a former member's address is kept, because that node must still learn that it was removed."""
+LINKS_CHECK_S = 1.0
+"""How often a node checks whether it still needs its links to nodes that it does not list as members."""
 
 RETRY_S = 0.05
 """The pause before retrying an operation that another change or an election has blocked."""
@@ -68,6 +69,7 @@ class Links(Protocol):
 
     def set_addresses(self, addresses: Mapping[NodeId, str]) -> None: ...
     def is_up(self, node: NodeId) -> bool: ...
+    def is_caller(self, node: NodeId) -> bool: ...
 
 
 class Membership:
@@ -115,8 +117,8 @@ class Membership:
         self._sightings: list[Sighting] = []
         self._call_at = float("-inf")
         self._rows: Mapping[str, Row] = {}
-        self._addresses: dict[NodeId, str] = {}
-        self._former: dict[NodeId, tuple[str, float]] = {}
+        self._addresses = PeerAddresses()
+        self._links_check: asyncio.TimerHandle | None = None
         self._removed: set[NodeId] = set()
         """The members that were removed, and that gossip does not yet count as left. Every node keeps them, since the
         leader may restart meanwhile.
@@ -150,6 +152,8 @@ class Membership:
         ours = [each.member for each in self._sightings if each.is_alive and each.cluster == self._cluster]
         if self._directory.hear(ours):
             self.refresh()
+        else:
+            self.update_links()
         self._force_leave()
         self._warn_of_foreign_nodes([each for each in self._sightings if each.cluster not in ("", self._cluster)])
 
@@ -197,21 +201,26 @@ class Membership:
         self.refresh()
 
     def refresh(self) -> None:
-        """Pass the addresses of current and just-removed members to the links, and save the members to disk."""
+        """Update the links, and save the members to disk."""
         if self._closed:
             return
-        now = self._clock.now()
-        members = self._directory.members()
-        named = {member.identity: member.raft for member in members}
-        for identity in self._addresses.keys() - named.keys() - self._former.keys():
-            self._former[identity] = (self._addresses[identity], now + FORMER_ADDRESS_KEPT_S)
-            asyncio.get_running_loop().call_later(FORMER_ADDRESS_KEPT_S + RETRY_S, self.refresh)
-        staying = {identity: (raft, until) for identity, (raft, until) in self._former.items() if until > now}
-        self._former = staying
-        self._addresses = {identity: raft for identity, (raft, _) in staying.items()} | named
-        self._links.set_addresses(self._addresses)
-        self._remember(members)
+        self.update_links()
+        self._remember(self._directory.members())
         self.has_news.set()
+
+    def update_links(self) -> None:
+        """Tell the links which nodes to dial. Call also when a node has dialled this one."""
+        if self._closed:
+            return
+        members = {member.identity: member.raft for member in self._directory.members()}
+        gossiped = [each.member for each in self._sightings]
+        callers = {node.identity: node.raft for node in gossiped if self._links.is_caller(node.identity)}
+        addresses = self._addresses.update(members, callers, self._clock.now())
+        self._links.set_addresses(addresses)
+        if self._links_check is not None:
+            self._links_check.cancel()
+        if addresses != members:
+            self._links_check = asyncio.get_running_loop().call_later(LINKS_CHECK_S, self.update_links)
 
     def close(self) -> None:
         """Ignore later timers and gossip events, because the node's links and its writing thread are being stopped."""

@@ -49,7 +49,7 @@ class LinkState(StrEnum):
     WAITING = "waiting"
     """Between two dials."""
     UNDIALLED = "undialled"
-    """The peer is connected to us, but we do not dial it, because it is not in the member list."""
+    """The peer is connected to us, but we do not dial it, because its address is not known."""
 
 
 class Sender:
@@ -281,7 +281,7 @@ class Peers:
         """Called at each dial that finds a node of another cluster at that peer's address."""
         self.on_reached: Callable[[NodeId], None] = lambda node: None
         """A second callback for a link that has come up, called after each ``on_up``."""
-        self.on_caller: Callable[[NodeId], None] = lambda node: None
+        self.on_caller: list[Callable[[NodeId], None]] = []
         """Called when any node, member or not, has dialled this one and passed the handshake."""
         self._on_up = on_up
         self._on_down = on_down
@@ -347,6 +347,10 @@ class Peers:
         """Whether our sending link to ``node`` is up."""
         sender = self._senders.get(node)
         return sender is not None and sender.state is LinkState.UP
+
+    def is_caller(self, node: NodeId) -> bool:
+        """Whether ``node`` has a sending link to this one, and so has passed the handshake."""
+        return node in self._listener.inbound
 
     def measure(self) -> None:
         """Measure the round trip to each peer now, without waiting for the next regular ping."""
@@ -459,7 +463,8 @@ class Peers:
                 return
 
     def _inbound_up(self, node: NodeId) -> None:
-        self.on_caller(node)
+        for on_caller in self.on_caller:
+            on_caller(node)
         sender = self._senders.get(node)
         if sender is not None:
             sender.check_soon()

@@ -104,6 +104,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         )
         peers.on_stranger = membership.on_foreign_peer
         peers.on_reached = membership.on_link_up
+        peers.on_caller.append(lambda _: membership.update_links())
         succession = Succession(host, replica, directory, self.call, clock=self.clock)
         pilot = AutopilotRunner(
             membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms

@@ -43,12 +43,16 @@ class FakeLinks:
     def __init__(self) -> None:
         self.addresses: dict[str, str] = {}
         self.up: set[str] = set()
+        self.callers: set[str] = set()
 
     def set_addresses(self, addresses: Mapping[str, str]) -> None:
         self.addresses = dict(addresses)
 
     def is_up(self, node: str) -> bool:
         return node in self.up
+
+    def is_caller(self, node: str) -> bool:
+        return node in self.callers
 
 
 class FakeGossip:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dkv.cluster import autopilot
+from dkv.cluster import autopilot, peer_addresses
 from dkv.cluster import membership as membership_module
 from dkv.directory import MemberInfo, key_of
 from dkv.errors import Busy, MembershipRefused, NoLeader, NotLeader, NotReady, RouteNotFound, Timeout, UnknownOutcome
@@ -97,7 +97,7 @@ async def test_a_removal_that_fails_after_the_vote_was_taken_has_an_unknown_outc
 
 @pytest.mark.asyncio
 async def test_a_farewell_ends(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(membership_module, "FORMER_ADDRESS_KEPT_S", 0.0)
+    monkeypatch.setattr(peer_addresses, "FORMER_ADDRESS_KEPT_S", 0.0)
     await cluster.membership.remove("n3", cluster.inside.soon())
     async with asyncio.timeout(60):
         while N3.identity in cluster.links.addresses:  # noqa: ASYNC110
@@ -155,6 +155,27 @@ async def test_where_gossip_has_a_member_alive_it_is_dialled(cluster: Cluster) -
     cluster.gossip.see(moved, Status.FAILED)
     cluster.membership.on_gossip_change()
     assert cluster.links.addresses[N3.identity] == N3.raft
+
+
+@pytest.mark.asyncio
+@pytest.mark.parametrize("status", [Status.ALIVE, Status.FAILED])
+async def test_an_unlisted_node_is_dialled_only_while_it_has_passed_the_handshake(cluster, monkeypatch, status):
+    monkeypatch.setattr(membership_module, "LINKS_CHECK_S", 0.001)
+    cluster.membership.caught_up()
+    cluster.gossip.see(N4, status)
+    cluster.membership.on_gossip_change()
+    assert N4.identity not in cluster.links.addresses
+
+    cluster.links.callers.add(N4.identity)
+    cluster.links.up.add(N4.identity)
+    cluster.membership.update_links()
+    await cluster.looked()
+    assert cluster.links.addresses[N4.identity] == N4.raft
+    assert cluster.names() == ["n1", "n2", "n3"]
+    assert cluster.replica.changes == []
+
+    cluster.links.callers.clear()
+    await cluster.until(lambda: N4.identity not in cluster.links.addresses)
 
 
 @pytest.mark.asyncio
