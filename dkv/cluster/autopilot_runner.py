@@ -14,7 +14,8 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from dkv.cluster.autopilot import Autopilot, Decision, Kind, Tenure
-from dkv.cluster.membership import Call, Membership
+from dkv.cluster.member_queries import Call
+from dkv.cluster.membership import Membership
 from dkv.directory import Directory, name_in
 from dkv.errors import DkvError
 from dkv.kv.state_machine import KeyValue

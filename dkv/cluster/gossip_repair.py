@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from dkv.cluster.gossip_agent import GossipAgent
-from dkv.cluster.membership import Call
+from dkv.cluster.member_queries import Call
 from dkv.directory import Directory
 from dkv.errors import DkvError
 from dkv.protocol.addresses import parse_address

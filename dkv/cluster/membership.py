@@ -14,11 +14,12 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from dkv.cluster.autopilot import Picture, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import replaces
+from dkv.cluster.member_queries import Call
 from dkv.cluster.peer_addresses import PeerAddresses
 from dkv.cluster.upgrade import check_version, lagging
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, checked, encode, key_of, members_in, name_in
@@ -39,6 +40,7 @@ from dkv.kv.state_machine import KeyValue
 from dkv.protocol.progress import Progress, steps
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
+from dkv.raft.status import Role
 from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 from dkv.store.group import GroupStore
@@ -57,9 +59,6 @@ LINKS_CHECK_S = 1.0
 
 RETRY_S = 0.05
 """The pause before retrying an operation that another change or an election has blocked."""
-
-Call = Callable[[str, str, str, Any, float], Awaitable[Any]]
-"""``call(rest, method, path, body, deadline)`` sends a request to another node's REST API. It raises ``DkvError``."""
 
 log = logging.getLogger(__name__)
 
@@ -343,6 +342,14 @@ class Membership:
             log.info("the cluster is sharded from now on")
 
     # ---- leaving
+
+    @property
+    def is_removed(self) -> bool:
+        """Whether this node has applied the loss of both its vote and its row.
+
+        The vote alone is not enough. If the leader fails between the two steps, the next one promotes this node again.
+        """
+        return self._replica.role() is Role.REMOVED and self._directory.row(self._replica.me) is None
 
     async def remove(self, name: str, deadline: float) -> None:
         """As the leader, remove every incarnation of ``name`` from the voters and from the directory."""

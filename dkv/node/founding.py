@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from dkv.cluster.discovery import Gossip, Sighting, sighting
-from dkv.cluster.membership import Call
+from dkv.cluster.member_queries import Call
 from dkv.cluster.precedence import Judgement, Nodes, Ours, Step, judge
 from dkv.directory import name_in
 from dkv.errors import DkvError

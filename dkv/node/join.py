@@ -1,8 +1,10 @@
 """Joins a new node to a cluster, and confirms the membership of a node that restarts.
 
 The members to ask are found through gossip. A node with ``--join`` never founds a cluster, unless it is the first of
-``--initial-members``; the module ``founding`` decides whether a node without ``--join`` may. A join request is always
-safe to repeat, so it is repeated until the node is a voter.
+``--initial-members``; the module ``founding`` decides whether a node without ``--join`` may. A join request is retried
+until the node is admitted. Later it is sent only to report a new address, because it would undo a removal.
+
+Invariant: a node concludes that it was removed only from a member list that a linearizable read has confirmed.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ import msgspec
 import dkv
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import Identity
-from dkv.cluster.membership import Call
+from dkv.cluster.member_queries import Call, current_nodes
 from dkv.directory import JoinAnswer, JoinRequest, MemberInfo
 from dkv.errors import DkvError, MembershipRefused, Outcome, StartupError
 from dkv.gossip.agent.views import MemberView
@@ -119,9 +121,7 @@ LOST_S = 10.0
 """How long a node goes without a leader before it asks the other members whether it is still a member."""
 
 ASK_AGAIN_S = 2.0
-"""How long a joiner goes without a leader before it repeats its request. The leader that admitted it may have lost the
-leadership before it sent the joiner anything, and the next leader may not know of the admission.
-"""
+"""How long a restarted node goes without a leader before it reports its new address, if it has one."""
 
 POLL_INTERVAL_S = 1.0
 """How often a node checks whether it still has a leader, once it is a voter that has caught up."""
@@ -245,7 +245,7 @@ class Joiner:
             if components.replica.leader is not None:
                 heard = asked = self._clock.now()
             elif not settled.is_set() and self._clock.now() - asked > ASK_AGAIN_S:
-                await self._ask_again(components)
+                await self._report_new_address(components)
                 asked = self._clock.now()
             elif self._clock.now() - heard > LOST_S:
                 heard = self._clock.now()
@@ -273,25 +273,23 @@ class Joiner:
             settled.set()
         elif row is None:
             stop(REMOVED)
-        elif row == self._me and self._me.identity in components.replica.status().voters:
+        elif row != self._me:
+            if (leader := components.directory.hint(components.replica.leader)) is not None:
+                await self._ask(leader.rest)
+        elif self._me.identity in components.replica.voters:
             settled.set()
-        elif (leader := components.directory.hint(components.replica.leader)) is not None:
-            await self._ask(leader.rest)
 
-    async def _ask_again(self, components: Components) -> None:
-        """Repeat the join request if this node is not a voter as far as it knows, or if its Raft address has changed.
+    async def _report_new_address(self, components: Components) -> None:
+        """Send the join request again if this node's Raft address has changed, and it is still a member.
 
-        A voter at an unchanged address need not ask, because its peers dial it. Gossip normally reports a new address
+        A member at an unchanged address need not ask, because its peers dial it. Gossip normally reports a new address
         sooner, but not if gossip is blocked, and not to a leader of version 0.1.
         """
         me = self._me
-        if me.identity in components.replica.status().voters:
-            moved = any(
-                each.identity == me.identity and each.raft != me.raft for each in components.directory.members()
-            )
-            if not moved or not await self._is_listed(components):
-                return
-        elif await self._is_listed(components) is False:
+        has_moved = any(
+            each.identity == me.identity and each.raft != me.raft for each in components.directory.members()
+        )
+        if not has_moved or not await self._is_listed(components):
             return
         for member in components.directory.members():
             if member.identity == self._me.identity:
@@ -303,27 +301,21 @@ class Joiner:
                 log.info("%s does not let this node in yet: %s", member.name, error)
 
     async def _is_listed(self, components: Components) -> bool | None:
-        """Return whether all members that know a leader list this node as a member, or None if no such member answers.
+        """Return whether this node is a member, or None if no other member has a list that it can confirm.
 
         False means that this node was removed while it was unreachable.
         """
-        listed = None
         for member in components.directory.members():
             if member.identity == self._me.identity:
                 continue
             try:
-                view = await self._call(member.rest, "GET", "/nodes", None, self._clock.now() + CALL_S)
-                known = msgspec.convert(view, _Nodes)
+                known = await current_nodes(self._call, member.rest, self._clock.now() + CALL_S)
             except (DkvError, msgspec.ValidationError) as error:
                 log.info("%s cannot say whether this node still belongs: %s", member.name, error)
                 continue
-            has_leader = any(other.leader for other in known.members)
-            same = known.cluster == components.cluster
-            if same and has_leader:
-                if all(other.identity != self._me.identity for other in known.members):
-                    return False
-                listed = True
-        return listed
+            if known.cluster == components.cluster:
+                return any(other.identity == self._me.identity for other in known.members)
+        return None
 
 
 async def _pause(can_go_on: Callable[[], object] | None) -> None:
@@ -332,15 +324,3 @@ async def _pause(can_go_on: Callable[[], object] | None) -> None:
         await asyncio.sleep(RETRY_S / POLLS_PER_RETRY)
         if can_go_on is not None and can_go_on():
             return
-
-
-class _Member(msgspec.Struct):
-    identity: str
-    leader: bool
-
-
-class _Nodes(msgspec.Struct):
-    """The fields of ``GET /nodes`` that ``_is_listed`` reads."""
-
-    cluster: str
-    members: list[_Member]

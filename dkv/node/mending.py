@@ -20,9 +20,9 @@ import msgspec
 from dkv.cluster import identity as identities
 from dkv.cluster import readmission
 from dkv.cluster.discovery import Gossip, sightings
-from dkv.cluster.membership import Call
+from dkv.cluster.member_queries import Call, current_nodes
 from dkv.cluster.precedence import Nodes
-from dkv.cluster.readmission import Former, Group, Others, Step
+from dkv.cluster.readmission import Former, Group, Others, Readmission, Step
 from dkv.directory import MemberInfo
 from dkv.errors import DkvError, RouteNotFound, Timeout, UnknownOutcome, Unreachable
 from dkv.raft.storage.storage import marked_identity
@@ -94,7 +94,7 @@ class Mending:
             found = readmission.unanswered(others)
             if nodes is not None:
                 with suppress(DkvError, msgspec.ValidationError):
-                    found = readmission.judge(self.former, nodes, await self._groups(nodes), others)
+                    found = await self._judge(nodes, others)
                 if found.step is Step.JOIN:
                     places = tuple(each.gossip.address for each in nodes.members if each.reachable and each.gossip)
                     return Permit(nodes.cluster, found.identity, places)
@@ -104,6 +104,15 @@ class Mending:
             if self._reminders.is_due(found.reason, self._clock.now()):
                 log.error("this node cannot repair itself yet: %s", found.reason)
             await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _judge(self, nodes: Nodes, others: Others) -> Readmission:
+        """Decide by ``nodes``, but stop only by a confirmed list: a replaced leader may not know of this node."""
+        groups = await self._groups(nodes)
+        found = readmission.judge(self.former, nodes, groups, others)
+        if found.step is Step.STOP and nodes.leader is not None:
+            nodes = await current_nodes(self._call, nodes.leader.rest, self._clock.now() + CALL_S)
+            found = readmission.judge(self.former, nodes, groups, others)
+        return found
 
     async def _ask_around(self, gossip: Gossip) -> tuple[Nodes | None, Others]:
         """Ask all known members for ``/nodes``. Return the best answer, and which members serve, refuse or are silent.

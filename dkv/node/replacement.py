@@ -25,7 +25,7 @@ import msgspec
 from dkv.cluster.discovery import Gossip, sightings
 from dkv.cluster.identity import is_recovered, own_part, replaces
 from dkv.cluster.lost import Lost, lost_in
-from dkv.cluster.membership import Call
+from dkv.cluster.member_queries import Call
 from dkv.cluster.precedence import Nodes
 from dkv.directory import MemberInfo
 from dkv.errors import DkvError

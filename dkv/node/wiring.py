@@ -18,7 +18,8 @@ from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
 from dkv.cluster.damage import check_replicas
 from dkv.cluster.discovery import Gossip
 from dkv.cluster.identity import Identity
-from dkv.cluster.membership import Call, Membership
+from dkv.cluster.member_queries import Call
+from dkv.cluster.membership import Membership
 from dkv.cluster.slow_leader import SlowLeader
 from dkv.cluster.upgrade import FileFormat
 from dkv.config import Config

@@ -18,6 +18,7 @@ from dkv.errors import (
     LeaderHint,
     MembershipRefused,
     NotLeader,
+    NotReady,
     StartupError,
     UnknownOutcome,
     Unreachable,
@@ -175,58 +176,68 @@ def test_other_peoples_identities_are_refused(stored: bytes, says: str) -> None:
         identities.decode(stored, "n1", "DIR")
 
 
+def not_ready(**checks: str) -> NotReady:
+    error = NotReady("This node does not serve now.")
+    error.details["checks"] = checks
+    return error
+
+
+class Founder:
+    """The only other member. ``readiness`` is the error of its ``/readyz``, if any."""
+
+    def __init__(self, readiness: Exception | None, *, lists_me: bool, cluster: str = "c1") -> None:
+        self._readiness = readiness
+        self._members = [FOUNDER, ME] if lists_me else [FOUNDER]
+        self._cluster = cluster
+        self.paths: list[str] = []
+        self.joiner = Joiner(ME, (), Seen(), self._call, MonotonicClock())
+
+    async def _call(self, rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
+        self.paths.append(path)
+        if path == "/readyz" and self._readiness:
+            raise self._readiness
+        members = [
+            msgspec.to_builtins(each) | {"id": each.name, "leader": each is FOUNDER, "reachable": True}
+            for each in self._members
+        ]
+        return ANSWER if path == "/join" else {"node": FOUNDER.name, "cluster": self._cluster, "members": members}
+
+
+def components_with(*members: Any) -> Any:
+    return SimpleNamespace(cluster="c1", directory=SimpleNamespace(members=lambda: members))
+
+
 @pytest.mark.parametrize(
-    ("voters", "known", "joins"),
+    ("founder", "is_listed"),
     [
-        pytest.param((FOUNDER.identity,), True, 1, id="a joiner whom its leader forgot"),
-        pytest.param((FOUNDER.identity, ME.identity), True, 0, id="a voter waits to be spoken to"),
-        pytest.param((FOUNDER.identity,), False, 0, id="one that was removed meanwhile does not come back by itself"),
+        (Founder(None, lists_me=True), True),
+        (Founder(None, lists_me=False), False),
+        (Founder(not_ready(read="ok", disk="nearly full"), lists_me=False), False),
+        (Founder(not_ready(read="no majority has confirmed who leads"), lists_me=False), None),
+        (Founder(not_ready(started="it recovers"), lists_me=False), None),
+        (Founder(None, lists_me=False, cluster="c2"), None),
     ],
 )
 @pytest.mark.asyncio
-async def test_a_joiner_that_hears_of_no_leader_asks_again(voters: tuple[str, ...], known: bool, joins: int) -> None:
-    """The leader that let it in may lose its office right after, and then nobody knows of the joiner."""
-    asked: list[str] = []
-
-    async def call(rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
-        if (method, path) == ("GET", "/nodes"):
-            others = [{"identity": FOUNDER.identity, "leader": True}]
-            return {"cluster": "c1", "members": others + [{"identity": ME.identity, "leader": False}] * known}
-        asked.append(f"{rest} {method} {path}")
-        return ANSWER
-
-    components: Any = SimpleNamespace(
-        cluster="c1",
-        replica=SimpleNamespace(status=lambda: SimpleNamespace(voters=voters)),
-        directory=SimpleNamespace(members=lambda: [ME, FOUNDER]),
-    )
-    await Joiner(ME, (), Seen(), call, MonotonicClock())._ask_again(components)
-    assert asked == [f"{FOUNDER.rest} POST /join"] * joins
+async def test_only_a_confirmed_member_list_counts(founder: Founder, is_listed: bool | None) -> None:
+    assert await founder.joiner._is_listed(components_with(ME, FOUNDER)) is is_listed
+    assert founder.paths[0] == "/readyz"
 
 
 @pytest.mark.parametrize(
-    ("has_leader", "listed", "asks"), [(True, True, True), (True, False, False), (False, True, False)]
+    ("founder", "known_address", "asks"),
+    [
+        (Founder(None, lists_me=True), A, True),
+        (Founder(None, lists_me=True), ME.raft, False),
+        (Founder(None, lists_me=False), A, False),
+        (Founder(not_ready(read="not tried"), lists_me=True), A, False),
+    ],
 )
 @pytest.mark.asyncio
-async def test_a_voter_that_moved_tells_a_leader_that_still_lists_it(
-    has_leader: bool, listed: bool, asks: bool
-) -> None:
-    told: list[str] = []
-
-    async def call(rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
-        if path == "/join":
-            told.append(body.raft)
-            return ANSWER
-        members = [{"identity": FOUNDER.identity, "leader": has_leader}, {"identity": ME.identity, "leader": False}]
-        return {"cluster": "c1", "members": members[: 1 + listed]}
-
-    components: Any = SimpleNamespace(
-        cluster="c1",
-        replica=SimpleNamespace(status=lambda: SimpleNamespace(voters=(FOUNDER.identity, ME.identity))),
-        directory=SimpleNamespace(members=lambda: [msgspec.structs.replace(ME, raft=A), FOUNDER]),
-    )
-    await Joiner(ME, (), Seen(), call, MonotonicClock())._ask_again(components)
-    assert told == [ME.raft] * asks
+async def test_only_a_listed_member_reports_a_new_address(founder: Founder, known_address: str, asks: bool) -> None:
+    before = msgspec.structs.replace(ME, raft=known_address)
+    await founder.joiner._report_new_address(components_with(before, FOUNDER))
+    assert ("/join" in founder.paths) is asks
 
 
 EMPTY, MEMBER = ("", Status.ALIVE), ("c1", Status.ALIVE)

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from dkv.cluster.readmission import Former
+from dkv.cluster.readmission import Former, Step
 from dkv.directory import MemberInfo
 from dkv.errors import NotReady, Timeout, Unreachable
 from dkv.node.mending import Mending
@@ -69,3 +69,20 @@ async def test_only_silent_members_are_to_be_started(answers: dict[str, Any], sa
         else "start the nodes that are down" not in told
     )
     assert ("dkv recover" in told) == bool(answers)
+
+
+@pytest.mark.asyncio
+async def test_a_damaged_node_stops_only_when_the_leader_has_confirmed_its_list() -> None:
+    nodes = listing("n2", "n2 n3")
+    nodes["members"][0]["leader"] = True
+    refusals = [NotReady("No majority has confirmed who leads.")]
+
+    async def call(rest: str, method: str, path: str, *more: Any) -> Any:
+        if path == "/readyz" and refusals:
+            raise refusals.pop()
+        return nodes | {"groups": []}
+
+    hints = [MemberInfo("n2.1", "n2", "n2", "n2")]
+    mending = Mending("a bad block", Former("n1", "n1.1", "c"), hints, call, MonotonicClock())
+    assert await mending.wait_permit(SimpleNamespace(members=list)) is Step.STOP
+    assert "deletes nothing meanwhile" in mending.waiting_for

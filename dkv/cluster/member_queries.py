@@ -1,0 +1,42 @@
+"""What a node asks other members over their REST API. All released versions answer these requests."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any
+
+import msgspec
+
+from dkv.cluster.precedence import Nodes
+from dkv.errors import DkvError, NotReady
+
+Call = Callable[[str, str, str, Any, float], Awaitable[Any]]
+"""``call(rest, method, path, body, deadline)`` sends a request to another node's REST API. It raises ``DkvError``."""
+
+
+async def current_nodes(call: Call, rest: str, deadline: float) -> Nodes:
+    """Return a member list that includes every change committed before this call.
+
+    ``GET /nodes`` alone is not enough: a follower may lag, and a leader may have been replaced. So the node first has
+    to pass the linearizable read of ``/readyz``. Raises ``DkvError`` or ``msgspec.ValidationError``.
+    """
+    try:
+        await call(rest, "GET", "/readyz", None, deadline)
+    except NotReady as error:
+        if _checks_in(error).get("read") != "ok":
+            raise
+    return msgspec.convert(await call(rest, "GET", "/nodes", None, deadline), Nodes)
+
+
+async def is_stopping(call: Call, rest: str, deadline: float) -> bool:
+    """Return whether the node says that it is leaving or shutting down."""
+    try:
+        await call(rest, "GET", "/readyz", None, deadline)
+    except DkvError as error:
+        return "running" in _checks_in(error)
+    return False
+
+
+def _checks_in(error: DkvError) -> Mapping[str, str]:
+    checks: Mapping[str, str] = error.details.get("checks", {})
+    return checks
