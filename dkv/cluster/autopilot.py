@@ -5,9 +5,8 @@ while without a break. A node that left is *removed* at once, and one that faile
 would cost the quorum is reported instead. A leader whose disk is nearly full hands the leadership to a voter that has
 free space. ``autopilot_runner.AutopilotRunner`` carries the decisions out.
 
-Invariants: there is at most one change at a time. Gossip about another cluster's node, or another incarnation of a
-member, causes no change. A voter that answers is never removed because gossip thinks it failed. The leader is never
-removed.
+Invariants: gossip about another cluster's node, or another incarnation of a member, causes no change. A voter that
+answers is never removed because gossip thinks it failed. The leader is never removed.
 """
 
 from __future__ import annotations
@@ -60,7 +59,8 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
 
     ``members``: the nodes that have a row in the directory.
     ``linked``: the members to which the leader's link is up.
-    ``live``: the leader and the peers that have answered it lately (see ``refusal_to_remove``).
+    ``live``: the leader and the peers that have answered it lately, or have had no time to. The removal itself waits
+    for their answers.
     ``sightings``: the nodes that gossip knows, of any cluster.
     """
 
@@ -96,8 +96,11 @@ class Autopilot:
         self._attempts: dict[NodeId, int] = {}
         self._reported: dict[NodeId, Kind] = {}
 
-    def evaluate(self, picture: Picture, now: float) -> Evaluation:
-        """Decide what to do now. Carry out ``change``, and call ``failed`` if that fails, before the next call."""
+    def evaluate(self, picture: Picture, now: float, promoting: Collection[NodeId] = ()) -> Evaluation:
+        """Decide what to do now. Carry out ``change``, and call ``failed`` if that fails.
+
+        ``promoting`` has the members whose promotion is still running.
+        """
         seen = {each.member.identity: each for each in picture.sightings if each.cluster == picture.cluster}
         self._update_missing(picture, seen, now)
         due = {decision.member: decision for decision in self._due(picture, seen, now)}
@@ -105,6 +108,7 @@ class Autopilot:
             for member in past.keys() - due.keys():
                 del past[member]
         changes = [decision for decision in due.values() if decision.kind is not Kind.KEEP]
+        changes = [each for each in changes if each.kind is not Kind.PROMOTE or each.member not in promoting]
         # Prefer the change that has failed least often. Among equals, min takes the first, which is the most urgent.
         change = min(changes, key=lambda decision: self._attempts.get(decision.member, 0), default=None)
         made = [decision for decision in due.values() if decision is change or decision.kind is Kind.KEEP]

@@ -103,7 +103,8 @@ class AutopilotRunner:
     """While this node leads, evaluates the autopilot periodically, carries out its decisions, and records them.
 
     Every node calls ``run`` once, and ``follow`` after each turn (one round of the Raft host). Invariant: the autopilot
-    is not evaluated while a change of members is in progress, whether its own or a requested one.
+    is not evaluated during a join or a removal, whether its own or a requested one. Each promotion has its own task,
+    because a member may take minutes to catch up, or die meanwhile.
     """
 
     def __init__(
@@ -126,6 +127,7 @@ class AutopilotRunner:
         self._autopilot: Autopilot | None = None
         self._decisions: deque[dict[str, str]] = deque(maxlen=DECISIONS_MAX)
         self._leads = asyncio.Event()
+        self._promotions: dict[NodeId, asyncio.Task[None]] = {}
 
     def follow(self) -> None:
         if self._replica.is_leader:
@@ -144,8 +146,12 @@ class AutopilotRunner:
         return list(self._decisions)
 
     async def run(self) -> None:
-        # The disk has its own loop, because a promotion may block the other one for minutes while a member catches up.
-        await asyncio.gather(self._poll_members(), self._poll_disk())
+        # The disk has its own loop, because a removal may block the other one while replicas move.
+        try:
+            await asyncio.gather(self._poll_members(), self._poll_disk())
+        finally:
+            for promotion in self._promotions.values():
+                promotion.cancel()
 
     async def _poll_disk(self) -> None:
         tenure: Tenure | None = None
@@ -191,18 +197,20 @@ class AutopilotRunner:
 
     async def _evaluate(self, autopilot: Autopilot) -> float:
         """Carry out the change that is due, if any, and return the pause until the next evaluation."""
+        for member, promotion in list(self._promotions.items()):
+            if promotion.done():
+                self._promotions.pop(member).result()  # Raises a broken invariant, which ends the node.
         picture = self._membership.picture()
-        evaluation = autopilot.evaluate(picture, self._clock.now())
+        evaluation = autopilot.evaluate(picture, self._clock.now(), self._promotions)
         for decision in evaluation.news:
             self._record_decision(decision)
-        if evaluation.change is None:
+        change = evaluation.change
+        if change is None:
             return IDLE_INTERVAL_S if {*picture.members} <= {*picture.voters} else POLL_INTERVAL_S
-        try:
-            await self._carry_out(evaluation.change)
-        except DkvError as error:
-            autopilot.failed(evaluation.change)
-            log.info("%s of %s failed: %s", evaluation.change.kind, evaluation.change.member, error)
-            return POLL_INTERVAL_S
+        if change.kind is Kind.PROMOTE:
+            self._promotions[change.member] = asyncio.create_task(self._carry_out(autopilot, change))
+        else:
+            await self._carry_out(autopilot, change)
         return 0.0
 
     async def _advance(self) -> None:
@@ -211,12 +219,17 @@ class AutopilotRunner:
         except DkvError as error:
             log.info("the feature level stays: %s", error)
 
-    async def _carry_out(self, change: Decision) -> None:
-        if change.kind is Kind.PROMOTE:
-            await self._membership.promote(change.member, self._clock.now() + PROMOTE_S)
-            log.info("%s is a voter", change.member)
-        else:
-            await self._membership.expel(change.member, self._clock.now() + REMOVE_S)
+    async def _carry_out(self, autopilot: Autopilot, change: Decision) -> None:
+        try:
+            if change.kind is Kind.PROMOTE:
+                await self._membership.promote(change.member, self._clock.now() + PROMOTE_S)
+                log.info("%s is a voter", change.member)
+            else:
+                await self._membership.expel(change.member, self._clock.now() + REMOVE_S)
+        except DkvError as error:
+            autopilot.failed(change)
+            log.info("%s of %s failed: %s", change.kind, change.member, error)
+            await asyncio.sleep(POLL_INTERVAL_S)
 
     def _record_decision(self, decision: Decision) -> None:
         at = datetime.fromtimestamp(self._wall_ms() / 1000, UTC).isoformat(timespec="milliseconds")

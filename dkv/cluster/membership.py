@@ -12,14 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Protocol
 
 from dkv.cluster.autopilot import Picture, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
 from dkv.cluster.identity import replaces
-from dkv.cluster.member_queries import Call
+from dkv.cluster.member_queries import Call, is_stopping
 from dkv.cluster.peer_addresses import PeerAddresses
 from dkv.cluster.upgrade import check_version, lagging
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, checked, encode, key_of, members_in, name_in
@@ -41,6 +41,7 @@ from dkv.protocol.progress import Progress, steps
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
 from dkv.raft.status import Role
+from dkv.raft.storage.space import Room
 from dkv.runtime.clock import Clock
 from dkv.runtime.logs import Reminders
 from dkv.store.group import GroupStore
@@ -56,6 +57,9 @@ LIVE_S = 2.0
 
 LINKS_CHECK_S = 1.0
 """How often a node checks whether it still needs its links to nodes that it does not list as members."""
+
+ASK_SUCCESSORS_S = 0.3
+"""How long a leader waits for the voters to say whether they are leaving. A healthy node takes one round trip."""
 
 RETRY_S = 0.05
 """The pause before retrying an operation that another change or an election has blocked."""
@@ -113,6 +117,8 @@ class Membership:
         self._remember = remember
         self._group = replica.group
         self._change = asyncio.Lock()
+        self._leaving: list[str] = []
+        """The node's name for each request to leave or to remove that is running or waiting here."""
         self._sightings: list[Sighting] = []
         self._call_at = float("-inf")
         self._rows: Mapping[str, Row] = {}
@@ -233,7 +239,7 @@ class Membership:
         joiner = checked(MemberInfo(request.identity, request.name, request.rest, request.raft))
         async with self._one_change(deadline) as progress:
             check_version(joiner.name, request.version, self._replica.machine.feature_level)
-            self._refuse_copy(joiner)
+            await self._refuse_copy(joiner, deadline)
             self._record_multi_node()
             # Write the founder's own row before another node can take the leadership from it.
             await self.write_me(deadline)
@@ -245,10 +251,13 @@ class Membership:
                 log.info("%s joins as %s", joiner.name, joiner.identity)
         return JoinAnswer(self._cluster, self._founder, self._replica.leader, self._replica.machine.feature_level)
 
-    def _refuse_copy(self, joiner: MemberInfo) -> None:
+    async def _refuse_copy(self, joiner: MemberInfo, deadline: float) -> None:
         """Refuse a member's new address while it still answers at the old one: two copies could vote twice."""
         known = self._directory.find(joiner.identity)
-        if known is not None and known.raft != joiner.raft and joiner.identity in self._live():
+        if known is None or known.raft == joiner.raft:
+            return
+        await self._wait_as_leader(lambda: joiner.identity not in self._awaited(), deadline)
+        if joiner.identity in self._live():
             raise MembershipRefused(
                 f"{joiner.identity} still answers at {known.raft}. Nothing was changed; if its data directory was "
                 "copied, stop one of the two nodes."
@@ -291,10 +300,11 @@ class Membership:
         await self._drop(former.identity, deadline, progress)
 
     async def promote(self, identity: NodeId, deadline: float) -> None:
-        """Give a member a vote, once it has caught up."""
+        """Give a member a vote, once it has caught up. Other changes go on meanwhile, and its removal cancels this."""
+        async with self._one_change(deadline):
+            if self._directory.row(identity) is None:
+                raise MembershipRefused(f"{identity} was removed before it got a vote.")
         await self._host.add_voter(self._group, identity, deadline)
-        if self._directory.row(identity) is None:  # It was removed while it was catching up.
-            await self._host.remove_voter(self._group, identity, deadline)
 
     # ---- upgrades
 
@@ -351,16 +361,21 @@ class Membership:
         """
         return self._replica.role() is Role.REMOVED and self._directory.row(self._replica.me) is None
 
+    @property
+    def is_leaving(self) -> bool:
+        return self._directory.me.name in self._leaving
+
     async def remove(self, name: str, deadline: float) -> None:
         """As the leader, remove every incarnation of ``name`` from the voters and from the directory."""
         self._require_leader()
-        async with self._one_change(deadline) as progress:
-            identities = {member.identity for member in self._directory.named(name)}
-            identities |= {voter for voter in self._replica.status().voters if name_in(voter) == name}
-            if not identities:
-                raise RouteNotFound(f"No member is named {name}; GET /nodes lists them. Nothing was changed.")
-            for identity in sorted(identities):
-                await self._drop(identity, deadline, progress)
+        with self._marked_as_leaving(name):
+            async with self._one_change(deadline) as progress:
+                identities = {member.identity for member in self._directory.named(name)}
+                identities |= {voter for voter in self._replica.voters if name_in(voter) == name}
+                if not identities:
+                    raise RouteNotFound(f"No member is named {name}; GET /nodes lists them. Nothing was changed.")
+                for identity in sorted(identities):
+                    await self._drop(identity, deadline, progress)
 
     async def expel(self, identity: NodeId, deadline: float) -> None:
         """Remove one incarnation from the voters and from the directory."""
@@ -369,15 +384,24 @@ class Membership:
 
     async def leave(self, deadline: float) -> None:
         """Remove this node from the cluster: hand over the leadership if it leads, then ask the leader to remove it."""
+        with self._marked_as_leaving(self._directory.me.name):
+            await self._ask_until_removed(deadline)
+
+    @contextmanager
+    def _marked_as_leaving(self, name: str) -> Iterator[None]:
+        self._leaving.append(name)
+        try:
+            yield
+        finally:
+            self._leaving.remove(name)
+
+    async def _ask_until_removed(self, deadline: float) -> None:
         me = self._directory.me
-        refusal = refusal_to_remove(me.identity, self._replica.status().voters, self._live())
-        if refusal is not None and self._replica.is_leader:
-            raise MembershipRefused(refusal)
         progress = Progress()
         while True:
             try:
                 if self._replica.is_leader:
-                    await self._host.transfer(self._group, None, deadline)
+                    await self._step_down_to_leave(deadline)
                 leader = self._directory.hint(self._replica.leader)
                 if leader is not None and leader.id != me.name:
                     await self._call(leader.rest, "DELETE", f"/nodes/{me.name}", None, deadline)
@@ -394,25 +418,66 @@ class Membership:
                 raise Timeout("This node timed out waiting for a leader to remove it; retry.")
             await asyncio.sleep(RETRY_S)
 
+    async def _step_down_to_leave(self, deadline: float) -> None:
+        """Hand over after the removals that were requested earlier. Keep leading while all other voters leave too."""
+        async with self._one_change(deadline):
+            await self._check_removal(self._replica.me, deadline)
+            if (successor := await self._successor()) is not None:
+                await self._host.transfer(self._group, successor, deadline)
+
+    async def hand_over(self, target: NodeId | None, deadline: float) -> None:
+        """Transfer the leadership to ``target``, or else to the most up-to-date voter, preferably one that stays."""
+        if target is not None and name_in(target) in self._leaving:
+            raise MembershipRefused(f"{name_in(target)} is leaving, so it cannot lead. Nothing was changed.")
+        await self._host.transfer(self._group, target or await self._successor(), deadline)
+
+    async def _successor(self) -> NodeId | None:
+        """Return the most up-to-date of the live voters that are neither leaving nor shutting down."""
+        others = self._live().intersection(self._replica.voters) - {self._replica.me}
+        members = [member for member in self._directory.members() if member.identity in others]
+        deadline = self._clock.now() + ASK_SUCCESSORS_S
+        stopping = await asyncio.gather(*(is_stopping(self._call, member.rest, deadline) for member in members))
+        peers = self._replica.status().peers
+        staying = [
+            member.identity
+            for member, stops in zip(members, stopping, strict=True)
+            if not stops and member.name not in self._leaving and member.identity in peers
+        ]
+        return max(staying, key=lambda node: (peers[node].match_index, node), default=None)
+
     async def _drop(self, identity: NodeId, deadline: float, progress: Progress) -> None:
         effect = f"The removal of {identity} has begun; retry to finish."
-        voters = self._replica.status().voters
-        if identity in voters:
-            if identity == self._replica.me and len(voters) > 1:
-                text = "The leader cannot remove itself: POST /leave to it, or transfer its leadership first."
-                raise MembershipRefused(f"{text} Nothing was changed.")
-            refusal = refusal_to_remove(identity, voters, self._live())
-            if refusal is not None:
-                raise MembershipRefused(refusal)
-            if self.evacuate is not None:
-                await self.evacuate(identity, deadline)
-            await self._host.remove_voter(self._group, identity, deadline)
+        if identity == self._replica.me and len(self._replica.voters) > 1:
+            text = "The leader cannot remove itself: POST /leave to it, or transfer its leadership first."
+            raise MembershipRefused(f"{text} Nothing was changed.")
+        await self._check_removal(identity, deadline)
+        is_voter = identity in self._replica.voters
+        if is_voter and self.evacuate is not None:
+            await self.evacuate(identity, deadline)
+            await self._check_removal(identity, deadline)  # Moving replicas takes time, in which a voter may fail.
+        await self._host.remove_voter(self._group, identity, deadline)
+        if is_voter:
             progress.took_effect(effect)
         if self._directory.row(identity) is not None:
             await self._store.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
             progress.took_effect(effect)
         log.info("%s is no member any more", identity)
         self.follow()
+
+    async def _check_removal(self, identity: NodeId, deadline: float) -> None:
+        """Raise ``MembershipRefused`` unless a majority of the other voters has answered this leader lately."""
+
+        def why_not() -> str | None:
+            voters = self._replica.voters
+            return refusal_to_remove(identity, voters, self._live()) if identity in voters else None
+
+        def can_decide() -> bool:
+            return not self._replica.is_committing_change and (why_not() is None or not self._awaited())
+
+        await self._wait_as_leader(can_decide, deadline)
+        refusal = why_not()
+        if refusal is not None:
+            raise MembershipRefused(refusal)
 
     def _force_leave(self) -> None:
         """Mark the removed members that have failed as left in gossip, so that it stops trying to reach them.
@@ -441,14 +506,19 @@ class Membership:
             members=[identity for identity in members if self._directory.row(identity) is not None],
             voters=self._replica.status().voters,
             linked=[identity for identity in members if self._links.is_up(identity)],
-            live=self._live(),
+            live=self._live() | self._awaited(),
             sightings=self._sightings,
         )
 
     def _live(self) -> set[NodeId]:
         status = self._replica.status()
-        answering = {node for node, peer in status.peers.items() if peer.last_contact_s < LIVE_S}
+        answering = {node for node, peer in status.peers.items() if peer.answered_within(LIVE_S)}
         return {status.me} | {node for node in answering if self._links.is_up(node)}
+
+    def _awaited(self) -> set[NodeId]:
+        """Return the peers that are neither known to be alive nor dead, because this leader was only just elected."""
+        peers = self._replica.status().peers
+        return {node for node, peer in peers.items() if not peer.has_answered and peer.last_contact_s < LIVE_S}
 
     async def _write_row(self, member: MemberInfo, deadline: float) -> None:
         row = Command(Op.SET, key_of(member.identity), encode(member))
@@ -458,8 +528,19 @@ class Membership:
         if not self._replica.is_leader:
             raise self._store.not_leader()
 
+    async def _wait_as_leader(self, condition: Callable[[], bool], deadline: float) -> None:
+        self._require_leader()
+        while not condition():
+            self._host.space.check(needs=Room.UPKEEP)  # A leader with a full disk reads no answers.
+            if self._clock.now() + RETRY_S > deadline:
+                text = "The leader is still waiting for answers from the voters. Nothing was changed; try again."
+                raise Timeout(text, outcome=Outcome.NOT_APPLIED)
+            await asyncio.sleep(RETRY_S)
+            self._require_leader()
+
     @asynccontextmanager
     async def _one_change(self, deadline: float) -> AsyncIterator[Progress]:
+        """Wait for earlier changes, including those that a timeout or a former leader has left in the log."""
         try:
             async with asyncio.timeout(max(0.0, deadline - self._clock.now())):
                 await self._change.acquire()
@@ -467,6 +548,8 @@ class Membership:
             text = "Another change of the cluster's members is under way. Nothing was changed; try again."
             raise MembershipRefused(text) from None
         try:
+            last_index = self._replica.status().last_index
+            await self._wait_as_leader(lambda: self._replica.applied_index >= last_index, deadline)
             with steps() as progress:
                 yield progress
         finally:

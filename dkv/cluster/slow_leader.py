@@ -81,6 +81,7 @@ class SlowLeader:
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self.is_stopping = False
+        self.is_leaving: Callable[[], bool] = lambda: False
         self.is_loaded: Callable[[], bool] = lambda: False
         """Whether large requests wait at this node."""
         self.handovers = 0
@@ -170,7 +171,8 @@ class SlowLeader:
             log.info("this node is no longer slow")
 
     def _report(self, samples: Samples, *, asks: bool, measures: bool = False) -> Report:
-        return Report(samples.worse(), self._host.space.room() is Room.ALL and not self.is_stopping, asks, measures)
+        may_lead = self._host.space.room() is Room.ALL and not self.is_stopping and not self.is_leaving()
+        return Report(samples.worse(), may_lead, asks, measures)
 
     def _send(self, node: NodeId, notice: Notice) -> None:
         if self._peers.is_up(node) and self._knows_notices(node):

@@ -133,6 +133,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             rng=self.rng,
         )
         slow_leader.is_loaded = lambda: self.metrics.queue.waiting > 0
+        slow_leader.is_leaving = lambda: membership.is_leaving
         sharding.reconciler.is_slow = slow_leader.is_avoided
         sharding.balancer.announce_choice = slow_leader.announce_choice
         return slow_leader
@@ -202,6 +203,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         )
         sharding = Sharding(around, *home)
         membership.evacuate = sharding.balancer.evacuate
+        sharding.reconciler.is_leaving = lambda: membership.is_leaving
         groups = sharding.routing.local.values()
 
         def used_bytes() -> int:

@@ -70,6 +70,7 @@ class Leader:
         self._sent_index = self._told_commit_index = self._seen_commit_index = 0
         self.owes_news = False
         """Whether the followers are to be sent the commit index in the next turn, which should follow at once."""
+        self._elected_at = -NEVER
         self._replied_at: dict[NodeId, float] = {}
 
     @property
@@ -90,7 +91,8 @@ class Leader:
         self._outbox.forget_sent()
         self._patient = []
         self._thrifty_quorum.addressed(self._clock.now(), everybody=True)
-        self._replied_at = dict.fromkeys(self._log.voters, self._clock.now())
+        self._elected_at = self._clock.now()
+        self._replied_at = {}
 
     def replicate(self, now: float, *, hurries: bool) -> None:
         """Send new entries at once, and a new commit index one turn later. Call after the library's tick.
@@ -188,9 +190,9 @@ class Leader:
 
     def majority_heard_at(self, me: NodeId, now: float) -> float:
         """Return the latest time T such that a majority of the voters have replied at T or later. This node counts as
-        having replied at ``now``.
+        having replied at ``now``. T is never before the election, in which a majority replied with its votes.
         """
-        times = [now if node == me else self._replied_at.get(node, -NEVER) for node in self._log.voters]
+        times = [now if node == me else self._contact_at(node) for node in self._log.voters]
         return sorted(times)[(len(times) - 1) // 2]
 
     def progress(self) -> dict[NodeId, PeerProgress]:
@@ -199,7 +201,13 @@ class Leader:
             return {}
         now = self._clock.now()
         matches = self._library.match_indexes()
-        return {node: PeerProgress(match, now - self._replied_at.get(node, now)) for node, match in matches.items()}
+        return {
+            node: PeerProgress(match, now - self._contact_at(node), has_answered=node in self._replied_at)
+            for node, match in matches.items()
+        }
+
+    def _contact_at(self, node: NodeId) -> float:
+        return self._replied_at.get(node, self._elected_at)
 
 
 class Proposals:

@@ -1,4 +1,4 @@
-"""Changes the voters one at a time, and lets a new voter catch up as a learner first (thesis §4.1, §4.2.1).
+"""Changes the voters one at a time, and lets new voters catch up as learners first (thesis §4.1, §4.2.1).
 
 Single-server changes are safe only if the next one begins after the last one is committed, and only after the leader
 has committed an entry of its own term (the erratum to thesis §4.1). pysyncobj's check of the first condition never
@@ -7,7 +7,7 @@ takes effect, so it is made here. Its check of the second works, and a change th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.options import Options
 from dkv.raft.pysyncobj_engine import FAIL_REASON
+from dkv.raft.status import PeerProgress
 
 CAUGHT_UP_ENTRIES: Final = 8
 """A learner counts as caught up within this many entries of the commit index. That is a few rounds of appends, so it
@@ -25,6 +26,8 @@ gets the rest before its promotion is committed.
 """
 
 FOREVER: Final = float("inf")
+
+_UNLINKED: Final = PeerProgress(0, FOREVER, has_answered=False)
 
 
 class Learners:
@@ -73,21 +76,55 @@ class Learners:
             self.detach(node)
 
 
+class _Joiner:
+    """A learner that is to become a voter.
+
+    Under load, a distant learner always lacks the entries of one round trip. So its progress is also measured in
+    *rounds*, each of which ends when the learner has all that was committed at its start (thesis §4.2.1).
+    """
+
+    def __init__(self, ticket: Ticket, commit_index: int, now: float) -> None:
+        self.ticket = ticket
+        self.progress_at = now
+        self._match_index = 0
+        self._sent_share = 0.0
+        self._round_index = commit_index
+        self._round_began_at = now
+        self._last_round_s = FOREVER
+
+    def note_log(self, match_index: int, commit_index: int, now: float) -> None:
+        if match_index != self._match_index:
+            self._match_index = match_index
+            self.progress_at = now
+        if match_index >= self._round_index:
+            self._last_round_s = now - self._round_began_at
+            self._round_index = commit_index
+            self._round_began_at = now
+
+    def note_snapshot(self, sent_share: float, now: float) -> None:
+        """Count it as progress if the learner has got further in a snapshot than before. Starting over does not."""
+        if sent_share > self._sent_share:
+            self._sent_share = sent_share
+            self.progress_at = now
+
+    def round_s(self, now: float) -> float:
+        """Return the duration of the last round, or of the current one if that is longer."""
+        return max(self._last_round_s, now - self._round_began_at)
+
+
 @dataclass(slots=True)
 class _Change:
     op: ChangeOp
     node: NodeId
     ticket: Ticket
-    match_index: int
-    progress_at: float
     proposed: bool = False
-    sent_share: float = 0.0
 
 
 class Changes:
-    """Carries out the leader's change of the voters, of which there is at most one at a time.
+    """Carries out the leader's changes of the voters. Joiners catch up side by side, and get their votes one by one.
 
-    ``finish(ticket, error or None)`` records the outcome, which is delivered after the node's next commit to disk.
+    ``progress()`` returns the leader's view of its peers. ``finish(ticket, error or None)`` records an outcome, which
+    is delivered after the node's next commit to disk.
     """
 
     def __init__(
@@ -97,6 +134,7 @@ class Changes:
         library: Library,
         learners: Learners,
         options: Options,
+        progress: Callable[[], Mapping[NodeId, PeerProgress]],
         finish: Callable[[Ticket, DkvError | None], None],
     ) -> None:
         self._me = me
@@ -104,34 +142,39 @@ class Changes:
         self._library = library
         self._learners = learners
         self._options = options
+        self._progress = progress
         self._finish = finish
+        self._joiners: dict[NodeId, _Joiner] = {}
         self._change: _Change | None = None
 
     @property
     def is_pending(self) -> bool:
+        """Whether a change is being committed. A joiner that is still catching up does not count."""
         return self._change is not None
 
     @property
     def node(self) -> NodeId | None:
-        return None if self._change is None else self._change.node
+        """The node of the pending change, or else the joiner that has waited longest."""
+        return next(iter(self._joiners), None) if self._change is None else self._change.node
 
     def begin(self, op: ChangeOp, node: NodeId, ticket: Ticket, now: float) -> None:
-        """Start to add or remove ``node``. Refuses a second change, and the removal of the leader or the last voter.
-
-        A removal cancels an addition whose learner is still catching up, because that learner may be dead.
-        """
-        refusal = self._refusal(op, node)
+        """Start to add or remove ``node``. The removal of a joiner cancels its addition."""
+        is_joiner = op == "add" and node not in self._log.voters
+        refusal = self._refusal(op, node, is_joiner)
         if refusal is not None:
             self._finish(ticket, MembershipRefused(refusal))
             return
-        if self._change is not None:
-            self._give_up(f"{self._change.node} was still catching up when another change of the members came.")
-        self._change = _Change(op, node, ticket, match_index=0, progress_at=now)
-        self._is_in_log(self._change)
+        if node in self._joiners:
+            self._give_up(node, f"{node} was still catching up when another change of its membership came.")
+            self._learners.attach(node, now + self._options.farewell_s)
+        if is_joiner:
+            self._joiners[node] = _Joiner(ticket, self._library.commit_index, now)
+        else:
+            self._change = _Change(op, node, ticket)
+            self._is_in_log(self._change)
 
-    def _refusal(self, op: ChangeOp, node: NodeId) -> str | None:
-        joining = self._change is not None and not self._change.proposed
-        if self._change is not None and not (op == "rem" and joining):
+    def _refusal(self, op: ChangeOp, node: NodeId, is_joiner: bool) -> str | None:
+        if self._change is not None and (node == self._change.node or not is_joiner):
             return f"Another change of the members is under way ({self._change.op} {self._change.node}); try again."
         if op == "rem" and node == self._me:
             return "The leader cannot be removed; transfer its leadership first."
@@ -140,35 +183,31 @@ class Changes:
         return None
 
     def step(self, now: float) -> None:
-        """Propose the pending change once it is ready, or give it up if its learner makes no progress. Call once per
-        tick.
-        """
+        """Follow the joiners, and propose the next change if it is ready. Call once per tick."""
         self._learners.detach_expired(now)
+        if self._joiners:
+            self._follow_joiners(now)
         change = self._change
-        if change is None or change.proposed:
-            return
-        if self._is_in_log(change):
-            return
-        if change.op == "add" and not self._has_caught_up(change, now):
-            if now - change.progress_at > self._options.learner_patience_s:
-                self._give_up(f"{change.node} did not catch up: nothing was heard of it for a while. It has no vote.")
+        if change is None or change.proposed or self._is_in_log(change):
             return
         self._learners.detach(change.node)
         change.proposed = True
         self._library.propose(encode_change(change.op, change.node), self._proposed(change, now))
 
-    def note_snapshot(self, sent_share: float, now: float) -> None:
-        """Count it as progress if the learner has got further in a snapshot than before. Starting over does not."""
-        if self._change is not None and sent_share > self._change.sent_share:
-            self._change.sent_share = sent_share
-            self._change.progress_at = now
+    def note_snapshots(self, sent_share: Callable[[NodeId], float], now: float) -> None:
+        for node, joiner in self._joiners.items():
+            joiner.note_snapshot(sent_share(node), now)
 
     def deposed(self) -> None:
-        """Fail the pending change with an unknown outcome, since the next leader may still commit it."""
-        change, self._change = self._change, None
+        """Fail all changes with an unknown outcome, since the next leader may still carry them out."""
+        tickets = [joiner.ticket for joiner in self._joiners.values()]
+        if self._change is not None:
+            tickets.append(self._change.ticket)
+        self._joiners = {}
+        self._change = None
         self._learners.detach_all()
-        if change is not None:
-            self._finish(change.ticket, LeadershipLost("The leader was deposed while it changed the members."))
+        for ticket in tickets:
+            self._finish(ticket, LeadershipLost("The leader was deposed while it changed the members."))
 
     def _is_in_log(self, change: _Change) -> bool:
         """Whether the log's voters already reflect the change. If they are also committed, report the change's success.
@@ -182,21 +221,28 @@ class Changes:
             self._finish(change.ticket, None)
         return True
 
-    def _has_caught_up(self, change: _Change, now: float) -> bool:
-        self._learners.attach(change.node)
-        match_index = self._library.match_indexes().get(change.node, 0)
-        if match_index != change.match_index:
-            change.match_index = match_index
-            change.progress_at = now
-        # 0 means that the learner has never answered. While the log is short, the distance alone would let a dead node
-        # pass.
-        return match_index > 0 and match_index >= self._library.commit_index - CAUGHT_UP_ENTRIES
+    def _follow_joiners(self, now: float) -> None:
+        peers = self._progress()
+        for node, joiner in list(self._joiners.items()):
+            self._learners.attach(node)
+            peer = peers.get(node, _UNLINKED)
+            joiner.note_log(peer.match_index, self._library.commit_index, now)
+            if self._change is None and self._has_caught_up(joiner, peer, now):
+                del self._joiners[node]
+                self._change = _Change("add", node, joiner.ticket)
+            elif now - joiner.progress_at > self._options.learner_patience_s:
+                self._give_up(node, f"{node} did not catch up: nothing was heard of it for a while. It has no vote.")
+                self._learners.detach(node)
 
-    def _give_up(self, why: str) -> None:
-        change, self._change = self._change, None
-        assert change is not None, "a membership change is given up, but none is under way"
-        self._learners.detach(change.node)
-        self._finish(change.ticket, MembershipRefused(why))
+    def _has_caught_up(self, joiner: _Joiner, peer: PeerProgress, now: float) -> bool:
+        timeout_s = self._options.election_timeout_min_s
+        # While the log is short or idle, the distance alone would let a dead node pass.
+        if not peer.match_index or not peer.answered_within(timeout_s):
+            return False
+        return peer.match_index >= self._library.commit_index - CAUGHT_UP_ENTRIES or joiner.round_s(now) < timeout_s
+
+    def _give_up(self, node: NodeId, why: str) -> None:
+        self._finish(self._joiners.pop(node).ticket, MembershipRefused(why))
 
     def _proposed(self, change: _Change, now: float) -> Callable[[Any, int], None]:
         def done(_: Any, reason: int) -> None:
@@ -204,6 +250,9 @@ class Changes:
                 return
             if reason == FAIL_REASON.REQUEST_DENIED:  # this term's first entry is not committed yet
                 change.proposed = False
+                if change.op == "add":  # The node may fail before the next attempt, so it is judged again.
+                    self._change = None
+                    self.begin("add", change.node, change.ticket, now)
                 return
             self._change = None
             if reason != FAIL_REASON.SUCCESS:

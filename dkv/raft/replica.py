@@ -218,7 +218,9 @@ class Replica(Generic[M]):
         handlers = (self._candidacy, self._following, self._leading, self._readers, self._state)
         self._dispatch = Dispatch(self._library, *handlers, clock, self._send)
         self._proposals = Proposals(self._library, self._end)
-        self._changes = Changes(me, self._log, self._library, self._learners, options, self._finish)
+        self._changes = Changes(
+            me, self._log, self._library, self._learners, options, self._leading.progress, self._finish
+        )
         self._handover = Handover(self._library, options, self._finish)
 
     @property
@@ -356,8 +358,8 @@ class Replica(Generic[M]):
         self._change("add", node, ticket)
 
     def remove_voter(self, node: NodeId, ticket: Ticket) -> None:
-        """As the leader, remove ``node`` from the voters. It still gets the log for a while, so that it learns of its
-        removal.
+        """As the leader, remove ``node`` from the voters, or cancel its addition. It still gets the log for a while, so
+        that it learns of its removal.
         """
         self._change("rem", node, ticket)
 
@@ -406,8 +408,7 @@ class Replica(Generic[M]):
         self._handover.step(now, is_committed=self._library.commit_index >= self._log.last_index)
         self._read_step(now)
         if not self._state.catch_up.is_empty:
-            if (learner := self._changes.node) is not None:
-                self._changes.note_snapshot(self._state.catch_up.sent_share(learner), now)
+            self._changes.note_snapshots(self._state.catch_up.sent_share, now)
             self._state.catch_up.observe(self._leading.progress(), self._library.commit_index, now)
         if now >= self._stragglers.due:
             self._stragglers.observe(self._leading.progress(), self._up, self._library.commit_index, now)
@@ -548,7 +549,7 @@ class Replica(Generic[M]):
     @property
     def _is_reconfiguring(self) -> bool:
         """Whether a leadership transfer or a change of voters is in progress, or there are learners."""
-        return self._handover.is_pending or self._changes.node is not None or not self._learners.is_empty
+        return self._handover.is_pending or self._changes.is_pending or not self._learners.is_empty
 
     def _read_step(self, now: float) -> None:
         leading = self._library.is_leader
@@ -756,8 +757,13 @@ class Replica(Generic[M]):
 
     @property
     def changing(self) -> NodeId | None:
-        """The node that this leader is adding or removing, if any."""
+        """A node that this leader is adding or removing, if any."""
         return self._changes.node
+
+    @property
+    def is_committing_change(self) -> bool:
+        """Whether this leader is committing a change of the voters, and would refuse a removal."""
+        return self._changes.is_pending
 
     def close(self, error: DkvError) -> Iterator[None]:
         """Fail waiting readers with ``error``, and return an iterator that frees the state in steps. The replica must

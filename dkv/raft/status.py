@@ -27,10 +27,17 @@ class Role(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class PeerProgress:
-    """The leader's view of a peer. ``last_contact_s`` is the time since the peer's last reply."""
+    """The leader's view of a peer.
+
+    ``last_contact_s`` is the time since the peer's last reply, or since the election if it ``has_answered`` nothing.
+    """
 
     match_index: int
     last_contact_s: float
+    has_answered: bool = True
+
+    def answered_within(self, duration_s: float) -> bool:
+        return self.has_answered and self.last_contact_s < duration_s
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,6 +82,6 @@ class ReplicaStatus:
         near = [
             node
             for node, peer in self.peers.items()
-            if peer.last_contact_s < CAUGHT_UP_CONTACT_S and peer.match_index >= least
+            if peer.answered_within(CAUGHT_UP_CONTACT_S) and peer.match_index >= least
         ]
         return tuple(node for node in self.voters if node in near)

@@ -36,7 +36,7 @@ class Stragglers:
     ) -> None:
         behind_since = {}
         for node, peer in peers.items():
-            is_alive = node in linked or peer.last_contact_s < SILENT_S
+            is_alive = node in linked or peer.answered_within(SILENT_S)
             if is_alive and peer.match_index < self._commit_index:
                 behind_since[node] = self._behind_since.get(node, now)
         self._behind_since = behind_since

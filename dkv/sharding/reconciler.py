@@ -121,6 +121,8 @@ class Reconciler:
         self._running: set[tuple[GroupId, str]] = set()
         self._seen: dict[GroupId, dict[TxnId, float]] = {}
         self._is_stopping = False
+        self.is_leaving: Callable[[], bool] = bool
+        """A callback that the node installs. A node that waits for its removal gets no replicas or leaderships."""
         self.is_slow: Callable[[], bool] = bool
         """A callback that the node installs. It says whether this node is too slow to be given a leadership."""
         routing.on_table.append(self._bell.ring)
@@ -228,7 +230,7 @@ class Reconciler:
             for group, local in self._routing.local.items()
             if local.replica.can_serve_reads
         }
-        is_fit = self._host.space.room() is Room.ALL and not self._is_stopping
+        is_fit = self._host.space.room() is Room.ALL and not self._is_stopping and not self.is_leaving()
         return NodeReport(self._zone, is_fit, led, self._load.rates, self.is_slow())
 
     def _group_report(self, local: LocalGroup) -> GroupReport:

@@ -12,7 +12,7 @@ import pytest_asyncio
 from dkv.cluster import autopilot_runner
 from dkv.cluster import membership as membership_module
 from dkv.directory import Directory
-from dkv.errors import DkvError, NotLeader
+from dkv.errors import DkvError, MembershipRefused, NotLeader
 from dkv.faults.clock import FaultyClock
 from dkv.kv.state_machine import KeyValue
 from dkv.raft.contracts import NodeId
@@ -60,6 +60,7 @@ class MemoryReplica:
         self.role, self.leader = Role.FOLLOWER, leader
 
     deferred_index = 0
+    is_committing_change = False
 
     def attend(self) -> None:
         pass
@@ -79,8 +80,13 @@ class MemoryReplica:
         self.adding.append((node, ticket))
 
     def remove_voter(self, node: NodeId, ticket: Any) -> None:
-        self.changes.append(f"remove {node}")
-        self.voters.remove(node)
+        for joiner, joining in self.adding:
+            if joiner == node:
+                joining.fail(MembershipRefused("It was still catching up."))
+        self.adding = [each for each in self.adding if each[0] != node]
+        if node in self.voters:
+            self.changes.append(f"remove {node}")
+            self.voters.remove(node)
         self.tickets.append((ticket, None))
 
     def transfer(self, target: NodeId | None, ticket: Any) -> None:

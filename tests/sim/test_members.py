@@ -137,14 +137,15 @@ def test_a_second_change_waits_its_turn() -> None:
     stage.enter(D)
     stage.enter(E)
     first, second = add(stage, D), add(stage, E)
-    stage.turn(A)
-    assert isinstance(second.error, MembershipRefused)
     stage.run(1.0)
     assert first.succeeded
-    third = remove(stage, B)
+    assert second.succeeded
+    third, fourth = remove(stage, B), remove(stage, C)
+    stage.turn(A)
+    assert isinstance(fourth.error, MembershipRefused)
     stage.run(1.0)
     assert third.succeeded
-    assert set(stage[A].status().voters) == {A, C, D}
+    assert set(stage[A].status().voters) == {A, C, D, E}
     stage.reckon()
 
 
@@ -154,7 +155,7 @@ def test_a_removal_does_not_wait_for_a_learner_that_never_comes() -> None:
     stage.run(0.5)
     assert removed.succeeded
     assert set(stage[A].status().voters) == {A, B}
-    assert stage[A].status().learners == (C,), "it would learn of its removal, if it lived"
+    assert stage[A].status().learners == (C, D), "C would learn of its removal, if it lived"
 
 
 def test_the_leader_is_not_removed() -> None:

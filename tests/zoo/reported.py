@@ -157,12 +157,11 @@ _MEMBERSHIP = (
         "removal-counts-dead-voters",
         "A removal counts dead voters towards the majority that stays, so the cluster loses its quorum and stops.",
         Membership,
-        "_drop",
+        "_check_removal",
         before(
             "if refusal is not None:",
-            "if refusal is not None and len(voters) > 1 and ACTS('*'):",
+            "if refusal is not None and len(self._replica.voters) > 1 and ACTS('*'):",
             "    refusal = None",
-            depth=2,
         ),
     ),
 )

@@ -193,8 +193,8 @@ async def test_a_follower_leaves_by_asking_the_leader(cluster: Cluster) -> None:
 @pytest.mark.asyncio
 async def test_a_leader_hands_over_before_it_leaves(cluster: Cluster) -> None:
     await cluster.membership.leave(cluster.inside.soon())
-    assert cluster.replica.changes == ["transfer None"]
-    assert cluster.calls == [(N3.rest, "DELETE", "/nodes/n1")]
+    assert cluster.replica.changes == [f"transfer {N3.identity}"]
+    assert cluster.calls[-1] == (N3.rest, "DELETE", "/nodes/n1")
 
 
 @pytest.mark.asyncio
@@ -318,7 +318,7 @@ async def test_a_joiner_that_is_removed_while_it_catches_up_gets_no_vote(cluster
     cluster.replica.catching_up.clear()
     await cluster.inside.turn()
     await cluster.looked()
-    assert cluster.replica.changes == [f"add {N4.identity}", f"remove {N4.identity}"]
+    assert cluster.replica.changes == [f"add {N4.identity}"]
     assert N4.identity not in cluster.replica.voters
     assert cluster.names() == ["n1", "n2", "n3"]
 

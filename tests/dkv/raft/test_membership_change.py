@@ -8,6 +8,7 @@ from dkv.raft.contracts import Entry
 from dkv.raft.membership_change import CAUGHT_UP_ENTRIES, Changes, Learners
 from dkv.raft.options import Options
 from dkv.raft.pysyncobj_engine import FAIL_REASON
+from dkv.raft.status import PeerProgress
 from tests.dkv.raft.doubles import A, B, C, D, E, FakeLibrary, Waiter, log_of
 
 OPTIONS = Options()
@@ -24,9 +25,19 @@ class Stand:
         self.library.commit_index = 100
         self.log = log_of(1, voters=voters)
         self.learners = Learners(self.library, lambda node: node != E)
+        self.silent_s = 0.0
         self.changes = Changes(
-            A, self.log, self.library, self.learners, OPTIONS, lambda ticket, error: ticket.finish(None, error)
+            A,
+            self.log,
+            self.library,
+            self.learners,
+            OPTIONS,
+            self.progress,
+            lambda ticket, error: ticket.finish(None, error),
         )
+
+    def progress(self):
+        return {node: PeerProgress(index, self.silent_s) for node, index in self.library.matches.items()}
 
     def begin(self, op, node):
         waiter = Waiter()
@@ -65,7 +76,7 @@ def test_what_is_so_already_needs_no_entry(stand, op, node):
     assert stand.step() == []
 
 
-@pytest.mark.parametrize("second", [("add", E), ("rem", B), ("rem", C)])
+@pytest.mark.parametrize("second", [("add", C), ("rem", B), ("rem", C)])
 def test_while_one_is_under_way_another_is_refused(stand, second):
     stand.begin("rem", C)
     stand.step()
@@ -114,16 +125,54 @@ def test_a_joiner_without_progress_is_given_up(stand):
         ("connected", D, False),
     ]
     assert isinstance(waiter.error, MembershipRefused)
-    assert not stand.changes.is_pending
+    assert stand.changes.node is None
 
 
 def test_a_removal_does_not_wait_for_a_joiner(stand):
     joining = stand.begin("add", E)
     stand.step()
     leaving = stand.begin("rem", C)
-    assert isinstance(joining.error, MembershipRefused)
     assert stand.step() == [REMOVE_C]
-    assert leaving.end is None
+    stand.library.end_proposal()
+    assert leaving.succeeded
+    assert joining.end is None
+
+
+def test_removing_a_joiner_cancels_its_addition(stand):
+    joining = stand.begin("add", D)
+    stand.step()
+    assert stand.begin("rem", D).succeeded
+    assert isinstance(joining.error, MembershipRefused)
+    assert stand.step(d=100) == []
+    stand.step(NOW + OPTIONS.farewell_s)
+    assert stand.learners.is_empty
+
+
+def test_joiners_catch_up_together_and_are_promoted_one_by_one(stand):
+    first, second = stand.begin("add", E), stand.begin("add", D)
+    stand.step()
+    assert stand.step(d=100) == ADD_D
+    assert stand.step(e=100) == []
+    stand.library.end_proposal()
+    assert (first.end, second.succeeded) == (None, True)
+    assert stand.step() == [("propose", encode_change("add", E))]
+
+
+def test_a_joiner_that_fell_silent_after_catching_up_gets_no_vote(stand):
+    stand.begin("add", D)
+    stand.step()
+    stand.silent_s = 1.0
+    assert stand.step(d=100) == []
+
+
+@pytest.mark.parametrize(("round_s", "calls"), [(0.3, ADD_D), (0.7, [])])
+def test_a_joiner_that_stays_one_round_behind_is_judged_by_its_duration(stand, round_s, calls):
+    stand.begin("add", D)
+    stand.step()
+    stand.library.commit_index = 1000
+    assert stand.step(NOW + 5, d=100) == []
+    stand.library.commit_index = 1200
+    assert stand.step(NOW + 5 + round_s, d=1000) == calls
 
 
 def test_a_refused_removal_leaves_the_joiner_alone(stand):
