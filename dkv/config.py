@@ -199,7 +199,7 @@ def _delay(most_s: int, where: str, value: Any) -> float:
     return delay_s
 
 
-def _connections_max(where: str, value: Any) -> int:
+def _positive_count(where: str, value: Any) -> int:
     if (count := int(_number(where, value, whole=True))) < 1:
         raise StartupError(f"{where} {quoted(value)}: expected at least 1.")
     return count
@@ -361,6 +361,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "advertise_gossip": advertised_address,
     "advertise_raft": advertised_address,
     "initial_members": _initial_members,
+    "cluster_size": _positive_count,
     "join": _addresses,
     "gossip_key": _path,
     "gossip_profile": _one_of(*PROFILES),
@@ -370,7 +371,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "secret_file": _path,
     "on_follower": _one_of("redirect", "forward"),
     "shutdown_delay": partial(_delay, SHUTDOWN_DELAY_S_MAX),
-    "connections_max": _connections_max,
+    "connections_max": _positive_count,
     "on_damage": _one_of("mend", "stop"),
     "on_slow_leader": _one_of("transfer", "stay"),
     "value_bytes_max": _value_bytes_max,

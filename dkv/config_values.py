@@ -48,15 +48,19 @@ class AutopilotOptions:
     ``stabilization_s``: how long a node must be alive without a break to get a vote. None: by gossip profile.
     ``remove_failed_after_s``: how long a node must be silent, under one leader, to lose its vote.
     ``replace_failed_after_s``: the same, until its replicas are rebuilt elsewhere. None: 5 minutes (local: 30 s).
+    ``remove_surplus_after_s``: the same, until it loses its vote while there are more voters than ``cluster_size``.
+    None: a minute (local: 10 s).
     """
 
     stabilization_s: float | None = None
     remove_failed_after_s: float = REMOVE_FAILED_AFTER_S
     replace_failed_after_s: float | None = None
+    remove_surplus_after_s: float | None = None
 
     def __post_init__(self) -> None:
         assert self.stabilization_s is None or self.stabilization_s >= 0, "stabilization_s must be 0 or more"
         assert self.replace_failed_after_s != 0, "replace_failed_after_s must be more than 0"
+        assert self.remove_surplus_after_s != 0, "remove_surplus_after_s must be more than 0"
         assert self.remove_failed_after_s > 0, "remove_failed_after_s must be more than 0"
 
 
@@ -109,6 +113,8 @@ class Config:
     join: tuple[Address, ...] = ()
     initial_members: tuple[str, ...] = ()
     """The first of these nodes founds the cluster, once all of them run and none belongs to a cluster."""
+    cluster_size: int | None = None
+    """The intended number of voters. The autopilot soon removes failed voters beyond it, and none below it."""
     gossip_key: Path | None = None
     gossip_keyring: Keyring | None = None
     gossip_profile: str = "lan"
@@ -167,6 +173,11 @@ class Config:
     def replace_failed_after_s(self) -> float:
         """The configured delay, or its default. On real hosts that outlasts a reboot, so a reboot copies no data."""
         return self.autopilot.replace_failed_after_s or (30.0 if self.gossip_profile == "local" else 300.0)
+
+    @property
+    def remove_surplus_after_s(self) -> float:
+        """The configured delay, or its default, which outlasts the restart of a process."""
+        return self.autopilot.remove_surplus_after_s or (10.0 if self.gossip_profile == "local" else 60.0)
 
     @property
     def stabilization_s(self) -> float:
@@ -291,6 +302,7 @@ class Config:
             "advertise_gossip": _shown(self.advertise_gossip),
             "advertise_raft": _shown(self.advertise_raft),
             "initial_members": list(self.initial_members),
+            "cluster_size": self.cluster_size,
             "data_dir": str(self.data_dir),
             "join": [str(address) for address in self.join],
             "gossip_key": "***" if self.gossip_keyring else None,
@@ -329,6 +341,7 @@ class Config:
                 **dataclasses.asdict(self.autopilot),
                 "stabilization_s": self.stabilization_s,
                 "replace_failed_after_s": self.replace_failed_after_s,
+                "remove_surplus_after_s": self.remove_surplus_after_s,
             },
         }
 

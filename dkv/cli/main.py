@@ -122,6 +122,12 @@ def program() -> None:
     metavar="NAME,...",
     help="With --join on all nodes: the first of these bootstraps the cluster once all are running and empty.",
 )
+@click.option(
+    "--cluster-size",
+    metavar="N",
+    help="The intended number of voters, the same on all nodes. A failed voter is removed soon after a new node has "
+    "replaced it, and not before.",
+)
 @click.option("--secret-file", metavar="FILE", help="The secret that the cluster's nodes share.")
 @click.option("--gossip-key", metavar="FILE", help="Gossip encryption keys in base64, one per line.")
 @click.option("--gossip-profile", metavar="local|lan|wan", help="Gossip timeouts, the same on all nodes. [lan]")

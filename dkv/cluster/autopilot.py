@@ -1,9 +1,10 @@
 """Decides which members the leader promotes or removes by itself, like Consul's autopilot. It does no I/O.
 
 A node in the directory (the replicated member list) is *promoted* (gets a vote) once gossip has seen it alive for a
-while without a break. A node that left is *removed* at once, and one that failed after a long time. A removal that
-would cost the quorum is reported instead. A leader whose disk is nearly full hands the leadership to a voter that has
-free space. ``autopilot_runner.AutopilotRunner`` carries the decisions out.
+while without a break. A node that left is *removed* at once, and one that failed after a long time. With an intended
+cluster size, a failed voter is removed soon if it is *surplus*, and otherwise never. A removal that would cost the
+quorum is reported instead. A leader whose disk is nearly full hands the leadership to a voter that has free space.
+``autopilot_runner.AutopilotRunner`` carries the decisions out.
 
 Invariants: gossip about another cluster's node, or another incarnation of a member, causes no change. A voter that
 answers is never removed because gossip thinks it failed. The leader is never removed.
@@ -11,7 +12,7 @@ answers is never removed because gossip thinks it failed. The leader is never re
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -20,7 +21,9 @@ import msgspec
 from dkv.cluster.discovery import Sighting
 from dkv.directory import name_in
 from dkv.gossip.wire.internal_queries import Status
-from dkv.raft.contracts import NodeId
+from dkv.placement.table import Placement
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.election import is_majority
 
 LOW_DISK_S: Final = 1.0
 """How long a leader's disk must be nearly full before it hands over: a checkpoint may be just about to free space."""
@@ -62,6 +65,7 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
     ``live``: the leader and the peers that have answered it lately, or have had no time to. The removal itself waits
     for their answers.
     ``sightings``: the nodes that gossip knows, of any cluster.
+    ``groups``: the other Raft groups of a sharded cluster.
     """
 
     me: NodeId
@@ -71,6 +75,14 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
     linked: Collection[NodeId]
     live: Collection[NodeId]
     sightings: Sequence[Sighting]
+    groups: Mapping[GroupId, Placement] = msgspec.field(default_factory=dict)
+
+
+class IntendedSize(NamedTuple):
+    """The number of voters that the operator wants, and how long one beyond it may be missing."""
+
+    voters: int
+    remove_surplus_after_s: float
 
 
 class Evaluation(NamedTuple):
@@ -89,7 +101,8 @@ class Autopilot:
     The instance remembers how long each member has been missing, which changes have failed, and what it has reported.
     """
 
-    def __init__(self, stabilization_s: float, remove_failed_after_s: float) -> None:
+    def __init__(self, stabilization_s: float, remove_failed_after_s: float, size: IntendedSize | None = None) -> None:
+        self._size = size
         self._stabilization_s = stabilization_s
         self._remove_failed_after_s = remove_failed_after_s
         self._missing_since: dict[NodeId, float] = {}
@@ -140,10 +153,31 @@ class Autopilot:
             if stable and node in picture.linked:
                 why = f"gossip has had it alive for {self._stabilization_s:g} s without a break, and it can be reached"
                 yield Decision(Kind.PROMOTE, node, why)
-        for node in sorted(self._missing_since.keys() - {*left}):
-            if now - self._missing_since[node] >= self._remove_failed_after_s:
-                why = f"it has shown no sign of life for {self._remove_failed_after_s:g} s"
-                yield _removal(node, why, picture)
+        for since, node in sorted((since, node) for node, since in self._missing_since.items() if node not in left):
+            if (decision := self._about_missing(node, now - since, picture)) is not None:
+                yield decision
+
+    def _about_missing(self, node: NodeId, missing_s: float, picture: Picture) -> Decision | None:
+        size = self._size if node in picture.voters else None
+        limit_s = self._remove_failed_after_s
+        if size is not None and len(picture.voters) > size.voters:
+            limit_s = min(limit_s, size.remove_surplus_after_s)
+        if missing_s < limit_s:
+            return None
+        why = f"it has shown no sign of life for {limit_s:g} s"
+        if size is None:
+            return _removal(node, why, picture)
+        if len(picture.voters) <= size.voters:
+            return Decision(Kind.KEEP, node, f"{why}, but no node has replaced it, and --cluster-size is {size.voters}")
+        for group, placement in picture.groups.items():
+            if not _has_live_majority(placement, picture.live):
+                return Decision(Kind.KEEP, node, f"{why}, but group {group} has no live majority")
+        return _removal(node, f"{why}, and there are more than {size.voters} voters", picture)
+
+
+def _has_live_majority(placement: Placement, live: Collection[NodeId]) -> bool:
+    """Judge by the replicas that are known to vote, which those that are being added may not do yet."""
+    return is_majority(live, [node for node in placement.hosts if node not in placement.adding])
 
 
 def _removal(node: NodeId, why: str, picture: Picture) -> Decision:

@@ -37,8 +37,9 @@ from dkv.gossip.wire.internal_queries import Status
 from dkv.kv import features, settings
 from dkv.kv.commands import Command, Op, Row
 from dkv.kv.state_machine import KeyValue
+from dkv.placement.table import Placement
 from dkv.protocol.progress import Progress, steps
-from dkv.raft.contracts import NodeId
+from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.status import Role
 from dkv.raft.storage.space import Room
@@ -137,6 +138,8 @@ class Membership:
         """Set when the directory or gossip's members change. The autopilot clears it."""
         self.evacuate: Callable[[NodeId, float], Awaitable[None]] | None = None
         """Moves a member's replicas of the other Raft groups to other nodes. Called before it loses its vote here."""
+        self.groups: Callable[[], Mapping[GroupId, Placement]] = dict
+        """Returns the nodes of each Raft group, as the placement table has them."""
 
     # ---- following the directory and gossip
 
@@ -508,6 +511,7 @@ class Membership:
             linked=[identity for identity in members if self._links.is_up(identity)],
             live=self._live() | self._awaited(),
             sightings=self._sightings,
+            groups={group: placement for group, placement in self.groups().items() if group != self._group},
         )
 
     def _live(self) -> set[NodeId]:

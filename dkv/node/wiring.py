@@ -13,7 +13,7 @@ import msgspec
 
 from dkv.backup import bootstrap
 from dkv.cluster import identity as identities
-from dkv.cluster.autopilot import Autopilot
+from dkv.cluster.autopilot import Autopilot, IntendedSize
 from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
 from dkv.cluster.damage import check_replicas
 from dkv.cluster.discovery import Gossip
@@ -203,6 +203,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         )
         sharding = Sharding(around, *home)
         membership.evacuate = sharding.balancer.evacuate
+        membership.groups = lambda: sharding.routing.table.groups
         sharding.reconciler.is_leaving = lambda: membership.is_leaving
         groups = sharding.routing.local.values()
 
@@ -222,7 +223,9 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         return _wall_ms if self.faults is None else self.faults.clock.wall_ms
 
     def _new_autopilot(self) -> Autopilot:
-        return Autopilot(self.config.stabilization_s, self.config.autopilot.remove_failed_after_s)
+        config = self.config
+        size = None if config.cluster_size is None else IntendedSize(config.cluster_size, config.remove_surplus_after_s)
+        return Autopilot(config.stabilization_s, config.autopilot.remove_failed_after_s, size)
 
     def _host_and_peers(self, storage: Storage, identity: Identity) -> tuple[Host, Peers]:
         host = Host(

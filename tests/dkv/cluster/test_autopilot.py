@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 
+import msgspec
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from dkv.cluster.autopilot import Autopilot, Evaluation, Kind, Picture, Tenure, refusal_to_remove
+from dkv.cluster.autopilot import Autopilot, Evaluation, IntendedSize, Kind, Picture, Tenure, refusal_to_remove
 from dkv.cluster.discovery import Sighting
 from dkv.config import AutopilotOptions
 from dkv.directory import MemberInfo
 from dkv.gossip.wire.internal_queries import Status
+from dkv.placement.table import Placement
 
 STABLE_S, DAY_S = 2.0, 86_400.0
 NOW = 1_000_000.0
@@ -273,3 +275,40 @@ def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
 def test_when_a_leader_looks_for_a_successor(looks: list[tuple[float, bool]], asked: list[float]) -> None:
     tenure = Tenure(0.0)
     assert [now for now, has_room in looks if tenure.is_over(now, has_room=has_room)] == asked
+
+
+def sized(voters: int) -> Autopilot:
+    return Autopilot(STABLE_S, DAY_S, IntendedSize(voters, 60.0))
+
+
+@pytest.mark.parametrize(
+    ("voters", "replicas", "missing_s", "kinds"),
+    [
+        pytest.param((A, B, C, D), (A, B, C), 59, [], id="a restart"),
+        pytest.param((A, B, C, D), (A, B, C), 60, [Kind.REMOVE], id="surplus"),
+        pytest.param((A, B, C, D), (A, C), 60, [Kind.KEEP], id="a group needs it"),
+        pytest.param((A, B, C), (A, B, C), 60, [], id="not replaced"),
+        pytest.param((A, B, C), (A, B, C), DAY_S, [Kind.KEEP], id="not replaced for a day"),
+        pytest.param((A, B), (A, B), DAY_S, [Kind.REMOVE], id="it has no vote"),
+    ],
+)
+def test_a_missing_member_with_an_intended_size(voters, replicas, missing_s, kinds) -> None:
+    now = picture(sorted({*voters, C}), voters, dead=[C])
+    now = msgspec.structs.replace(now, groups={2: Placement(replicas, replicas)})
+    autopilot = sized(3)
+    autopilot.evaluate(now, NOW)
+    assert [decision.kind for decision in autopilot.evaluate(now, NOW + missing_s).news] == kinds
+
+
+def test_the_voter_that_has_been_missing_longest_is_the_surplus_one() -> None:
+    autopilot = sized(4)
+    autopilot.evaluate(picture((A, B, C, D, E), dead=[E]), NOW)
+    both = picture((A, B, C, D, E), dead=[D, E])
+    autopilot.evaluate(both, NOW + 1)
+    assert autopilot.evaluate(both, NOW + 100).change.member == E
+    assert autopilot.evaluate(picture((A, B, C, D), dead=[D]), NOW + 101).change is None
+
+
+def test_a_running_promotion_delays_no_other() -> None:
+    joining = picture(voters=[A])
+    assert Autopilot(STABLE_S, DAY_S).evaluate(joining, NOW, promoting=[B]).change.member == C
