@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -58,6 +57,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
 
     config: Config
     clock: Clock
+    wall_ms: Callable[[], int]
     rng: random.Random
     metrics: Metrics
     faults: Faults | None
@@ -68,6 +68,9 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
     fail: Callable[[BaseException], object] = die
     """Called with a fatal error of the Raft host or of a task: ``Damaged`` (corrupt data), or a broken invariant."""
     certificates: Certificates | None = None
+    new_peers: Callable[..., Peers] = Peers
+    new_replica: Callable[..., Replica[KeyValue]] = Replica
+    """The simulator passes its own links, and replicas that report what they apply."""
 
     async def assemble(self, storage: Storage, identity: Identity, directory: Directory) -> Components:
         """Recover the replica of the home group (the Raft group that includes every node), and build the components.
@@ -108,7 +111,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         peers.on_caller.append(lambda _: membership.update_links())
         succession = Succession(host, replica, directory, self.call, clock=self.clock)
         pilot = AutopilotRunner(
-            membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self._wall_ms
+            membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self.wall_ms
         )
         sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, store))
         serve_other_nodes(sharding)
@@ -118,7 +121,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         checks = self._integrity(storage, identity, host, sharding)
         memory = MemoryParts(sharding.routing, self.config.state_bytes_max, self.requests, self.clock)
         host.now_and_then.append(memory.follow)
-        return Components(identity.cluster, *parts, self._wall_ms, storage, *checks, slow, memory, self.certificates)
+        return Components(identity.cluster, *parts, self.wall_ms, storage, *checks, slow, memory, self.certificates)
 
     def _slow_leader(
         self, host: Host, home: Replica[KeyValue], peers: Peers, membership: Membership, sharding: Sharding
@@ -156,7 +159,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             cluster=identity.cluster,
             clock=self.clock,
             commit_duration=self.metrics.commit_duration,
-            wall_ms=self._wall_ms,
+            wall_ms=self.wall_ms,
         )
 
     def _sharding(
@@ -192,7 +195,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             links=peers,
             directory=directory,
             clock=self.clock,
-            wall_ms=self._wall_ms,
+            wall_ms=self.wall_ms,
             recover=recover,
             stored=storage,
             enable=membership.begin_sharding,
@@ -218,10 +221,6 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         host.now_and_then.append(LargePages(key_count, host.background, move_heap).follow)
         return sharding
 
-    @property
-    def _wall_ms(self) -> Callable[[], int]:
-        return _wall_ms if self.faults is None else self.faults.clock.wall_ms
-
     def _new_autopilot(self) -> Autopilot:
         config = self.config
         size = None if config.cluster_size is None else IntendedSize(config.cluster_size, config.remove_surplus_after_s)
@@ -236,7 +235,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             die=self.fail,
             faults=self.faults,
         )
-        peers = Peers(
+        peers = self.new_peers(
             identity.identity,
             identity.cluster,
             self.config.secret,
@@ -264,7 +263,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             except BadBlocks as error:
                 raise CheckpointCorrupt(str(error)) from error
 
-        return Replica(
+        return self.new_replica(
             cluster=identity.cluster,
             group=group,
             me=identity.identity,
@@ -280,5 +279,11 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000
+def start_raft(components: Components) -> None:
+    """Dial the known members, and let the home group take part in the host's turns. The links must be started."""
+    components.membership.refresh()
+    components.membership.follow()
+    components.membership.on_gossip_change()
+    components.host.after_turn.append(components.membership.follow)
+    components.host.now_and_then.append(components.pilot.follow)
+    components.host.add(components.replica, components.store)

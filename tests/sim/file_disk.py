@@ -9,8 +9,9 @@ from __future__ import annotations
 import random
 from collections.abc import Sequence
 
+from dkv.errors import FatalError
 from dkv.kv.state_machine import KeyValue
-from dkv.raft.contracts import NO_OP, CheckpointHeader, Entry, GroupId, LoggedState, NodeId
+from dkv.raft.contracts import NO_OP, CheckpointHeader, DiskFull, Entry, GroupId, LoggedState, NodeId
 from dkv.raft.storage.checkpoint import FileCheckpoints
 from dkv.raft.storage.journal import BLOCK_BYTES
 from dkv.raft.storage.log_buffer import LogBuffer
@@ -62,7 +63,7 @@ class DataDirectory:
     def commit(self) -> None:
         try:
             self.storage.commit()
-        except Crash:
+        except (Crash, DiskFull, FatalError):
             self._undecided.append(self._twin())
             raise
         finally:

@@ -20,10 +20,10 @@ from dkv.kv.transactions import Compare, CompareTarget, Relation, Transaction
 from dkv.protocol.levels import Level
 from dkv.store.contract import Scan, ScanReply
 from tests.sim.shards.model import Request
+from tests.sim.shards.process import Process, node_at
 from tests.sim.shards.rules import Broken, Rule
 
 if TYPE_CHECKING:
-    from tests.sim.shards.process import Process
     from tests.sim.shards.world import World
 
 BANK, BALANCE = "bank/", 100
@@ -79,7 +79,7 @@ class Clients:
         except NotLeader as error:
             if error.leader is None or error.outcome is Outcome.UNKNOWN:
                 raise
-            return await self._world.call(error.leader.rest, work, timeout_s)
+            return await self._world.call(node_at(error.leader.rest), work, timeout_s)
 
     # ---- writes
 

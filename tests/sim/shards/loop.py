@@ -39,6 +39,8 @@ class Loop(asyncio.AbstractEventLoop):
         self._ready: deque[Call] = deque()
         self._tasks: dict[asyncio.Task[Any], None] = {}
         self._is_due = self._is_closed = self.is_paused = False
+        self.thread_s: Callable[[], float] | None = None
+        """Draws the duration of work in a thread. Without it, such work takes no time."""
 
     def time(self) -> float:
         return self._origin_s + self._clock.time * self._rate
@@ -64,6 +66,14 @@ class Loop(asyncio.AbstractEventLoop):
     def call_at(self, when: float, function: Callable[..., object], *arguments: Any) -> Call:
         return self.call_later(self.until(when), function, *arguments)
 
+    def run_in_executor(self, executor: None, work: Callable[[], object]) -> asyncio.Task[Any]:
+        async def run() -> object:
+            if self.thread_s is not None:
+                await asyncio.sleep(self.thread_s())
+            return work()
+
+        return self.create_task(run())
+
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
@@ -76,6 +86,9 @@ class Loop(asyncio.AbstractEventLoop):
     def get_debug(self) -> bool:
         return False
 
+    def is_running(self) -> bool:
+        return not (self.is_paused or self._is_closed)
+
     def is_closed(self) -> bool:
         return self._is_closed
 
@@ -85,7 +98,7 @@ class Loop(asyncio.AbstractEventLoop):
     def run(self, call: Call | None = None) -> None:
         if call is not None:
             self._ready.append(call)
-        if not (self.is_paused or self._is_closed):
+        if self.is_running():
             self._drain()
 
     def resume(self) -> None:

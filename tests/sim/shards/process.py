@@ -1,75 +1,74 @@
-"""One life of a node: the product's host, stores and sharding, wired as ``dkv.node.wiring`` does it."""
+"""One life of a node, assembled by the product's ``Wiring``. Its links, disks, threads and gossip are models."""
 
 from __future__ import annotations
 
-import asyncio
 import random
-from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Future
-from contextlib import suppress
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from functools import partial
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+import dkv
+from dkv.cluster.identity import Identity
 from dkv.directory import Directory, MemberInfo, name_in
-from dkv.kv import features
-from dkv.kv.commands import Command, Op
 from dkv.kv.state_machine import KeyValue
-from dkv.placement.table import Table
+from dkv.node.wiring import Wiring, start_raft
 from dkv.raft.configuration import decode_change
-from dkv.raft.contracts import CheckpointCorrupt, GroupId, NodeId
-from dkv.raft.host import Host, Phase
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.host import Phase
 from dkv.raft.messages import CONFIGURATION
-from dkv.raft.options import staggered
+from dkv.raft.pysyncobj_engine import LEADER
 from dkv.raft.replica import Replica
-from dkv.sharding.wiring import Dependencies, Sharding
+from dkv.runtime.metrics import Metrics
 from dkv.slots import HOME
 from dkv.store.contract import Keys
-from dkv.store.group import GroupStore
 from dkv.store.store import Store
-from dkv.watch.sharded_feed import feed_of, serve_other_nodes
-from tests.sim.disk import Disk
-from tests.sim.file_disk import GroupDisk
-from tests.sim.files import Crash
+from tests.sim.files import DIRECTORY
 from tests.sim.node import CLUSTER
 from tests.sim.shards.loop import Loop
 from tests.sim.shards.rules import Broken, Rule
+from tests.sim.shards.storage import BACKGROUND_S_MAX, FLUSH_S, Storage
 
 if TYPE_CHECKING:
     from tests.sim.shards.world import World
 
 NODES = tuple(f"n{number}.0000000{number}" for number in range(1, 7))
-MEMBERS = {node: MemberInfo(node, name_in(node), node, node) for node in NODES}
-FLUSH_S = 0.002
-_UNSEEN = SimpleNamespace(observe=lambda value: None)
+HINTS = DIRECTORY / "members.json"
+_METRICS = Metrics(dkv.__version__)
+"""All processes share these, since nothing reads them."""
 
 
-class PowerCut(Exception):
-    """Ends a turn in its middle."""
+def member_of(node: NodeId) -> MemberInfo:
+    host = node.replace(".", "-")
+    return MemberInfo(node, name_in(node), f"{host}:1", f"{host}:2")
+
+
+def node_at(address: str) -> NodeId:
+    return address.partition(":")[0].replace("-", ".")
 
 
 class WatchedReplica(Replica[KeyValue]):
     """The product's, on a simulated disk. The truth sees all that it applies."""
 
-    def __init__(self, process: Process, group: GroupId, founders: Sequence[NodeId]) -> None:
-        self._process, self._world, self._opened_at = process, process.world, process.world.clock.time
-        disk = process.disk(group, founders)
-        super().__init__(
-            cluster=CLUSTER,
-            group=group,
-            me=process.me,
-            log=disk,
-            checkpoints=disk.start(),
-            new_machine=KeyValue,
-            load_machine=process.load,
-            clock=process.loop,
-            rng=random.Random(self._world.rng.random()),
-            options=staggered(self._world.profile.options, name_in(process.me)),
-            background=partial(process.host.background, group=group),
-        )
+    def __init__(self, world: World, *, load_machine: Callable[[Iterator[bytes]], KeyValue], **arguments: Any) -> None:
+        self._world = world
+        self._opened_at = world.clock.time
+        super().__init__(load_machine=lambda blocks: self._loaded(load_machine(blocks)), **arguments)
+
+    def _loaded(self, machine: KeyValue) -> KeyValue:
+        if machine.shard is not None:
+            self._world.counts["states loaded within a move"] += bool(machine.shard.migration.moving)
+            self._world.counts["states loaded within a transaction"] += bool(machine.shard.prepared.taken)
+        return machine
+
+    def _role_changed(self, old: int, new: int) -> None:
+        super()._role_changed(old, new)
+        if new == LEADER:
+            self._world.truth.elected(self.group, self.me, self.term)
 
     def _apply(self, index: int, command: bytes) -> Any:
         results, truth = super()._apply(index, command), self._world.truth
+        truth.committed(self.group, self._log.entry(index))
         if command[0] == CONFIGURATION:
             truth.changed_voters(self.group, index, *decode_change(command))
         elif results is not None:
@@ -90,91 +89,76 @@ class WatchedReplica(Replica[KeyValue]):
 
 
 class Process:
-    """To its host it is the storage, the links and the threads. One that ``is_doomed`` dies around its next write."""
+    """To the product it is the ``Peers``. One that ``is_doomed`` dies around its next write.
 
-    reserve_bytes = 0
+    It knows all of ``NODES``, and the operator changes its voters directly. ``members.process`` has one that joins.
+    """
 
     def __init__(self, world: World, me: NodeId) -> None:
-        self.world, self.me, self.disks, rng = world, me, world.disks[me], world.rng
+        self.world, self.me, rng = world, me, world.rng
         self.loop = Loop(world.clock, rng.uniform(0, 1000), rng.uniform(0.9, 1.1))
         self._wall_s = rng.choice((0, 0, 3600, -3600))
-        self._data_directory = world.damages.directories.get(me)
+        self.config = world.profile.config(name_in(me))
+        self.storage = Storage(self)
+        self.gossip = world.gossip.start(me, self.loop)
         self.is_alive, self.is_doomed = True, False
         self.up: set[NodeId] = set()
-        self.loop.call_soon(self._assemble)
+        self.addresses: Mapping[NodeId, str] = {}
+        self.on_caller: list[Callable[[NodeId], None]] = []
+        self.spawn(self._start())
 
-    def _assemble(self) -> None:
+    def spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        task = self.loop.create_task(work)
+        task.add_done_callback(lambda _: task.cancelled() or (task.exception() and self.die(task.exception())))
+
+    async def _start(self) -> None:
         world = self.world
-        metrics = SimpleNamespace(fsync_duration=_UNSEEN, eventloop_lag=_UNSEEN)
-        self.host = host = Host(storage=self, send=self.send, clock=self.loop, metrics=metrics, die=self.die)
-        host._threads._background = self
-        if world.commits_in_thread:
-            host.flush_times.quickest_s = FLUSH_S
-            host._threads._writer = SimpleNamespace(submit=self._commit_later)
-        self._directory = Directory(MEMBERS[self.me], MEMBERS.values())
-        self.home, self.store = self._open(HOME, world.founders)
-        around = Dependencies(
-            cluster=CLUSTER,
-            life=world.rng.getrandbits(63),
-            host=host,
-            links=self,
-            directory=self._directory,
-            clock=self.loop,
-            wall_ms=self._wall_ms,
-            recover=self._recover,
-            enable=self._enable,
-            die=self.die,
-            failed_after_s=world.profile.failed_after_s,
-            notice_s=1.0,
-        )
-        self.sharding = Sharding(around, self.home, self.store)
-        host.add(self.home, self.store)
-        serve_other_nodes(self.sharding)
-        self.feed = feed_of(self.sharding, CLUSTER)
+        if HOME not in self.storage.groups:
+            self.storage.found_group(HOME, world.founders)
+        identity = Identity(cluster=CLUSTER, name=name_in(self.me), identity=self.me, founder=world.founders[0])
+        directory = Directory(member_of(self.me), self._hints())
+        self.components = parts = await self._wiring().assemble(self.storage, identity, directory)
+        self.host, self.home, self.store = parts.host, parts.replica, parts.store
+        self.sharding, self.feed = parts.sharding, parts.feed
+        self._simulate_threads()
+        start_raft(parts)
+        self.gossip.on_change = parts.membership.on_gossip_change
         self.served = Store(self.store)
         self.sharding.when_sharded(lambda: self.served.open(self.sharding.store))
+
+    def _hints(self) -> list[MemberInfo]:
+        return [member_of(node) for node in NODES]
+
+    def _wiring(self) -> Wiring:
+        return Wiring(
+            config=self.config,
+            clock=self.loop,
+            wall_ms=lambda: int((self.world.clock.time + self._wall_s) * 1000),
+            rng=random.Random(self.world.rng.random()),
+            metrics=_METRICS,
+            faults=None,
+            hints=HINTS,
+            call=self.call,
+            gossip=self.gossip,
+            requests=None,
+            fail=self.die,
+            new_peers=lambda *arguments, **callbacks: self,
+            new_replica=partial(WatchedReplica, self.world),
+        )
+
+    def _simulate_threads(self) -> None:
+        self.loop.thread_s = lambda: self.world.rng.random() * BACKGROUND_S_MAX
+        self.host._threads._background = SimpleNamespace(submit=self.storage.run_in_thread)
+        if self.world.commits_in_thread:
+            self.host.flush_times.quickest_s = FLUSH_S
+            self.host._threads._writer = SimpleNamespace(submit=self.storage.commit_in_thread)
+
+    async def call(self, rest: str, method: str, path: str, body: Any, deadline: float) -> Any:
+        raise AssertionError(f"{method} {path} in a world without membership")
 
     @property
     def keys(self) -> Keys:
         return self.served.keys
-
-    def disk(self, group: GroupId, founders: Sequence[NodeId]) -> Disk:
-        if group not in self.disks:
-            self.disks[group] = (
-                Disk(founders) if self._data_directory is None else GroupDisk(self._data_directory, group, founders)
-            )
-        return self.disks[group]
-
-    def _open(self, group: GroupId, founders: Sequence[NodeId]) -> tuple[Replica[KeyValue], GroupStore]:
-        replica = WatchedReplica(self, group, founders)
-        return replica, GroupStore(
-            self.host,
-            replica,
-            self._directory,
-            cluster=CLUSTER,
-            clock=self.loop,
-            commit_duration=_UNSEEN,
-            wall_ms=self._wall_ms,
-        )
-
-    async def _recover(self, group: GroupId, table: Table) -> tuple[Replica[KeyValue], GroupStore]:
-        await asyncio.sleep(self.world.rng.random() * 0.05)
-        return self._open(group, table.groups[group].founders)
-
-    async def _enable(self, commands: Sequence[Command], deadline: float) -> None:
-        level = max(features.SHARDED, self.world.feature_level)
-        await self.store.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
-        await self.store.write(commands, deadline=deadline)
-
-    def _wall_ms(self) -> int:
-        return int((self.world.clock.time + self._wall_s) * 1000)
-
-    def load(self, blocks: Iterator[bytes]) -> KeyValue:
-        machine = KeyValue.load(blocks)
-        if machine.shard is not None:
-            self.world.counts["states loaded within a move"] += bool(machine.shard.migration.moving)
-            self.world.counts["states loaded within a transaction"] += bool(machine.shard.prepared.taken)
-        return machine
 
     def die(self, error: BaseException) -> None:
         if self.is_alive:
@@ -184,45 +168,17 @@ class Process:
         self.is_alive, self.host._phase = False, Phase.ENDED
         self.sharding.tasks.close()
         self.loop.close()
-        for disk in self.disks.values():
-            disk.crash()
-        if self._data_directory is not None:
-            self._data_directory.crash()
+        self.storage.crash()
 
-    # ---- what the host is given
+    # ---- the links
 
-    def has_work(self) -> bool:
-        return any(disk._pending for disk in self.disks.values())
-
-    def _commit_later(self, commit: Callable[[], object]) -> Future[object]:
-        future: Future[object] = Future()
-
-        def run() -> None:
-            self.world.counts["commits in a thread"] += 1
-            try:
-                future.set_result(commit())
-            except Exception as error:
-                future.set_exception(error)
-
-        self.loop.call_later(self.world.rng.uniform(1, 3) * FLUSH_S, lambda: self.is_alive and run())
-        return future
-
-    def commit(self) -> None:
-        written = [disk for disk in self.disks.values() if disk._pending]
-        if self._data_directory is not None:
-            self._data_directory.files.crash_after(self.world.rng.randrange(5) if self.is_doomed and written else None)
-            with suppress(Crash):
-                self._data_directory.commit()
-        elif not self.is_doomed or self.world.rng.random() < 0.5:
-            for disk in written:
-                disk.commit()
-        if self.is_doomed and written:
-            self.is_alive = False
-            self.world.counts["crashes within a turn"] += 1
-            raise PowerCut
-
-    def free_bytes(self) -> int:
-        return 1 << 40
+    def set_addresses(self, addresses: Mapping[NodeId, str]) -> None:
+        for node in sorted(self.addresses.keys() - addresses.keys()):
+            self.world.links.disconnect(self.me, node, reset=False)
+            self.world.links.disconnect(node, self.me, reset=True)
+        if addresses != self.addresses:
+            self.addresses = addresses
+            self.world.clock.after(self.world.links.delay_s(), self.world.links.connect)
 
     def send(self, node: NodeId, frames: Sequence[tuple[GroupId, bytes]]) -> None:
         if self.is_alive and node in self.up:
@@ -235,14 +191,8 @@ class Process:
     def is_up(self, node: NodeId) -> bool:
         return node in self.up
 
-    def submit(self, work: Callable[[], object]) -> Future[object]:
-        future: Future[object] = Future()
+    def is_caller(self, node: NodeId) -> bool:
+        return node in self.world.processes and self.me in self.world.processes[node].up
 
-        def run() -> None:
-            try:
-                future.set_result(work())
-            except CheckpointCorrupt as error:  # It was superseded before it was read.
-                future.set_exception(error)
-
-        self.loop.call_later(self.world.rng.random() * 0.05, lambda: self.is_alive and run())
-        return future
+    def attend(self) -> None:
+        """The model has no pings to speed up."""

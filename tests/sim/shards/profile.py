@@ -9,13 +9,18 @@ from dataclasses import dataclass
 
 import pysyncobj.syncobj
 
+from dkv.config import AutopilotOptions, Config
 from dkv.kv import id_runs, idempotency, rows
 from dkv.kv.sharded import migration
 from dkv.kv.state_machine import KeyValue
+from dkv.node import wiring
+from dkv.node.memory_parts import MemoryParts
 from dkv.raft import pysyncobj_engine, waiters
 from dkv.raft.options import Options
+from dkv.runtime import linux
 from dkv.sharding import balancer, reconciler, routing, scans
 from dkv.watch import mirrors
+from tests.sim.files import DIRECTORY
 from tests.sim.shards.clients import KINDS
 
 
@@ -39,6 +44,7 @@ class Profile:
     storm_s: float
     bursts_per_s: float = 10.0
     failed_after_s: float = 2.0
+    cluster_size: int | None = None
     damage: bool = False
     ids_max: int | None = None
     """Of a table of ids so small that it overflows. Calls then carry marks, and batches have numbered ids."""
@@ -84,6 +90,17 @@ class Profile:
             farewell_s=1.0,
         )
 
+    def config(self, name: str) -> Config:
+        return Config(
+            id=name,
+            data_dir=DIRECTORY,
+            gossip_profile="local",
+            cluster_size=self.cluster_size,
+            state_bytes_max=1 << 30,
+            raft_options=self.options,
+            autopilot=AutopilotOptions(replace_failed_after_s=self.failed_after_s),
+        )
+
     @contextmanager
     def applied(self) -> Iterator[None]:
         """The product's constants while the world lasts."""
@@ -106,6 +123,9 @@ class Profile:
             (idempotency, "IDS_MAX", self.ids_max or idempotency.IDS_MAX),
             (id_runs, "RUN_IDS_MIN", 2),
             (KeyValue, "cleared_rows_max", 1),
+            (wiring, "check_replicas", lambda storage, cluster: None),  # ``Damages`` checks the worlds with files.
+            (MemoryParts, "follow", lambda self: None),  # This and the next would measure the simulator's own process.
+            (linux, "scheduled_s", lambda: (0.0, 0.0)),
             (pysyncobj_engine, "check_pin", lambda: None),
             (pysyncobj.syncobj, "monotonicTime", None),
         )

@@ -19,7 +19,7 @@ from dkv.kv.sharded import entries as steps
 from dkv.kv.sharded.entries import Branch, Finish, Prepare, TxnId, VoteKind
 from dkv.kv.state_machine import KeyValue
 from dkv.placement import table as tables
-from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.contracts import GENESIS, Entry, GroupId, NodeId
 from dkv.slots import HOME, SLOTS, slot_of
 from tests.sim.shards.model import Model, Request, Version, is_same
 from tests.sim.shards.rules import Broken, Rule
@@ -42,6 +42,8 @@ class Group:
     keys: list[str] = field(default_factory=list)
     held: dict[TxnId, frozenset[str]] = field(default_factory=dict)
     entries: dict[int, object] = field(default_factory=dict)
+    last: Entry = GENESIS[-1]
+    leaders: dict[int, NodeId] = field(default_factory=dict)
 
 
 class Truth:
@@ -62,6 +64,15 @@ class Truth:
         self._revisions: dict[str, int] = defaultdict(int)
         self._suspect = Rule.DURABLE
         """The rule to blame if this entry leaves a wrong row."""
+
+    def elected(self, group: GroupId, node: NodeId, term: int) -> None:
+        self._world.note("elections", "group", group, "term", term, node)
+        if (first := self.groups[group].leaders.setdefault(term, node)) != node:
+            raise Broken(Rule.DURABLE, f"{first} and {node} both lead group {group} in term {term}")
+
+    def committed(self, group: GroupId, entry: Entry) -> None:
+        if entry.index > self.groups[group].last.index:
+            self.groups[group].last = entry
 
     def applied(
         self, group: GroupId, machine: KeyValue, payload: bytes, results: list[Result], first: Callable[[], None]

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import random
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import replace
 from functools import partial
@@ -20,9 +20,11 @@ from dkv.raft.replica import Replica
 from dkv.raft.waiters import FutureTicket
 from tests.sim.clock import VirtualClock
 from tests.sim.disk import Disk
+from tests.sim.files import MemoryFiles
 from tests.sim.shards import peace
 from tests.sim.shards.clients import Clients, keys_of
 from tests.sim.shards.damages import Damages
+from tests.sim.shards.gossip import Gossip
 from tests.sim.shards.links import Links
 from tests.sim.shards.loop import Loop
 from tests.sim.shards.misfortunes import Misfortunes
@@ -42,6 +44,8 @@ SMALL_TABLES = (2, 5, 12)
 class World:
     """``fixed`` overrides parts of the seed's profile. One that ``is_told`` prints all that happens."""
 
+    new_process = Process
+
     def __init__(self, seed: int, *, is_told: bool = False, **fixed: Any) -> None:
         self.rng, self.clock, self.counts = random.Random(seed), VirtualClock(), Counter[str]()
         self.commits_in_thread = seed % 4 in (1, 2)
@@ -50,8 +54,9 @@ class World:
             Profile.draw(self.rng), **{"ids_max": ids_max, "has_transient_ids": seed % 2 == 0, **fixed}
         )
         self.feature_level = features.MARKED_CALLS if self.profile.ids_max else features.TRANSACTIONS
-        self.founders, self.keys = NODES[: self.profile.nodes], keys_of(seed % 100)
+        self.founders, self.keys = self._founders(), keys_of(seed % 100)
         self.disks: dict[NodeId, dict[GroupId, Disk]] = {}
+        self.small_files: dict[NodeId, MemoryFiles] = defaultdict(MemoryFiles)
         self.processes: dict[NodeId, Process] = {}
         self.buried: set[NodeId] = set()
         self.truth = Truth(self, self.keys, self.founders)
@@ -59,9 +64,13 @@ class World:
         self.is_stormy, self._is_told, self._began = False, is_told, self.clock.time
         self.clients, self.operator = Clients(self), Operator(self)
         self.damages = Damages(self)
+        self.gossip = Gossip(self)
         self.watches: list[Watch] = []
         self._loop = Loop(self.clock)
         self._failure: BaseException | None = None
+
+    def _founders(self) -> tuple[NodeId, ...]:
+        return NODES[: self.profile.nodes]
 
     def run(self, plot: Callable[[], Awaitable[None]] | None = None) -> Counter[str]:
         """A ``plot`` replaces the storm → what was exercised. Raises ``Broken``, or whatever has ended a node."""
@@ -69,6 +78,7 @@ class World:
             try:
                 for node in self.founders:
                     self.start(node)
+                self.links.keep_up()
                 story, end = (
                     self.spawn(self._story(plot or self._storm)),
                     self._began + self.profile.storm_s + PEACE_S_MAX,
@@ -173,8 +183,10 @@ class World:
         if node not in self.buried and (not self.profile.damage or self.damages.may_start(node)):
             self.tell(node, "starts")
             self.disks.setdefault(node, {})
-            process = Process(self, node)
+            process = self.new_process(self, node)
             process.loop.run()
+            if self._failure is not None:
+                raise self._failure
             for other in self.processes:
                 self.links.disconnect(other, node, reset=True)
             self.processes[node] = process
