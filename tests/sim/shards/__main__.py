@@ -10,6 +10,7 @@ import time
 from collections import Counter
 
 from tests.sim.shards import damages
+from tests.sim.shards.members.world import MembersWorld
 from tests.sim.shards.world import World
 
 PROGRESS_SEEDS = 100
@@ -28,11 +29,13 @@ def main() -> int:
     parser.add_argument("--seeds", type=seed_range, default="0-49", metavar="A-B", help="both included (0-49)")
     parser.add_argument("--seed", type=int, help="replay this one, with each entry, answer and fault")
     parser.add_argument("--damage", action="store_true", help="worlds with the product's files, which go bad")
+    parser.add_argument("--members", action="store_true", help="worlds in which faults outlast joins and leaves")
     arguments = parser.parse_args()
+    new_world = MembersWorld if arguments.members else World
     fixed = damages.PROFILE if arguments.damage else {}
     logging.disable(logging.CRITICAL)
     if arguments.seed is not None:
-        world = World(arguments.seed, is_told=True, **fixed)
+        world = new_world(arguments.seed, is_told=True, **fixed)
         print(world.profile)
         world.run()
         print(world.fingerprint())
@@ -42,7 +45,7 @@ def main() -> int:
     total, worlds, failed = Counter[str](), Counter[str](), []
     for done, seed in enumerate(arguments.seeds, 1):
         try:
-            counts = +World(seed, **fixed).run()
+            counts = +new_world(seed, **fixed).run()
             total.update(counts)
             worlds.update(counts.keys())
         except Exception as error:

@@ -45,6 +45,8 @@ class Clients:
         self._keys = [key for key in world.keys if key not in self._accounts]
         self._numbers = count()
         self._with_ids: list[Request] = []
+        self.nodes: list[str] = []
+        """The nodes to ask, or none for any."""
 
     async def open_accounts(self) -> None:
         commands = [self._deposit(key, BALANCE) for key in self._accounts]
@@ -72,7 +74,7 @@ class Clients:
             self._counts[f"errors, {error.outcome}"] += 1
 
     async def _ask(self, work: Callable[[Process, float], Awaitable[Any]]) -> Any:
-        node = self._rng.choice(list(self._world.processes or self._world.disks))
+        node = self._rng.choice(list(self.nodes or self._world.processes or self._world.disks))
         timeout_s = self._rng.choice((0.1, 1.0, 1.0, 2.5)) if self._world.is_stormy else 2.5
         try:
             return await self._world.call(node, work, timeout_s)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -29,6 +29,7 @@ class Links:
         self.cut: dict[Link, list[Frames]] = {}
         self.harm = 0.0
         self.added_delays_s: dict[Link, float] = {}
+        self.on_send: Callable[[Link, Frames], None] = lambda link, frames: None
         self._silent_since: dict[Link, float] = {}
 
     def are_connected(self, one: NodeId, other: NodeId) -> bool:
@@ -39,6 +40,7 @@ class Links:
 
     def send(self, sender: NodeId, receiver: NodeId, frames: Frames) -> None:
         link = (sender, receiver)
+        self.on_send(link, frames)
         arrive = partial(self._arrive, link, frames)
         if self._rng.random() < self.harm:
             mishap = self._rng.choice(("lost", "late", "late", "repeated"))
@@ -92,6 +94,10 @@ class Links:
         if (process := self._world.processes.get(sender)) and receiver in process.up:
             process.up.discard(receiver)
             process.loop.call_soon(partial(process.host.peer_down, receiver, reset=reset))
+
+    def sever(self, links: Sequence[Link]) -> None:
+        for link in links:
+            self.cut.setdefault(link, [])
 
     def heal(self, links: Sequence[Link]) -> None:
         """What has waited arrives after all, or goes with its connection."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from dkv.kv.sharded import entries
 from dkv.raft.contracts import GroupId, NodeId
+from tests.sim.shards.links import Link
 
 if TYPE_CHECKING:
     from tests.sim.shards.process import Process
@@ -60,9 +61,9 @@ class Misfortunes:
 
     def _doom(self, process: Process) -> None:
         process.is_doomed = True
-        self._clock.after(self._rng.choice((0, 0.05)), partial(self._crash, process))
+        self._clock.after(self._rng.choice((0, 0.05)), partial(self.crash, process))
 
-    def _crash(self, process: Process) -> None:
+    def crash(self, process: Process) -> None:
         if self._world.processes.get(process.me) is process:
             self._world.note("crashes", process.me)
             self._world.kill(process.me)
@@ -71,7 +72,7 @@ class Misfortunes:
     def _black_out(self, _: Process) -> None:
         self._world.note("crashes of all nodes")
         for process in list(self._world.processes.values()):
-            self._crash(process)
+            self.crash(process)
 
     def _pause(self, process: Process) -> None:
         self._world.note("pauses", process.me)
@@ -79,12 +80,14 @@ class Misfortunes:
         self._later(process.loop.resume)
 
     def _cut(self, process: Process) -> None:
-        """From all others or from one, both ways or one way."""
+        links = self._links_of(process)
+        self._world.note("cuts", links)
+        self._world.links.sever(links)
+        self._later(partial(self._world.links.heal, links))
+
+    def _links_of(self, process: Process) -> list[Link]:
+        """To all others or to one, both ways or one way."""
         others: list[NodeId] = [node for node in self._world.disks if node != process.me]
         others = others if self._rng.random() < 0.7 else [self._rng.choice(others)]
         out, back = [(process.me, node) for node in others], [(node, process.me) for node in others]
-        links = self._rng.choice((out + back, out + back, out, back))
-        self._world.note("cuts", links)
-        for link in links:
-            self._world.links.cut.setdefault(link, [])
-        self._later(partial(self._world.links.heal, links))
+        return self._rng.choice((out + back, out + back, out, back))

@@ -35,8 +35,6 @@ from tests.sim.shards.rules import Broken, Rule
 from tests.sim.shards.truth import Truth
 from tests.sim.shards.watches import Watch
 
-PEACE_S_MAX = 30.0
-"""Several times the longest patience in the product."""
 SMALL_TABLES = (2, 5, 12)
 """``Profile.ids_max`` in every third world."""
 
@@ -45,14 +43,14 @@ class World:
     """``fixed`` overrides parts of the seed's profile. One that ``is_told`` prints all that happens."""
 
     new_process = Process
+    new_misfortunes = Misfortunes
+    peace_s_max = 30.0
+    """Several times the longest patience in the product."""
 
     def __init__(self, seed: int, *, is_told: bool = False, **fixed: Any) -> None:
         self.rng, self.clock, self.counts = random.Random(seed), VirtualClock(), Counter[str]()
         self.commits_in_thread = seed % 4 in (1, 2)
-        ids_max = SMALL_TABLES[seed // 3 % len(SMALL_TABLES)] if seed % 3 == 1 else None
-        self.profile = replace(
-            Profile.draw(self.rng), **{"ids_max": ids_max, "has_transient_ids": seed % 2 == 0, **fixed}
-        )
+        self.profile = replace(self._draw_profile(seed), **fixed)
         self.feature_level = features.MARKED_CALLS if self.profile.ids_max else features.TRANSACTIONS
         self.founders, self.keys = self._founders(), keys_of(seed % 100)
         self.disks: dict[NodeId, dict[GroupId, Disk]] = {}
@@ -60,7 +58,8 @@ class World:
         self.processes: dict[NodeId, Process] = {}
         self.buried: set[NodeId] = set()
         self.truth = Truth(self, self.keys, self.founders)
-        self.links, self.misfortunes = Links(self), Misfortunes(self)
+        self.links = Links(self)
+        self.misfortunes = self.new_misfortunes(self)
         self.is_stormy, self._is_told, self._began = False, is_told, self.clock.time
         self.clients, self.operator = Clients(self), Operator(self)
         self.damages = Damages(self)
@@ -68,6 +67,10 @@ class World:
         self.watches: list[Watch] = []
         self._loop = Loop(self.clock)
         self._failure: BaseException | None = None
+
+    def _draw_profile(self, seed: int) -> Profile:
+        ids_max = SMALL_TABLES[seed // 3 % len(SMALL_TABLES)] if seed % 3 == 1 else None
+        return replace(Profile.draw(self.rng), ids_max=ids_max, has_transient_ids=seed % 2 == 0)
 
     def _founders(self) -> tuple[NodeId, ...]:
         return NODES[: self.profile.nodes]
@@ -81,11 +84,11 @@ class World:
                 self.links.keep_up()
                 story, end = (
                     self.spawn(self._story(plot or self._storm)),
-                    self._began + self.profile.storm_s + PEACE_S_MAX,
+                    self._began + self.profile.storm_s + self.peace_s_max,
                 )
                 while self._failure is None and not story.done():
                     if self.clock.time > end:
-                        raise next(peace.wrongs(self), Broken(Rule.EVEN, "a request or an order never ends"))
+                        raise self._overdue()
                     self.clock.step()
                 if self._failure is not None:
                     raise self._failure
@@ -95,6 +98,9 @@ class World:
                 self._loop.close()
         self.counts["seconds"] += round(self.clock.time - self._began)
         return self.counts
+
+    def _overdue(self) -> AssertionError:
+        return next(peace.wrongs(self), Broken(Rule.EVEN, "a request or an order never ends"))
 
     async def _storm(self) -> None:
         clients, operator = self.clients, self.operator
@@ -153,7 +159,7 @@ class World:
 
     async def call(self, node: NodeId, work: Callable[[Process, float], Awaitable[Any]], timeout_s: float) -> Any:
         """Runs ``work`` within the node, as its HTTP edge would."""
-        process, ticket = self.processes.get(node), FutureTicket(self._loop)
+        process, ticket = self.processes.get(node), FutureTicket(asyncio.get_running_loop())
         if process is None:
             raise Unreachable(f"{node} does not run.")
 
