@@ -52,6 +52,8 @@ class Attempt:
         """Whether the call has been sent again in another form, so that this attempt's answer is ignored."""
         self.blocked_s = 0.0
         """For how long the client's event loop was blocked while this attempt was open."""
+        self.is_forwarded = False
+        """Whether it asks its node to forward it to a leader that the client does not reach."""
         self.stays_open = False
         """Whether its timeout is all the time that the call had left (see ``hedging``)."""
 

@@ -84,17 +84,37 @@ class NodeChoice:
     def has_failed(self, node: str, now: float) -> bool:
         return node in self._failed or self._nodes.is_excluded(node, now, self.slot, self._kind)
 
-    def redirected(self, node: str, error: DkvError, now: float) -> str | None:
-        """Return the target of a redirect. None if the target has just failed, so that the redirect is out of date."""
+    def redirected(self, attempt: Attempt, error: DkvError, unanswered: list[Attempt], now: float) -> str | None:
+        """Return the node to ask after a redirect, or None if the redirect seems out of date.
+
+        If the leader is unreachable, that is the same node again, which is then asked to forward the call.
+        """
         nodes = self._nodes
+        node = attempt.node
         if rule_for(error).reach >= Reach.GROUP:
             nodes.forget_leader(node, self.slot)
         leader = nodes.learn(error.leader, self.slot) if error.leader else None
-        is_usable = leader != node and self.only is None and self.hops < HOPS_MAX
-        if leader is None or not is_usable or nodes.is_excluded(leader, now, self.slot, self._kind):
+        if leader is None or leader == node or self.only is not None or self.hops >= HOPS_MAX:
             return None
+        if attempt.is_forwarded:  # The leader has changed, or a proxy drops the parameter. Only the direct way is left.
+            nodes.note_reachable(leader)
+        elif any(each.node == leader and each.is_past_half_time(now) for each in unanswered):
+            nodes.note_unreachable(leader, now)
+        if self.needs_forwarding(node):
+            target = node
+        elif nodes.is_excluded(leader, now, self.slot, self._kind):
+            return None
+        else:
+            target = leader
         self.hops += 1
-        return leader
+        return target
+
+    def needs_forwarding(self, node: str) -> bool:
+        """Whether a request to ``node`` should ask it to forward, because the client does not reach the leader."""
+        if not self._at_leader or self.only is not None:
+            return False
+        leader = self._nodes.unreachable_leader(self.slot)
+        return leader is not None and leader != node
 
     def second(self, unanswered: list[Attempt], now: float) -> str | None:
         """Return the node for another request beside the ``unanswered`` ones, or None to keep waiting."""
@@ -157,6 +177,7 @@ class NodeChoice:
         self._nodes.exclude(node, now, EXCLUSION_S, NO_REPLY.reach, self.slot, self._kind)
         self.blame(node, NO_REPLY, now)
         if self.only is None:
+            self._nodes.note_unreachable(node, now)
             self._probes.miss(node, now)
 
     def _overtaken(self, attempt: Attempt, by_node: str, now: float) -> None:
@@ -216,6 +237,8 @@ class NodeChoice:
         self.copy_interval_s = 0.0 if self._nodes.is_direct else hedging.copy_interval_s(late_s, timeout_s)
 
     def began(self, attempt: Attempt, *, may_be_copied: bool) -> None:
+        if attempt.is_forwarded and (leader := self._nodes.unreachable_leader(self.slot)) is not None:
+            self._probes.want_contact(leader, attempt.sent_at)
         if self._is_get:
             self._nodes.latencies.of_node(attempt.node).open[attempt] = attempt.sent_at
             avoided = self._nodes.avoided
@@ -240,4 +263,8 @@ class NodeChoice:
                 self._overtaken(other, attempt.node, now)
         # A deposed leader may still answer for writes that it committed, so an old attempt does not show who leads.
         is_current = is_newest and (attempt.elections == nodes.elections or nodes.leader is None)
-        nodes.answered(attempt.node, at_leader=self._at_leader and is_current, slot=self.slot, kind=self._kind)
+        may_have_forwarded = attempt.is_forwarded or self.needs_forwarding(attempt.node)
+        leads = self._at_leader and is_current and not may_have_forwarded
+        nodes.answered(attempt.node, at_leader=leads, slot=self.slot, kind=self._kind)
+        if leads and self._failed and self.slot is None and nodes.is_unreachable(self._failed[-1]):
+            self._probes.want_confirmation(attempt.node, now)

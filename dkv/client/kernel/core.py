@@ -268,6 +268,7 @@ class Operation(Generic[T]):
             self._mark.asked.pop()
         elif isinstance(event, Failed) and self._choice.only is None and len(self._nodes) > 1:
             self._nodes.exclude(node, now)
+            self._nodes.note_unreachable(node, now)
             self._probes.miss(node, now)
             return self._send_to_next(now)
         return self._send(node, now)
@@ -327,9 +328,10 @@ class Operation(Generic[T]):
             is_copy = choice.has_copies and any(each.stays_open for each in attempts.open)
             stays_open = not is_copy
             timeout_s = min(timeout_s, hedging.COPY_TIMEOUT_INTERVALS * late_s) if is_copy else left_s
+        is_forwarded = choice.needs_forwarding(node)
         send = Send(
             node=node,
-            request=self._request(timeout_s),
+            request=self._request(timeout_s, is_forwarded=is_forwarded),
             timeout_s=timeout_s,
             group=group if call.queue else 0,
             queue=call.queue,
@@ -341,12 +343,13 @@ class Operation(Generic[T]):
         )
         attempt = Attempt(call, send, now, late_s, nodes.elections)
         attempt.stays_open = stays_open
+        attempt.is_forwarded = is_forwarded
         self._node = node
         attempts.begin(attempt)
         choice.began(attempt, may_be_copied=may_overlap and attempts.count == 1)
         return send
 
-    def _request(self, timeout_s: float) -> Request:
+    def _request(self, timeout_s: float, *, is_forwarded: bool) -> Request:
         if not SERVER_TIMEOUT_S_MIN <= timeout_s <= SERVER_TIMEOUT_S_MAX:
             timeout_s = min(max(timeout_s, SERVER_TIMEOUT_S_MIN), SERVER_TIMEOUT_S_MAX)
         request = self._call.request
@@ -356,7 +359,10 @@ class Operation(Generic[T]):
             headers[STRICT_HEADER] = "1"
         if self._mark is not None:
             headers[MARK_HEADER] = str(self._mark.value)
-        return Request(request.method, request.path, request.body, headers)
+        path = request.path
+        if is_forwarded:
+            path += "&forward=1" if "?" in path else "?forward=1"
+        return Request(request.method, path, request.body, headers)
 
     def _may_overlap(self, now: float) -> bool:
         is_allowed = self._choice.only is None and hedging.may_overlap(self._call)
@@ -383,6 +389,7 @@ class Operation(Generic[T]):
                 return self._on_stranger(attempt, reply, now)
             if choice.only is None and reply.status in _SERVED:
                 nodes.bind_cluster(reply.headers)
+        nodes.note_reachable(attempt.node)
         if choice.only is None and _SHARDS in reply.headers and reply.status != WrongCluster.status:
             nodes.routes.heard(attempt.node, reply.headers[_SHARDS])
             if choice.slot is None:
@@ -514,7 +521,7 @@ class Operation(Generic[T]):
         rule = refusals.rule_for(error)
         match rule.reaction:
             case Reaction.FOLLOW:
-                return self._follow(attempt.node, error, now)
+                return self._follow(attempt, error, now)
             case Reaction.ELSEWHERE:
                 return self._avoid(attempt.node, error, rule, now)
             case Reaction.PAUSE:
@@ -565,11 +572,11 @@ class Operation(Generic[T]):
 
     # Retrying
 
-    def _follow(self, node: str, error: DkvError, now: float) -> Step[T]:
-        leader = self._choice.redirected(node, error, now)
-        if leader is None:
+    def _follow(self, attempt: Attempt, error: DkvError, now: float) -> Step[T]:
+        node = self._choice.redirected(attempt, error, self.unanswered, now)
+        if node is None:
             return self._begin_pause(now, error.retry_after_s, awaits_leader=True)
-        return self._retry_at(leader, now)
+        return self._retry_at(node, now)
 
     def _avoid(self, node: str, error: DkvError, rule: Rule, now: float) -> Step[T]:
         """Avoid the node that refused, and try another. But wait for a busy leader, as others would redirect to it."""

@@ -6,6 +6,7 @@ The first request stays open, and the first answer ends the call (Dean and Barro
   for extra requests (``latencies``), unless the first node has stopped answering altogether. In an overloaded cluster
   every node answers and none is quick, so hedging adds no load there.
 - A call that only the leader serves is sent again only if there is a new leader. That is a retry, and is not charged.
+  The same goes for a follower that is to forward it, once other calls have found the leader unreachable.
 - A poll that has no time for a retry, as at the end of a wait, stays open to the end. If it is for a key and its answer
   is overdue, a second node is asked too.
 - A request usually times out after half of its call's time. It *stays open* instead, and the retry is sent beside it,
@@ -105,7 +106,14 @@ def stalled_s(attempt: Attempt) -> float:
 
 def _new_leader(nodes: Nodes, last: Attempt, asked: list[str], slot: int | None, now: float) -> str | None:
     leader = nodes.leader if slot is None else nodes.routes.leaders.get(slot)
-    if slot is None and nodes.elections != last.elections:
+    has_new_term = slot is None and nodes.elections != last.elections
+    if leader is not None and nodes.is_unreachable(leader):
+        has_stalled = last.node == leader and now - last.sent_at >= stalled_s(last)
+        if not has_stalled and not has_new_term:
+            return None
+        follower = nodes.choose(now, at_leader=True, slot=slot, avoid=asked, kind=last.call.kind)
+        return None if follower in asked else follower
+    if has_new_term:
         # Ask the new leader even if it was asked before: it may still be forwarding that request to the old leader.
         return leader or nodes.choose(now, at_leader=False, avoid=asked)
     if leader is None or leader in asked or nodes.is_excluded(leader, now, slot, last.call.kind):

@@ -5,6 +5,9 @@ requests go to the quick nodes in turn. A node that has failed is *excluded* for
 ``refusals`` names. It is still asked if no other is left, so a wrong exclusion only costs time, and never makes a call
 fail.
 
+A node is *unreachable* from when it leaves a request unanswered until it answers one. If the other nodes still name it
+as the leader, only this client's link to it may be broken. Its calls then go to another node, which forwards them.
+
 In a sharded cluster each key belongs to a *slot*, and each slot to a Raft group. The leader is then that of the key's
 group, and nodes without a replica of that group are left out.
 """
@@ -36,6 +39,11 @@ if TYPE_CHECKING:
 EXCLUSION_S = 1.0
 """How long a failed node is avoided. An election usually takes less, so outdated redirects to a dead leader are not
 followed meanwhile.
+"""
+
+UNREACHABLE_S: Final = 30.0
+"""How long a node counts as unreachable without a new failure. That covers the pause between two renewals of a lease
+of a minute, so that they do not each wait for a timeout.
 """
 
 _Scope = tuple[int, str]
@@ -131,6 +139,7 @@ class Nodes:
         self._rotation = rng.randrange(len(self._known))
         self._excluded_until: dict[str, dict[_Scope, float]] = {}
         self._all_free_at = -math.inf
+        self._unreachable_until: dict[str, float] = {}
         self.routes = Routes()
         self.marks = Marks()
         self.leader: str | None = None
@@ -162,6 +171,22 @@ class Nodes:
         """Return the node that takes writes for ``slot``. If unknown, it is group 1's leader, which relays them."""
         return self.leader if slot is None else self.routes.leaders.get(slot, self.leader)
 
+    def unreachable_leader(self, slot: int | None) -> str | None:
+        """Return the leader of ``slot`` if it is unreachable, so that another node should forward to it."""
+        if not self._unreachable_until:
+            return None
+        leader = self.leader_of(slot)
+        return leader if leader in self._unreachable_until else None
+
+    def is_unreachable(self, node: str) -> bool:
+        return node in self._unreachable_until
+
+    def note_unreachable(self, node: str, now: float) -> None:
+        self._unreachable_until[node] = now + UNREACHABLE_S
+
+    def note_reachable(self, node: str) -> None:
+        self._unreachable_until.pop(node, None)
+
     def choose(
         self,
         now: float,
@@ -182,6 +207,11 @@ class Nodes:
         if self._excluded_until and now >= self._all_free_at:
             self._excluded_until = {}
         leader = self.admit(self.leader_of(slot)) if at_leader else None
+        if at_leader and self._unreachable_until:
+            self._unreachable_until = {node: end for node, end in self._unreachable_until.items() if end > now}
+            if leader in self._unreachable_until:
+                avoid = [*avoid, *self._unreachable_until]
+                leader = None
         if leader and not (self._excluded_until and self.is_excluded(leader, now, slot, kind)):
             return leader
         self._rotation += 1
@@ -327,6 +357,7 @@ class Nodes:
             self.is_direct = True
             if self.leader is not None and self.elections != elections:
                 self._excluded_until.pop(self.leader, None)
+                self.note_reachable(self.leader)
 
     def hear_members(self, is_voter: Mapping[str, bool], *, is_current: bool = True) -> None:
         """Update the known addresses from a list of members: add voters, and drop learnt addresses of non-members.
@@ -352,8 +383,8 @@ class Nodes:
         return {lineage.HEADER: self.cluster, lineage.STRICT_HEADER: "1"} if self.cluster else {}
 
     def forget_leader(self, node: str, slot: int | None = None) -> None:
-        """Forget that ``node`` leads."""
-        if self.leader == node and slot not in self.routes.leaders:
+        """Forget that ``node`` leads. If it was named although it is unreachable, a further failure is no news."""
+        if self.leader == node and slot not in self.routes.leaders and not self.is_unreachable(node):
             self.leader = None
         if slot is not None:
             self.routes.forget(slot, node)

@@ -1,8 +1,8 @@
 """Probes: requests that a client sends in the background, so that no call waits for them. Does no I/O.
 
-There are three kinds: to find the leader, to test whether an avoided node is quick again, and to list the members. A
-call asks for one with a ``want_`` method. The client takes the probes that are ``due``, sends them, and reports each
-outcome. All limits here expire with time, so a probe whose outcome is never reported, as after a fork, blocks nothing.
+They find the leader, test whether an avoided node is quick or reachable again, and list the members. A call asks for
+one with a ``want_`` method. The client takes the probes that are ``due``, sends them, and reports each outcome.
+All limits here expire with time, so a probe whose outcome is never reported, as after a fork, blocks nothing.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ too, and a thousand programs may be waiting.
 """
 
 TRIAL_INTERVAL_S: Final = 0.5
-"""The interval between test reads at a node that gets are avoiding."""
+"""The interval between test reads at a node that gets are avoiding, and between probes of an unreachable leader."""
 
 MEMBERS_INTERVAL_S: Final = 10.0
 """The interval between probes for the members. The first one waits this long too, so a short program sends none.
@@ -108,7 +108,7 @@ class Probes:
         self._missed_at: dict[str, float] = {}
         """When each address has last caused a probe for the members."""
         self._rotation = 0
-        self._waiter_probe_at = -math.inf
+        self._waiter_probe_at = self._confirmation_at = -math.inf
 
     def take(self) -> list[Probe]:
         due, self.due = self.due, []
@@ -136,6 +136,27 @@ class Probes:
         if now >= self._waiter_probe_at:
             self._waiter_probe_at = now + WAITER_INTERVAL_S
             self.want_leader(now, None, silent)
+
+    def want_confirmation(self, node: str, now: float) -> None:
+        """Ask ``node`` who leads. It has served a call in an unreachable node's place, perhaps by forwarding it."""
+        if now >= self._confirmation_at and self._nodes.has_met_member:
+            self._confirmation_at = now + TIMEOUT_S
+            self._ask(node, "/leader", self._on_leader, now)
+
+    def want_contact(self, leader: str, now: float) -> None:
+        """Schedule a probe of the unreachable ``leader``, if one is due. Any reply sends the calls back to it."""
+        if now < self._busy_until.get(leader, now):
+            return
+
+        def report(outcome: Reply | Failed, ended_at: float) -> None:
+            self._busy_until[leader] = now + TRIAL_INTERVAL_S
+            if isinstance(outcome, Reply) and self._nodes.is_of_own_cluster(outcome.headers):
+                self._nodes.note_reachable(leader)
+                self._nodes.answered(leader, at_leader=False)
+            else:
+                self._nodes.note_unreachable(leader, ended_at)
+
+        self._schedule(leader, "/leader", report, now)
 
     def want_members(self, now: float) -> None:
         """Schedule a probe for the members. Until a member has answered the client, the probe stays due."""
@@ -215,6 +236,9 @@ class Probes:
             if on_no_news is not None:
                 on_no_news(ended_at)
 
+        self._schedule(node, path, report, now)
+
+    def _schedule(self, node: str, path: str, report: Callable[[Reply | Failed, float], None], now: float) -> None:
         self._busy_until[node] = now + TIMEOUT_S
         headers = {**self._credentials, **self._nodes.cluster_header(), **LAST_ON_CONNECTION}
         send = Send(node, Request("GET", path, headers=headers), TIMEOUT_S, takes_kept_connection=False)

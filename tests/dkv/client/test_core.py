@@ -277,6 +277,9 @@ def test_hint_to_a_node_that_just_fell_silent_is_not_followed() -> None:
     second = op.advance(SILENT, 2.5)
     assert isinstance(second, Send)
     assert second.node != first.node
+    third = op.advance(refusal("NOT_LEADER", leader=first.node), 2.5)
+    assert isinstance(third, Send)
+    assert (third.node, third.request.path) == (second.node, "/?forward=1")
     assert isinstance(op.advance(refusal("NOT_LEADER", leader=first.node), 2.5), Wait)
 
 

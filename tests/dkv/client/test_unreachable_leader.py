@@ -1,0 +1,116 @@
+"""A client that reaches only the followers has them forward its calls, and returns to the leader when it can."""
+
+from functools import partial
+
+import pytest
+
+from dkv.client.locking import locks
+from dkv.client.requests import calls
+from dkv.client.requests.routes import PATH
+from dkv.client.requests.steps import Done, Failed, Failure
+from dkv.errors import Outcome
+from dkv.slots import SLOTS
+from tests.dkv.client.model import NODES, A, B, Run, refusal, reply
+
+SET = calls.put("k", "v", cas=None, ttl_s=None, id="one")
+RENEWAL = locks.renew("l", "me", 6.0, 7)
+FIREWALLS = {
+    "rejects": (0.001, Failed(Failure.NOT_SENT, "Connection refused", is_refused=True)),
+    "drops new connections": (1.0, Failed(Failure.NOT_SENT, "timed out")),
+    "drops all packets": (60.0, Failed(Failure.LOST, "reset")),
+}
+
+
+class Cluster:
+    """Three healthy nodes. A ``firewall`` stands between the client and the node A."""
+
+    def __init__(self, *, is_sharded=False, forwards=False, addresses=NODES):
+        self.run = Run(self._serve, addresses=addresses)
+        self._is_sharded = is_sharded
+        self._forwards = forwards
+        self.firewall = None
+        self.leader = A
+        self.term = 1
+
+    def _serve(self, send, trace, deliver):
+        is_blocked = send.node == A and self.firewall is not None
+        delay_s, outcome = FIREWALLS[self.firewall] if is_blocked else (0.002, self._reply(send))
+        self.run.after(delay_s, partial(deliver, outcome))
+
+    def _reply(self, send):
+        path = send.request.path
+        hint = {"id": self.leader, "rest": self.leader}
+        documents = {
+            "/leader": hint,
+            "/nodes": {"members": [{"rest": node, "voter": True} for node in NODES]},
+            PATH: {
+                "version": self.term,
+                "slots": [1] * SLOTS,
+                "groups": [{"id": 1, "leader": hint, "replicas": NODES}],
+            },
+        }
+        if path in documents:
+            answer = documents[path], 200
+        elif send.node == self.leader or self._forwards or path.endswith(("?forward=1", "&forward=1")):
+            answer = {"val": "v", "revision": 7, "token": 7, "ttl": 6.0, "waited": 0}, 200
+        else:
+            answer = refusal("NOT_LEADER", self.leader)
+        told = reply(*answer, term=self.term, leader=self.leader)
+        if self._is_sharded:
+            told.headers["x-dkv-shards"] = str(self.term)
+        return told
+
+    def repeat(self, call, duration_s):
+        """Make ten calls per second, all of which must succeed, and return their traces."""
+        first = len(self.run.traces)
+        for number in range(10 * duration_s):
+            self.run.after(number / 10, partial(self.run.call, call))
+        self.run.finish()
+        traces = self.run.traces[first:]
+        assert [trace.end for trace in traces if not isinstance(trace.end, Done)] == []
+        return traces
+
+
+@pytest.mark.parametrize("call", [SET, RENEWAL], ids=["set", "renewal"])
+@pytest.mark.parametrize("firewall", FIREWALLS)
+@pytest.mark.parametrize("is_sharded", [False, True])
+@pytest.mark.parametrize("forwards", [False, True])
+def test_calls_go_through_a_follower_only_while_the_fault_lasts(call, firewall, is_sharded, forwards):
+    cluster = Cluster(is_sharded=is_sharded, forwards=forwards)
+    cluster.run.nodes.hear_leader(A, reply({}).headers)
+    cluster.repeat(call, 1)
+    cluster.firewall = firewall
+    assert max(trace.took_s for trace in cluster.repeat(call, 45)[40:]) < 0.01
+    cluster.firewall = None
+    assert {trace.end.node for trace in cluster.repeat(call, 3)[10:]} == {A}
+
+
+@pytest.mark.parametrize("is_sharded", [False, True])
+def test_a_new_leader_is_asked_directly_and_the_old_one_is_not_probed(is_sharded):
+    cluster = Cluster(is_sharded=is_sharded)
+    cluster.firewall = "rejects"
+    cluster.repeat(SET, 1)
+    cluster.leader, cluster.term = B, 2
+    cluster.repeat(SET, 1)
+    cluster.run.sent.clear()
+    cluster.repeat(SET, 2)
+    assert {(send.node, send.request.path) for send in cluster.run.sent} == {(B, "/")}
+
+
+def test_a_forwarded_retry_has_the_same_id_and_mark():
+    cluster = Cluster(addresses=(B,))
+    cluster.firewall = "drops all packets"
+    cluster.run.call(SET)
+    cluster.run.finish()
+    writes = [send.request for send in cluster.run.sent if send.request.method == "POST"]
+    assert writes[-1].path == "/?forward=1"
+    assert len({(request.body, request.headers["X-DKV-Mark"]) for request in writes}) == 1
+
+
+def test_a_write_without_an_id_is_not_forwarded_after_it_may_have_been_applied():
+    cluster = Cluster(addresses=(B,))
+    cluster.firewall = "drops all packets"
+    cluster.run.call(calls.put("k", "v", cas=None, ttl_s=None, id=""))
+    cluster.run.finish()
+    assert cluster.run.traces[0].end.error.outcome is Outcome.UNKNOWN
+    assert [send.node for send in cluster.run.sent if send.request.method == "POST"] == [B, A]
