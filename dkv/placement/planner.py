@@ -53,7 +53,8 @@ def plan(
             table = with_move(table, move, picture)
     handover = replicas.handover(table, picture)
     is_busy = handover or was_moving or table.move or _is_changing(table) or not (is_led and picture.is_calm)
-    if handover and hands_over and (handover.source not in picture.able or (is_led and not _is_changing(table))):
+    is_steady = is_led and not _is_changing(table)
+    if handover and hands_over and (is_steady or replicas.urgent_handover(table, picture)):
         table = with_handover(table, handover, picture)
     else:
         handover = None

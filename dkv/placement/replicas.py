@@ -2,7 +2,7 @@
 
 Replicas move to even out their counts only if one node has at least two more than another. So a node that joins gets
 its share, and nothing else moves. The home group (group 1) is left alone: every node votes in it, and Raft or an
-operator chooses its leader.
+operator chooses its leader, unless a link of that leader is cut.
 """
 
 from __future__ import annotations
@@ -110,28 +110,49 @@ def _shift_for_leadership(table: Table, picture: ClusterReport, shifts: Sequence
         leader = picture.groups[shift.group].leader
         source = shift.source or ""
         target = shift.target or ""
-        if led[leader] >= led[target] + 2 and held[source] > held[target] and target not in picture.slow:
+        if led[leader] >= led[target] + 2 and held[source] > held[target] and not picture.is_avoided(target):
             return shift._replace(reason="that node leads too few groups")
     return None
 
 
 def handover(table: Table, picture: ClusterReport) -> Shift | None:
-    """Return a leadership transfer that is due, or None. Transfers away from a node that is leaving or short of disk
-    come first, and then those that even out the counts.
+    """Return a leadership transfer that is due, or None. Urgent ones come before those that even out the counts."""
+    if urgent := urgent_handover(table, picture):
+        return urgent
+    if not table.settings.balance:
+        return None
+    shifts: list[Shift] = []
+    for group in sorted(picture.groups.keys() & {*table.sharing(picture.size)} - {HOME}):
+        heirs = [node for node in _heirs(table, picture, group) if not picture.is_avoided(node)]
+        shifts += [Shift(group, picture.groups[group].leader, node, "leaderships are evened out") for node in heirs]
+    shifts.sort(key=lambda shift: table.groups[shift.group].version)
+    return _shift_to_even_out(picture.able, _led_counts(table, picture).__getitem__, shifts)
+
+
+def urgent_handover(table: Table, picture: ClusterReport) -> Shift | None:
+    """Return a transfer away from a leader that is leaving, is short of disk or has a cut link, or None.
+
+    Because of links, a leadership moves only to a node with fewer cuts, so the transfers end. Home's moves first, since
+    its leader cannot give orders across a cut.
     """
     led = _led_counts(table, picture)
-    shifts: list[Shift] = []
-    for group in sorted(picture.groups.keys() & table.groups.keys() - {HOME}):
-        report = picture.groups[group]
-        heirs = [node for node in report.heirs if node in picture.able and node in table.groups[group].replicas]
-        if heirs and report.leader not in picture.able:
-            successor = min(heirs, key=lambda node: (node in picture.slow, led[node]))
-            return Shift(group, report.leader, successor, "its leader leaves, or is short of disk")
-        if group in table.sharing(picture.size):
-            quick = [node for node in heirs if node not in picture.slow]
-            shifts += [Shift(group, report.leader, node, "leaderships are evened out") for node in quick]
-    shifts.sort(key=lambda shift: table.groups[shift.group].version)
-    return _shift_to_even_out(picture.able, led.__getitem__, shifts) if table.settings.balance else None
+    for group in sorted(picture.groups.keys() & table.groups.keys()):
+        leader = picture.groups[group].leader
+        heirs = _heirs(table, picture, group)
+        if not heirs:
+            continue
+        successor = min(heirs, key=lambda node: (picture.cut_count(node), picture.is_avoided(node), led[node]))
+        if group != HOME and leader not in picture.able:
+            return Shift(group, leader, successor, "its leader leaves, or is short of disk")
+        if picture.cut_count(successor) < picture.cut_count(leader):
+            return Shift(group, leader, successor, "a link between its leader and another node is down")
+    return None
+
+
+def _heirs(table: Table, picture: ClusterReport, group: int) -> list[str]:
+    """Return the nodes that can take the group's leadership over now."""
+    replicas = table.groups[group].replicas
+    return [node for node in picture.groups[group].heirs if node in picture.able and node in replicas]
 
 
 def _shift_to_even_out(nodes: Sequence[str], count: Callable[[str], int], shifts: Sequence[Shift]) -> Shift | None:

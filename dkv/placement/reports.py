@@ -10,11 +10,16 @@ from typing import Final
 
 import msgspec
 
+from dkv.placement.flapping import FlapDamper
 from dkv.slots import SLOTS
 
 SILENT_S: Final = 2.0
 """A node that has not reported for this long is given no new replicas or leaderships. The limit lets a busy node miss a
 round or two.
+"""
+ABSENT_S: Final = 1.0
+"""A node that misses its reports for this long has had an outage: that is about the time in which it loses its
+leaderships.
 """
 DRAIN_S: Final = 60.0
 """A node counts as leaving for this long after its removal was last asked for. After that it is given its share of
@@ -49,6 +54,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     ``is_fit``: whether it has room on its disk and is not stopping.
     ``load``: the requests per second that it serves, by slot.
     ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.raft.slowness``).
+    ``unreached``: the voters to which its connection is down, whether or not they are running.
+    ``cut``: the running voters to which its link is down in either direction (``cuts``).
     """
 
     zone: str
@@ -56,6 +63,8 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     groups: dict[int, GroupReport]
     load: dict[int, float]
     is_slow: bool = False
+    unreached: tuple[str, ...] = ()
+    cut: tuple[str, ...] = ()
 
 
 class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,6 +83,10 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     leaving: Collection[str] = ()
     slow: Collection[str] = ()
     """The slow nodes, which get no leadership just to even out the counts. They keep their replicas."""
+    cuts: Collection[frozenset[str]] = ()
+    """The pairs of running members between which the link is down."""
+    unstable: Collection[str] = ()
+    """The nodes that have lately had a cut link or several outages (``flapping``). They are treated like slow ones."""
     zones: Mapping[str, str] = msgspec.field(default_factory=dict)
     load: Sequence[float] = (0.0,) * SLOTS
     wall_ms: int = 0
@@ -86,6 +99,13 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     def zone(self, node: str) -> str:
         """Return the node's zone. A node that names none is a zone of its own."""
         return self.zones.get(node) or node
+
+    def cut_count(self, node: str) -> int:
+        return sum(node in link for link in self.cuts)
+
+    def is_avoided(self, node: str) -> bool:
+        """Whether the node gets a leadership only if the leader must give it up, and no other node can take it."""
+        return node in self.slow or node in self.unstable or self.cut_count(node) > 0
 
     def must_go(self, node: str) -> bool:
         return node in self.leaving or node not in self.members
@@ -128,6 +148,8 @@ class ReportTracker:
         self._failed_after_s = failed_after_s
         self._heard: dict[str, tuple[float, NodeReport | None]] = {}
         self._leaving_until: dict[str, float] = {}
+        self._outages = FlapDamper(excuses_first=True)  # A single outage is usually a planned restart.
+        self._cut_ends = FlapDamper(excuses_first=False)
 
     def drain(self, node: str, now: float) -> None:
         self._leaving_until[node] = now + DRAIN_S
@@ -139,6 +161,9 @@ class ReportTracker:
         self._heard = {node: known.get(node, (now, None)) for node in sorted(members)}
         self._leaving_until = leaving = {node: until for node, until in self._leaving_until.items() if until > now}
         fit = [node for node, (at, report) in self._heard.items() if report and report.is_fit and now - at < SILENT_S]
+        cuts = self._cuts(now)
+        self._cut_ends.observe({node for link in cuts for node in link}, now)
+        self._outages.observe([node for node, (at, _) in self._heard.items() if now - at >= ABSENT_S], now)
         return ClusterReport(
             members=tuple(self._heard),
             able=[node for node in fit if node not in leaving],
@@ -147,7 +172,16 @@ class ReportTracker:
             failed=[node for node, (at, _) in self._heard.items() if now - at >= self._failed_after_s],
             leaving=list(leaving),
             slow=[node for node, (_, report) in self._heard.items() if report and report.is_slow],
+            cuts=cuts,
+            unstable=self._cut_ends.held(now) | self._outages.held(now),
             zones={node: report.zone for node, (_, report) in self._heard.items() if report},
             load=load_of(reports.values()),
             wall_ms=wall_ms,
         )
+
+    def _cuts(self, now: float) -> set[frozenset[str]]:
+        cuts: set[frozenset[str]] = set()
+        for node, (at, report) in self._heard.items():
+            if report is not None and now - at < SILENT_S:
+                cuts.update(frozenset((node, peer)) for peer in report.cut if peer in self._heard)
+        return cuts

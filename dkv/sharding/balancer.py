@@ -93,10 +93,10 @@ class Balancer:
             elif self._routing.table.settled_for or self._clock.now() > self._busy_until:
                 await self._bell.wait(POLL_INTERVAL_S)
 
-    async def reports(self) -> dict[NodeId, NodeReport]:
+    async def reports(self, timeout_s_max: float = REPORT_TIMEOUT_S) -> dict[NodeId, NodeReport]:
         """Ask all members for their reports, and return those that arrive in time."""
         ask = self._routing.rpc.ask
-        deadline = self._clock.now() + REPORT_TIMEOUT_S
+        deadline = self._clock.now() + min(timeout_s_max, REPORT_TIMEOUT_S)
         return successes(
             await outcomes({node: ask(node, Report(), NodeReport, deadline) for node in self._home.replica.voters})
         )

@@ -45,6 +45,7 @@ from dkv.raft.host import Host
 from dkv.raft.storage.closed_replicas import ClosedReplicas
 from dkv.raft.storage.space import Room
 from dkv.runtime.transfer_window import TransferWindow
+from dkv.sharding.link_monitor import LinkMonitor
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.routing import GroupRequest, Routing
@@ -104,6 +105,7 @@ class Reconciler:
         host: Host,
         duties: LeaderDuties,
         load: Load,
+        link_monitor: LinkMonitor,
         tasks: Tasks,
         open_group: Callable[[GroupId], Awaitable[LocalGroup]],
         stored: StoredReplicas | None,
@@ -113,6 +115,7 @@ class Reconciler:
         self._host = host
         self._duties = duties
         self._load = load
+        self._link_monitor = link_monitor
         self._tasks = tasks
         self._open_group = open_group
         self._stored = stored
@@ -231,7 +234,8 @@ class Reconciler:
             if local.replica.can_serve_reads
         }
         is_fit = self._host.space.room() is Room.ALL and not self._is_stopping and not self.is_leaving()
-        return NodeReport(self._zone, is_fit, led, self._load.rates, self.is_slow())
+        links = self._link_monitor
+        return NodeReport(self._zone, is_fit, led, self._load.rates, self.is_slow(), links.unreached(), links.cut)
 
     def _group_report(self, local: LocalGroup) -> GroupReport:
         replica = local.replica

@@ -153,6 +153,9 @@ class Rpc:
         self._lives: dict[NodeId, int | None] = {}
         """For each node, the life of the process that last answered from it. Forgotten when a link to the node ends."""
         self._number = self._serving = 0
+        self._senders: set[NodeId] = set()
+        self.on_lost: Callable[[NodeId], None] = lambda node: None
+        """Called when a link to or from a node has ended."""
         self.serve(Hello, _nothing)
 
     def serve(self, kind: type[R], handler: Callable[[R, float], Awaitable[Any]]) -> None:
@@ -164,6 +167,11 @@ class Rpc:
 
     def reaches(self, node: NodeId) -> bool:
         return node == self.me or self._links.is_up(node)
+
+    def take_senders(self) -> set[NodeId]:
+        """Return the nodes from which a frame has come since the last call."""
+        senders, self._senders = self._senders, set()
+        return senders
 
     async def ask(self, node: NodeId, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER) -> T:
         """Send a request to ``node``, which may be this one, and return the answer, decoded as the type ``answer``.
@@ -248,12 +256,14 @@ class Rpc:
     def lost(self, node: NodeId) -> None:
         """Fail the pending requests to ``node``, because a link has ended and may have lost a request or its answer."""
         self._lives.pop(node, None)
+        self.on_lost(node)
         for asked, waiter in list(self._pending.values()):
             if asked == node:
                 text = f"The link to {name_in(node)} ended after the request was sent; it may have taken effect."
                 waiter.fail(LeadershipLost(text, retry_after_s=MARGIN_S))
 
     def deliver(self, sender: NodeId, body: bytes) -> None:
+        self._senders.add(sender)
         try:
             frame = _frames.decode(body)
         except UNREADABLE as error:

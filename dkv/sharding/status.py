@@ -65,7 +65,13 @@ def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport])
         shown["falling_behind"] = report and _names(report.stragglers)
         shown["requests_per_s"] = round(rate, 1) if report and document["version"] else None
     nodes = [
-        {"id": name_in(node), "zone": report.zone, "requests_per_s": round(sum(report.load.values()), 1)}
+        {
+            "id": name_in(node),
+            "zone": report.zone,
+            "requests_per_s": round(sum(report.load.values()), 1),
+            "unreached": _names(report.unreached),
+            "links_down": _names(report.cut),
+        }
         for node, report in sorted(reports.items())
     ]
     return document | {"nodes": nodes if document["version"] else [each | {"requests_per_s": None} for each in nodes]}

@@ -1,7 +1,7 @@
 """Creates and connects one node's components for sharding.
 
 The node does this at its start. The components stay idle until the state of the home group (group 1) has a placement
-table, which means that the cluster is sharded.
+table, which means that the cluster is sharded. Only the ``LinkMonitor`` runs in every cluster.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from dkv.raft.replica import Replica
 from dkv.runtime import linux
 from dkv.runtime.clock import Clock
 from dkv.sharding.balancer import Balancer, Enable
+from dkv.sharding.link_monitor import LinkMonitor
 from dkv.sharding.load import Load
 from dkv.sharding.local_group import LocalGroup
 from dkv.sharding.reconciler import LeaderDuties, Reconciler, StoredReplicas
@@ -82,16 +83,18 @@ class Sharding:
             routing, writes, coordinator, snapshot_reads, pages, self.revocation, load, tasks, host.waiters
         )
         duties = LeaderDuties(routing, host, writes, coordinator)
-        self.reconciler = Reconciler(
-            routing, host, duties, load, tasks, self._open, dependencies.stored, dependencies.zone
-        )
         self.balancer = Balancer(routing, dependencies.enable, dependencies.wall_ms, dependencies.failed_after_s)
+        self.link_monitor = LinkMonitor(routing, self.balancer.wake)
+        self.reconciler = Reconciler(
+            routing, host, duties, load, self.link_monitor, tasks, self._open, dependencies.stored, dependencies.zone
+        )
         self.startup = Startup(routing, host, dependencies.stored)
         self._has_begun = False
         self._when_sharded: list[Callable[[], None]] = []
         self._home_seen: tuple[bool, tuple[NodeId, ...]] = (False, ())
         host.channels[CHANNEL] = rpc
         host.after_turn.append(self._follow)
+        tasks.spawn(self.link_monitor.run())
 
     def when_sharded(self, call: Callable[[], None]) -> None:
         """Call ``call`` once the cluster is sharded: now, or right after this node has applied the entry that shards

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 import zlib
 from collections import Counter
+from itertools import combinations
 
 import pytest
 from msgspec.structs import replace
@@ -25,6 +26,7 @@ class Cluster:
         self.table = replace(tables.unsharded(self.members, "n1"), settings=Settings(groups, replicas), version=1)
         self.leaders, self.failed, self.silent, self.leaving = {}, [], [], []
         self.load, self.keys, self.slow = [0.0] * SLOTS, 0, []
+        self.cuts, self.unstable = [], []
         self.settle()
 
     def picture(self, **instead):
@@ -44,6 +46,8 @@ class Cluster:
             failed=self.failed,
             leaving=self.leaving,
             slow=self.slow,
+            cuts=[frozenset(link) for link in self.cuts],
+            unstable=self.unstable,
             zones={node: f"z{int(node[1:]) % self.zones}" for node in self.members if self.zones},
             load=self.load,
         )
@@ -103,6 +107,38 @@ def test_a_slow_node_is_given_no_leadership_until_it_has_recovered():
     cluster.slow = []
     cluster.settle()
     assert "n3" in cluster.leaders.values()
+
+
+@pytest.mark.parametrize("balance", [True, False])
+def test_leaderships_leave_a_cut_link_and_return_only_by_balancing(balance):
+    cluster = Cluster(3, groups=PER_NODE)
+    cluster.table = replace(cluster.table, settings=replace(cluster.table.settings, balance=balance))
+    cluster.cuts = [("n1", "n2")]
+    assert cluster.settle()[0] == "move the leadership of group 1 from n1 to n3"
+    assert set(cluster.leaders.values()) == {"n3"}
+    cluster.cuts, cluster.unstable = [], ["n1", "n2"]
+    assert cluster.settle() == []
+    assert cluster.table.settled_for
+    cluster.unstable = []
+    cluster.settle()
+    assert len(set(cluster.leaders.values())) == (3 if balance else 1)
+
+
+def test_a_slow_node_leads_if_no_other_has_all_its_links():
+    cluster = Cluster(3, groups=PER_NODE)
+    cluster.cuts, cluster.slow = [("n1", "n2")], ["n3"]
+    cluster.settle()
+    assert set(cluster.leaders.values()) == {"n3"}
+
+
+def test_leaderships_come_to_rest_with_any_two_cuts():
+    for cuts in combinations(combinations(Cluster(5).members, 2), 2):
+        cluster = Cluster(5)
+        cluster.cuts = cuts
+        cluster.settle()
+        cut_count = cluster.picture().cut_count
+        for group, leader in cluster.leaders.items():
+            assert cut_count(leader) == min(map(cut_count, cluster.table.groups[group].replicas))
 
 
 def test_a_keys_slot_never_changes():

@@ -1,0 +1,164 @@
+"""Finds this node's cut links, for placement, ``/status`` and ``/readyz``. It runs at every node, sharded or not.
+
+A voter is *suspect* if a connection to or from it is down, or if it does not answer this node as a leader. The monitor
+pings each suspect, both directly and through other nodes, as SWIM does. ``dkv.placement.cuts`` judges the answers. In
+a healthy cluster nothing is sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Collection, Sequence
+from typing import Final
+
+from dkv.directory import name_in
+from dkv.errors import Unimplemented
+from dkv.placement.cuts import CutDetector
+from dkv.raft.contracts import GroupId, NodeId
+from dkv.sharding.routing import Routing
+from dkv.sharding.rpc import Request
+from dkv.sharding.tasks import outcomes, successes
+
+POLL_INTERVAL_S: Final = 0.5
+"""The time between the starts of two rounds. The links check their connections as often."""
+
+PING_TIMEOUT_S: Final = 1.0
+"""The timeout of a round. It allows an indirect ping two round trips between continents."""
+
+SILENT_S: Final = 1.0
+"""A follower is suspect after this long without a reply: twice the pause between an idle follower's replies."""
+
+INDIRECT_PINGS: Final = 3
+"""Through how many nodes the suspects are pinged in one round, as in memberlist."""
+
+PADDING_BYTES: Final = 10_000
+"""A ping across a cut link is larger than a jumbo frame, or a link that drops only large packets would pass."""
+
+log = logging.getLogger(__name__)
+
+
+class Ping(Request, frozen=True):
+    """Asks for an empty answer. ``unreached_by`` names a node whose connection to the receiver is down."""
+
+    unreached_by: NodeId | None = None
+    padding: bytes = b""
+
+
+class IndirectPing(Request, frozen=True):
+    """Asks a node to ping the ``suspects`` of ``sender``, and to name those that answer.
+
+    ``unreached`` are the voters to which the sender's connection is down.
+    """
+
+    sender: NodeId
+    suspects: tuple[NodeId, ...]
+    unreached: tuple[NodeId, ...]
+
+
+class LinkMonitor:
+    """``cut`` has the running voters to which this node's link is down. ``on_change`` is called when that changes."""
+
+    def __init__(self, routing: Routing, on_change: Callable[[], None]) -> None:
+        self._routing = routing
+        self._on_change = on_change
+        self._rpc = routing.rpc
+        self._clock = routing.clock
+        self._detector = CutDetector()
+        self._rotation = 0
+        self.cut: tuple[NodeId, ...] = ()
+        self._rpc.on_lost = self._note_disconnected
+        self._rpc.serve(Ping, self._on_ping)
+        self._rpc.serve(IndirectPing, self._on_indirect_ping)
+
+    def unreached(self) -> tuple[NodeId, ...]:
+        """Return the voters to which this node's connection is down, whether or not they are running."""
+        return tuple(node for node in self._peers() if not self._rpc.reaches(node))
+
+    def groups_behind_cuts(self) -> list[GroupId]:
+        """Return the groups with slots whose leader is at the other end of a cut link."""
+        routing = self._routing
+        groups = []
+        for group in sorted(routing.table.owners()):
+            leader = routing.leader(group) or routing.table.groups[group].leader
+            if leader in self.cut:
+                groups.append(group)
+        return groups
+
+    async def run(self) -> None:
+        while True:
+            next_at = self._clock.now() + POLL_INTERVAL_S
+            await self._check_suspects()
+            self._publish(self._detector.cut(self._clock.now()))
+            await asyncio.sleep(self._clock.until(next_at))
+
+    def _peers(self) -> list[NodeId]:
+        return [node for node in self._routing.home.replica.voters if node != self._routing.me]
+
+    def _note_disconnected(self, node: NodeId) -> None:
+        self._detector.note_disconnected(node, self._clock.now())
+
+    def _suspects(self) -> tuple[NodeId, ...]:
+        suspects = self._detector.disconnected(self._clock.now())
+        for local in self._routing.local.values():
+            if local.replica.is_leader:
+                followers = local.replica.status().peers
+                suspects.update(node for node, each in followers.items() if each.last_contact_s >= SILENT_S)
+        return tuple(node for node in self._peers() if node in suspects)
+
+    async def _check_suspects(self) -> None:
+        sent_at = self._clock.now()
+        deadline = sent_at + PING_TIMEOUT_S
+        unreached = self.unreached()
+        for node in unreached:
+            self._note_disconnected(node)
+        suspects = self._suspects()
+        unanswered = set(suspects)
+        running = self._rpc.take_senders()  # This is the only evidence of a node that can dial nobody.
+        if suspects:
+            pings = {node: Ping(padding=bytes(PADDING_BYTES)) if node in self.cut else Ping() for node in suspects}
+            direct, indirect = await asyncio.gather(
+                self._ping(pings, deadline),
+                self._ping_indirectly(IndirectPing(self._routing.me, suspects, unreached), deadline),
+            )
+            unanswered.difference_update(direct)
+            running.update(indirect)
+        ended_at = min(self._clock.now(), deadline)  # A pause of this process is not the peer's silence.
+        self._detector.note_pings(unanswered, running, sent_at, ended_at)
+
+    async def _ping(self, pings: dict[NodeId, Ping], deadline: float) -> list[NodeId]:
+        """Return the nodes that answer. An older version answers that it does not know the request."""
+        ends = await outcomes({node: self._rpc.ask(node, ping, type(None), deadline) for node, ping in pings.items()})
+        return [node for node, end in ends.items() if end is None or isinstance(end, Unimplemented)]
+
+    async def _ping_indirectly(self, request: IndirectPing, deadline: float) -> set[NodeId]:
+        others = self._next_intermediaries(request.unreached)
+        ends = await outcomes({node: self._rpc.ask(node, request, list[NodeId], deadline) for node in others})
+        return {node for answered in successes(ends).values() for node in answered}
+
+    def _next_intermediaries(self, unreached: Collection[NodeId]) -> Sequence[NodeId]:
+        """Take the connected voters in turn, because some of them may not reach a suspect either."""
+        connected = [node for node in self._peers() if node not in unreached]
+        if len(connected) <= INDIRECT_PINGS:
+            return connected
+        self._rotation += INDIRECT_PINGS
+        return [connected[(self._rotation + step) % len(connected)] for step in range(INDIRECT_PINGS)]
+
+    async def _on_ping(self, request: Ping, deadline: float) -> None:
+        if request.unreached_by is not None:
+            self._note_disconnected(request.unreached_by)
+
+    async def _on_indirect_ping(self, request: IndirectPing, deadline: float) -> list[NodeId]:
+        pings = {node: Ping(request.sender if node in request.unreached else None) for node in request.suspects}
+        half_time = (self._clock.now() + deadline) / 2  # A frozen suspect must not delay the answer about the others.
+        return await self._ping(pings, half_time)
+
+    def _publish(self, cut: tuple[NodeId, ...]) -> None:
+        if cut == self.cut:
+            return
+        self.cut = cut
+        if cut:
+            log.warning("links to running nodes are down: %s", ", ".join(map(name_in, cut)))
+        else:
+            log.info("no link to a running node is down any more")
+        self._on_change()
