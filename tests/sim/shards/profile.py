@@ -15,6 +15,7 @@ from dkv.kv.sharded import migration
 from dkv.kv.state_machine import KeyValue
 from dkv.node import wiring
 from dkv.node.memory_parts import MemoryParts
+from dkv.placement import flapping
 from dkv.raft import pysyncobj_engine, waiters
 from dkv.raft.options import Options
 from dkv.runtime import linux
@@ -114,6 +115,7 @@ class Profile:
             (reconciler, "STALE_S", 0.2 + self.orphaned_s),
             (balancer, "BUSY_POLL_INTERVAL_S", 0.15),
             (balancer, "HANDOVER_PAUSE_S", 1.0),
+            (flapping, "HOLD_S", 2.0),
             (routing, "PAUSE_S", 0.01),
             (routing, "PAUSE_S_MAX", 0.15),
             (mirrors, "PACE_S", 0.04),
