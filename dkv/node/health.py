@@ -46,6 +46,7 @@ CODES: Final = (
     "no_leader",
     "group_no_leader",
     "no_vote",
+    "link_down",
     "memory_full",
     "memory_nearly_full",
     "certificate_expired",
@@ -112,6 +113,8 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     snapshots: Sequence[tuple[int, int]] = ()
     stragglers: Collection[str] = ()
     """The identities of the followers that stay behind, in any group that this node leads."""
+    links_down: Collection[str] = ()
+    """The identities of the running voters to which this node's link is down in either direction."""
     slow_commit_s: float = 0.0
     slowness: Slowness | None = None
     overloaded_by: str | None = None
@@ -151,6 +154,11 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield from _group_troubles(node.name, node.groups)
     if node.role in NO_VOTE:
         yield Trouble("no_vote", f"{node.name} {NO_VOTE[node.role]}", "member")
+    if node.links_down:
+        names = ", ".join(sorted(map(name_in, node.links_down)))
+        verb = "is" if len(node.links_down) == 1 else "are"
+        text = f"has no working link with {names}, which {verb} running: check firewalls and routes in both directions"
+        yield Trouble("link_down", f"{node.name} {text}")
     if node.memory is not None:
         yield from _memory_troubles(node.name, node.memory)
     if node.certificate is not None:

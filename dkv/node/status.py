@@ -50,7 +50,7 @@ from dkv.raft.status import ReplicaStatus
 from dkv.raft.storage.space import Disk, Room
 from dkv.runtime import logs
 from dkv.runtime.certificates import Certificates
-from dkv.runtime.clock import Clock
+from dkv.runtime.clock import NEVER, Clock
 from dkv.runtime.metrics import Figures, GroupFigures
 from dkv.sharding import status as overview
 from dkv.sharding.digests import Comparer
@@ -276,6 +276,7 @@ class NodeOperations:
                 has_leader=components.directory.hint(status.leader) is not None,
                 snapshots=[each.snapshot_progress_bytes for each in replicas if each.is_receiving],
                 stragglers={peer for each in replicas for peer in each.stragglers},
+                links_down=components.sharding.link_monitor.cut,
                 slow_commit_s=components.host.flush_times.outlier_s(self._clock.now()),
                 slowness=components.slow_leader.slowness,
                 overloaded_by=queue.heaviest_caller if self._clock.now() < queue.overloaded_until else None,
@@ -387,6 +388,13 @@ class NodeOperations:
             checks["replicas"] = ", ".join(awaited)
         return checks
 
+    def check_groups(self) -> str:
+        """Run the check of ``/readyz?groups``. A group without any leader passes, since no other node does better."""
+        groups = [] if self._components is None else self._components.sharding.link_monitor.groups_behind_cuts()
+        if not groups:
+            return "ok"
+        return f"the link to the leader is down in group{'s' * (len(groups) > 1)} {', '.join(map(str, groups))}"
+
     def figures(self) -> Figures:
         """Collect the values for one scrape of the metrics."""
         gossip = None if self._gossip_agent is None else self._gossip_agent.figures()
@@ -427,6 +435,7 @@ class NodeOperations:
             slow={cause.value: slowness is not None and slowness.cause is cause for cause in Cause},
             slow_leader_transfers=components.slow_leader.handovers,
             peer_match_index={name_in(node): peer.match_index for node, peer in status.peers.items()},
+            peer_link_down=_links_down(components),
             gossip=gossip,
             groups=groups,
             is_settled=shards["settled"],
@@ -444,10 +453,13 @@ class NodeOperations:
     async def find_history(self, index: int, deadline: float) -> LeaderHint | None:
         return None if self.histories is None else await self.histories.find(index, deadline)
 
-    async def shards(self, *, figures: bool) -> dict[str, Any]:
+    async def shards(self, *, figures: bool, deadline: float = NEVER) -> dict[str, Any]:
         sharding = self._require_components().sharding
         document = overview.shards(sharding.routing)
-        return overview.with_figures(document, await sharding.balancer.reports()) if figures else document
+        if not figures:
+            return document
+        timeout_s = (deadline - self._clock.now()) / 2  # The answer must arrive in time even if a node is frozen.
+        return overview.with_figures(document, await sharding.balancer.reports(timeout_s))
 
     # ---- Changes
 
@@ -485,6 +497,14 @@ class NodeOperations:
 
 def _groups(components: Components) -> list[GroupFigures]:
     return group_figures(components.sharding.routing, components.peers.is_up)
+
+
+def _links_down(components: Components) -> dict[str, bool]:
+    """Return for each other voter's name whether that node is running, and the link with it is down."""
+    replica = components.replica
+    cut = {name_in(node) for node in components.sharding.link_monitor.cut}
+    names = [name_in(node) for node in replica.voters if node != replica.me]
+    return {name: name in cut for name in names}
 
 
 def _holdings(components: Components) -> dict[str, Any]:

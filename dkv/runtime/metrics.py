@@ -79,6 +79,7 @@ class Figures(msgspec.Struct, frozen=True):
     keys: int = 0
     peer_match_index: Mapping[str, int] = msgspec.field(default_factory=dict)
     """The match index by peer name. Only a leader has any."""
+    peer_link_down: Mapping[str, bool] = msgspec.field(default_factory=dict)
     gossip: GossipFigures | None = None
     """None until the node's gossip agent runs."""
     voters: int | None = None
@@ -303,6 +304,14 @@ class Metrics:
         for peer, index in figures.peer_match_index.items():
             matches.add_metric([peer], index)
         yield matches
+        links = GaugeMetricFamily(
+            "dkv_network_peer_link_down",
+            "1 while a voter is running, and the link with it is down in either direction.",
+            labels=["peer"],
+        )
+        for peer, is_down in figures.peer_link_down.items():
+            links.add_metric([peer], is_down)
+        yield links
         troubles = GaugeMetricFamily("dkv_server_trouble", "1 while /status reports this problem.", labels=["code"])
         for code, is_present in figures.troubles.items():
             troubles.add_metric([code], is_present)

@@ -161,6 +161,9 @@ TRIALS = {
         {"DkvNoLeader", "DkvVoterUnreachable", "DkvFollowerBehind"},
         planned("isolate-follower", "follower"),
     ),
+    "link": Trial(
+        "the link between the followers is cut", {"DkvLinkDown"}, planned("partition-bridge", "leader", "follower")
+    ),
     "slow": Trial(
         "the followers' links take 150 ms",
         {"DkvWritesSlow"},

@@ -142,6 +142,7 @@ PARAMETERS: Final[Mapping[str, tuple[Json, str]]] = {
         "The time until the key expires or the lock is freed: 500ms, 2s, 1.5m, 1h.",
     ),
     "wait": ({"type": "string", "examples": ["10s"]}, "How long to wait for the lock, or for a leader."),
+    "groups": (_FLAG, "Fail also while a broken link keeps this node from the leader of any group."),
     "slow": (_FLAG, "Fail also while this node is much slower than the others."),
     "verbose": (_FLAG, "Show the result of each check."),
 }

@@ -435,7 +435,7 @@ NODE: Final[Mapping[str, OperationDoc]] = {
         id="isReady",
         tag="Node",
         summary="Whether this node can serve clients, by a real read",
-        parameters=frozenset({"slow", "verbose", "wait"}),
+        parameters=frozenset({"groups", "slow", "verbose", "wait"}),
         headers=("X-DKV-Timeout",),
         answered={
             "verbose": {"status": "ok", "checks": {"leader": "ok", "read": "ok", "disk": "ok", "member": "ok"}},

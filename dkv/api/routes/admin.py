@@ -44,7 +44,7 @@ ENDPOINTS: Final = {
     "GET /v1/tokens": "who may do what; PUT|PATCH|DELETE /v1/tokens/{token} with {read, write, admin}",
     "GET /v1/shards": "slots, groups and their leaders; PATCH {groups, replicas, balance}; POST /v1/shards/moves",
     "GET /livez": "this process is alive",
-    "GET /readyz": "this node serves (?verbose: each check; ?slow: and is not slow)",
+    "GET /readyz": "this node serves (?verbose: each check; ?slow: and is not slow; ?groups: and reaches all leaders)",
     "GET /status": "this node: role, term, indices, peers",
     "GET /nodes": "the members, as this node sees them",
     "GET /leader": "who leads; POST {target: NAME|null} hands over",
@@ -159,6 +159,8 @@ class AdminRoutes:
         if flag_in(exchange.query, "slow"):
             troubles = self._operations.status().get("troubles", ())
             checks = {**checks, "slow": next((each["message"] for each in troubles if each["code"] == "slow"), "ok")}
+        if flag_in(exchange.query, "groups"):
+            checks = {**checks, "groups": self._operations.check_groups()}
         if self._admission.draining or self._admission.stops_announced:
             checks = {**checks, "running": "this node is shutting down"}
         return checks

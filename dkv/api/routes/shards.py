@@ -14,6 +14,7 @@ from dkv.api.routes.admin import decoded
 from dkv.api.routes.operations import Operations
 from dkv.api.routing import Need, Resource
 from dkv.placement.orders import MoveOrder, SettingsOrder
+from dkv.runtime.clock import NEVER
 
 PATH: Final = "/v1/shards"
 PARAMETERS: Final = frozenset({"figures"})
@@ -38,7 +39,9 @@ class ShardRoutes:
 
     async def _get(self, exchange: Exchange) -> Response:
         exchange.parse_parameters(PARAMETERS)
-        return self._envelope.json(exchange, await self._operations.shards(figures=exchange.flag("figures")))
+        figures = exchange.flag("figures")
+        deadline = exchange.deadline(self._timeout_s) if figures else NEVER
+        return self._envelope.json(exchange, await self._operations.shards(figures=figures, deadline=deadline))
 
     async def _configure(self, exchange: Exchange) -> Response:
         example = '{"groups": 6, "replicas": 3, "balance": true}'

@@ -60,6 +60,15 @@ groups:
           summary: "Some voters of {{ $labels.job }} cannot reach each other, so it survives fewer failures."
           runbook_url: dkv/docs/operations.md#a-node-is-cut-off-or-behind
 
+      - alert: DkvLinkDown
+        expr: dkv_network_peer_link_down == 1
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The link between {{ $labels.instance }} and {{ $labels.peer }} is down, although both are running."
+          runbook_url: dkv/docs/operations.md#a-link-is-down
+
       - alert: DkvFollowerBehind
         expr: dkv_raft_peer_match_index < ignoring (peer) group_left dkv_raft_commit_index offset 1m
         for: 5m

@@ -201,6 +201,9 @@ class FakeOperations:
     async def readiness(self, deadline: float) -> dict[str, str]:
         return self.checks
 
+    def check_groups(self) -> str:
+        return "ok"
+
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint:
         self._call("transfer", target)
         return LeaderHint("n2", "127.0.0.1:2")
@@ -215,7 +218,7 @@ class FakeOperations:
     async def remove(self, name: str, deadline: float) -> None:
         self._call("remove", name)
 
-    async def shards(self, *, figures: bool) -> dict[str, Any]:
+    async def shards(self, *, figures: bool, deadline: float = 0.0) -> dict[str, Any]:
         return {"version": 0}
 
     async def place(self, order: Any, deadline: float) -> None:

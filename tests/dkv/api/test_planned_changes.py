@@ -64,3 +64,11 @@ async def test_a_slow_node_is_unready_only_for_who_asks(start_edge):
         assert (await edge.ask("GET", "/readyz?slow")).status == 200
         edge.operations.status = lambda: {"troubles": [{"code": "slow", "message": "n1 is slow"}]}
         assert {query: (await edge.ask("GET", f"/readyz?{query}")).status for query in statuses} == statuses
+
+
+async def test_a_cut_link_to_a_leader_fails_only_the_check_of_groups(start_edge):
+    statuses = {"": 200, "groups=0": 200, "groups": 503, "wait=60&groups": 503}
+    async with start_edge() as edge:
+        assert (await edge.ask("GET", "/readyz?groups")).status == 200
+        edge.operations.check_groups = lambda: "the link to the leader is down in group 2"
+        assert {query: (await edge.ask("GET", f"/readyz?{query}")).status for query in statuses} == statuses

@@ -36,6 +36,7 @@ DAY_S = 86_400
         ({"snapshots": [(0, 0)]}, "snapshot", None, "n1 is far behind and takes in a snapshot"),
         ({"snapshots": [(1, 4), (2, 5)]}, "snapshot", None, "n1 is far behind and takes in a snapshot: 3 B of 9 B"),
         ({"stragglers": ["n2.0000000a"]}, "falling_behind", None, "n1 has waited over a minute for n2 to catch up"),
+        ({"links_down": ["n2.0000000a"]}, "link_down", None, "n1 has no working link with n2, which is running"),
         ({"slow_commit_s": 1.24}, "disk_slow", None, "n1's disk is slow: a commit took 1.2 s"),
         ({"overloaded_by": "10.0.0.7"}, "overloaded", None, "n1 gets large requests faster than it can serve"),
         ({"refuses_connections": True}, "connections_full", None, "n1 has all the connections"),
