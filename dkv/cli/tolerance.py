@@ -1,34 +1,54 @@
-"""Reports how many more nodes the cluster can lose, for ``dkv status``, ``dkv nodes`` and ``dkv shards``."""
+"""Reports how many more nodes the cluster can lose, for ``dkv status``, ``dkv nodes`` and ``dkv shards``.
+
+The number holds for any choice of nodes: each Raft group keeps a majority whose members all reach each other. It is not
+enough that one of them reaches the rest, because that one cannot be elected if its log is behind.
+
+``docs/deploy/roll-out.sh`` reads the sentence, also in its earlier versions. It evicts a node that is named between
+"does not reach" and the first ", and", and one with which the sentence begins as "falling behind".
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import Any, NamedTuple
 
 from dkv.client.sync import Client
 from dkv.errors import DkvError, RouteNotFound
 from dkv.slots import HOME
 
+Link = tuple[str, str]
+
+
+class _Faults(NamedTuple):
+    """What is wrong with the voters, as far as the node that was asked can tell."""
+
+    down: set[str]
+    """That node does not reach them, and nothing shows that they are running."""
+    unreported: set[str]
+    """The others whose report has not arrived, so that their links are unknown."""
+    cuts: set[Link]
+    """The links between running voters that are down in either direction."""
+
 
 def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
     """Return a sentence on how many nodes can be lost, given the replies of ``/nodes`` and ``/v1/shards?figures``.
 
-    The Raft group with the fewest spare voters decides. Voters that are unreachable or falling behind count as lost.
-    ``docs/deploy/roll-out.sh`` reads this sentence.
+    The Raft group with the fewest spare voters decides. Voters that are unreachable, do not answer or are falling
+    behind count as lost, and so does one end of each link that is down.
     """
-    reached = {member["id"] for member in nodes["members"] if member["reachable"]}
+    faults = _faults(nodes, table)
+    running = set(nodes["voters"]) - faults.down
     groups = {group["id"]: group["replicas"] for group in table.get("groups", ())} | {HOME: nodes["voters"]}
     behind = {group["id"]: group.get("falling_behind", ()) for group in table.get("groups", ())}
     spare: dict[int, int] = {}
     stragglers: set[str] = set()
     for group, voters in groups.items():
-        alive = reached.intersection(voters)
+        alive = running.intersection(voters)
         late = alive.intersection(behind.get(group) or ())
         stragglers |= late
-        spare[group] = len(alive) - len(voters) // 2 - 1
-        if spare[group] > 0:  # A voter that is behind still votes, so the majority is not lost by it.
-            spare[group] = max(0, spare[group] - len(late))
-    seen = _losses(nodes["node"], [name for name in nodes["voters"] if name not in reached], sorted(stragglers))
+        spare[group] = _spare(len(voters) // 2 + 1, alive, late | faults.unreported, faults.cuts)
+    seen = _losses(nodes["node"], faults, stragglers)
     more = " more" if seen else ""
     if (least := min(spare.values())) >= 0:
         bound = "at most " if least and None in behind.values() else ""  # A group's leader has not reported.
@@ -38,15 +58,60 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
     return f"{seen}no majority is left{where}"
 
 
-def _losses(witness: str, unreached: list[str], stragglers: list[str]) -> str:
-    """Return the beginning of the sentence, which names the voters that count as lost."""
+def _faults(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> _Faults:
+    voters = set(nodes["voters"])
+    running = {member["id"] for member in nodes["members"] if member["reachable"]}
+    reports = {report["id"]: report for report in table.get("nodes", ())}
+    cuts: set[Link] = set()
+    for name, report in reports.items():  # Older versions report no links.
+        peers = reports.keys() & report.get("unreached", ())
+        peers.update(report.get("links_down", ()))
+        running |= peers
+        cuts.update((min(name, peer), max(name, peer)) for peer in peers)
+    unreported = (voters & running) - reports.keys() if reports else set()
+    return _Faults(voters - running, unreported, _among(voters, cuts))
+
+
+def _spare(majority: int, alive: set[str], doubtful: set[str], cuts: set[Link]) -> int:
+    """Return how many of a group's ``alive`` voters may fail, or -1 if none of them reaches a majority.
+
+    The ``doubtful`` voters may still vote, so the majority is not lost by them.
+    """
+    cut_counts = _cut_counts(alive, cuts)
+    if all(len(alive) - cut_counts[node] < majority for node in alive):
+        return -1
+    connected = alive - doubtful
+    while cut_counts := _cut_counts(connected, cuts):
+        connected.remove(max(sorted(cut_counts), key=cut_counts.__getitem__))
+    return max(0, len(connected) - majority)
+
+
+def _among(nodes: set[str], links: set[Link]) -> set[Link]:
+    return {link for link in links if nodes.issuperset(link)}
+
+
+def _cut_counts(nodes: set[str], cuts: set[Link]) -> Counter[str]:
+    return Counter(end for link in _among(nodes, cuts) for end in link)
+
+
+def _losses(witness: str, faults: _Faults, stragglers: set[str]) -> str:
+    """Return the beginning of the sentence, which says what counts as lost. Scripts depend on the clauses' order."""
     clauses = []
-    if unreached:
-        clauses.append(f"{witness} does not reach {', '.join(unreached)}")
+    if faults.down:
+        clauses.append(f"{witness} does not reach {', '.join(sorted(faults.down))}")
+    if faults.cuts:
+        subject = "the link" if len(faults.cuts) == 1 else "the links"
+        pairs = [f"between {one} and {other}" for one, other in faults.cuts]
+        clauses.append(f"{subject} {_with_verb(pairs, 'is', 'are')} down")
+    if silent := faults.unreported.difference(stragglers, *faults.cuts):
+        clauses.append(f"{_with_verb(silent, 'does', 'do')} not answer")
     if stragglers:
-        verb = "is" if len(stragglers) == 1 else "are"
-        clauses.append(f"{', '.join(stragglers)} {verb} falling behind")
+        clauses.append(f"{_with_verb(stragglers, 'is', 'are')} falling behind")
     return f"{', and '.join(clauses)}: " if clauses else ""
+
+
+def _with_verb(subjects: Collection[str], singular: str, plural: str) -> str:
+    return f"{', '.join(sorted(subjects))} {singular if len(subjects) == 1 else plural}"
 
 
 def ask_tolerance(client: Client) -> str:

@@ -35,6 +35,8 @@ class Cluster:
         self.template = self.observed = "old"
         self.fewest = self.voters = self.replicas
         self.falling_behind: list[str] = []
+        self.cut: set[str] = set()
+        self.silent: set[str] = set()
         self.deleted: list[int] = []
 
     def running(self) -> list[int]:
@@ -46,10 +48,15 @@ class Cluster:
 
     def tolerance(self) -> str:
         """The last line of ``dkv nodes``."""
-        members = [{"id": f"dkv-{number}", "reachable": number in self.running()} for number in range(self.voters)]
-        names = [member["id"] for member in members]
+        names = [f"dkv-{number}" for number in range(self.voters)]
+        reached = {f"dkv-{number}" for number in self.running()} - self._cut_from("dkv-2")
+        members = [{"id": name, "reachable": name in reached} for name in names]
+        reports = [{"id": name, "links_down": self._cut_from(name)} for name in reached - self.silent]
         home = {"id": 1, "replicas": names, "falling_behind": self.falling_behind}
-        return tolerance({"node": "dkv-2", "members": members, "voters": names}, {"groups": [home]})
+        return tolerance({"node": "dkv-2", "members": members, "voters": names}, {"groups": [home], "nodes": reports})
+
+    def _cut_from(self, name: str) -> set[str]:
+        return self.cut - {name} if name in self.cut else set()
 
     def step(self) -> None:
         self.observed = self.template

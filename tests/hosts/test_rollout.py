@@ -123,3 +123,24 @@ def test_the_script_keeps_a_lagging_voter_that_the_majority_needs(tmp_path: Path
     cluster.voters = 5
     cluster.falling_behind = ["dkv-2"]
     assert (roll_out(cluster, tmp_path, 3), cluster.deleted) == (1, [])
+
+
+@pytest.mark.slow
+@needs_kubectl
+@pytest.mark.parametrize(("cut", "old"), [((0, 1), 2), ((1, 2), 1), ((1, 2), 0)])
+def test_the_script_evicts_nothing_while_a_link_is_cut(tmp_path: Path, cut: tuple[int, int], old: int) -> None:
+    cluster = example()
+    cluster.pods[old].revision = "older"
+    cluster.cut = {f"dkv-{number}" for number in cut}
+    assert (roll_out(cluster, tmp_path, 2), cluster.deleted) == (1, [])
+
+
+@pytest.mark.slow
+@needs_kubectl
+@pytest.mark.parametrize(("old", "deleted"), [(0, [0]), (1, [])])
+def test_the_script_evicts_only_the_pod_that_does_not_answer(tmp_path: Path, old: int, deleted: list[int]) -> None:
+    cluster = example()
+    cluster.pods[old].revision = "older"
+    cluster.silent = {"dkv-0"}
+    roll_out(cluster, tmp_path, 1)
+    assert cluster.deleted == deleted

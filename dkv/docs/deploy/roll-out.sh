@@ -1,7 +1,7 @@
 #!/bin/sh
 # Replaces the pods of the StatefulSet dkv that are older than its template, and waits until all are ready.
 # It evicts pods and never deletes one, so the disruption budget applies. The budget counts only pods, so the script
-# also asks the cluster, which knows of voters that have no pod or are falling behind.
+# also asks the cluster, which knows of voters that have no pod or are falling behind, and of broken links.
 set -eu
 
 if [ $# -lt 1 ] || [ $# -gt 2 ]; then
@@ -19,8 +19,8 @@ pod_fields='{.metadata.name},{.metadata.labels.controller-revision-hash},{.statu
 can_spare() {
     verdict=$(kubectl -n "$namespace" exec "$witness" -c dkv -- dkv nodes | tail -n 1)
     case $verdict in
-        # A voter that is falling behind still votes, so it may go only if nothing else is wrong.
-        *"the cluster can lose "[1-9]* | "$1 is falling behind"*) return 0 ;;
+        # A voter that is falling behind or does not answer may still vote, so it may go only if nothing else is wrong.
+        *"the cluster can lose "[1-9]* | "$1 is falling behind"* | "$1 does not answer:"*) return 0 ;;
     esac
     unreached=${verdict%%, and *}
     case $unreached, in

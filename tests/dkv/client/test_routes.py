@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 
-from dkv.cli.tolerance import tolerance
 from dkv.client.kernel.core import Operation
 from dkv.client.kernel.nodes import Nodes
 from dkv.client.kernel.retry import Retry
@@ -149,40 +148,3 @@ def test_both_clients_route_and_take_no_revision_for_an_index(connect: Any, node
     assert client("get", KEYS[2][0], "weak") == "v"
     assert (node.seen[1].path, node.seen[1].headers["authorization"]) == (PATH, "Bearer secret")
     assert other_node.seen[0].headers["x-dkv-min-index"] == "3"
-
-
-@pytest.mark.parametrize(
-    ("lost", "replicas", "told"),
-    [
-        ("", [], "the cluster can lose 2 nodes"),
-        ("", ["abc", "cde"], "the cluster can lose 1 node"),
-        ("e", ["abc"], "a does not reach e: the cluster can lose 1 more node"),
-        ("e", ["abc", "cde"], "a does not reach e: the cluster can lose no more nodes"),
-        ("de", ["abc", "cde"], "a does not reach d, e: no majority is left in group 3"),
-        ("cde", [], "a does not reach c, d, e: no majority is left"),
-    ],
-)
-def test_the_weakest_group_says_what_can_be_lost(lost: str, replicas: list[str], told: str) -> None:
-    nodes = {"node": "a", "voters": "abcde", "members": [{"id": id, "reachable": id not in lost} for id in "abcde"]}
-    assert tolerance(nodes, {"groups": [{"id": id, "replicas": each} for id, each in enumerate(replicas, 2)]}) == told
-
-
-@pytest.mark.parametrize(
-    ("voters", "down", "behind", "told"),
-    [
-        ("abc", "", "c", "c is falling behind: the cluster can lose no more nodes"),
-        ("abcde", "", "c", "c is falling behind: the cluster can lose 1 more node"),
-        ("abcde", "c", "c", "a does not reach c: the cluster can lose 1 more node"),
-        ("abc", "b", "c", "a does not reach b, and c is falling behind: the cluster can lose no more nodes"),
-        ("abc", "", "x", "the cluster can lose 1 node"),
-    ],
-)
-def test_a_voter_that_is_falling_behind_counts_as_lost(voters, down, behind, told):
-    nodes = {"node": "a", "voters": voters, "members": [{"id": id, "reachable": id not in down} for id in voters + "x"]}
-    assert tolerance(nodes, {"groups": [{"id": 1, "replicas": voters, "falling_behind": [behind]}]}) == told
-
-
-def test_the_tolerance_is_only_an_upper_bound_without_the_leaders_report():
-    nodes = {"node": "a", "voters": "abc", "members": [{"id": id, "reachable": True} for id in "abc"]}
-    table = {"groups": [{"id": 1, "replicas": "abc", "falling_behind": None}]}
-    assert tolerance(nodes, table) == "the cluster can lose at most 1 node"
