@@ -126,6 +126,7 @@ class Tally:
 
     def __init__(self):
         self.calls, self.failures = [], Counter()
+        self.failed_at = []
 
     async def time(self, call, due):
         try:
@@ -138,6 +139,8 @@ class Tally:
             self.failures[f"{type(error).__name__} unknown"] += 1
         else:
             self.calls.append((due, time.monotonic() - due))
+            return
+        self.failed_at.append(due)
 
     def quantile_ms(self, share):
         times = sorted(took_s for _, took_s in self.calls) or [float("inf")]

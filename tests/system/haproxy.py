@@ -20,6 +20,9 @@ def haproxy(directory, nodes, pki=None, edit=str):
     """Yields its URL. With ``pki`` it speaks TLS to clients and nodes. ``edit`` changes the configuration's text."""
     port = free_pair()[0]
     text = edit(EXAMPLE.read_text()).replace("bind :7400", f"bind 127.0.0.1:{port}").replace("/etc/dkv/tls/", "")
+    last_server = "    server n3 n3.example:7400\n"
+    further_servers = [last_server.replace("n3", f"n{number}") for number in range(4, len(nodes) + 1)]
+    text = text.replace(last_server, last_server + "".join(further_servers))
     for number, node in enumerate(nodes, 1):
         text = text.replace(f"n{number}.example:7400", node)
     (directory / "haproxy.cfg").write_text(text)

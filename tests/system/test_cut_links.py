@@ -1,0 +1,91 @@
+"""Real nodes with one broken link: between two of them, and between a client and the leader."""
+
+import asyncio
+import signal
+import socket
+import subprocess
+import sys
+from urllib.request import Request, urlopen
+
+import pytest
+
+from dkv.client import AsyncClient, Client
+from tests.benchmarks.callers import metric
+from tests.system.processes import PATIENCE_S, cluster, eventually, leading
+
+pytestmark = pytest.mark.slow
+
+
+def dkv(*words):
+    command = [sys.executable, "-m", "dkv", *words]
+    return subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S, check=False).stdout
+
+
+def test_a_sharded_cluster_with_tokens_serves_across_a_cut_and_reports_it(testbed):
+    testbed.verb("up", "3", "-d", "--groups", "per-node", "--tokens")
+    addresses = testbed.addresses
+    token_file = testbed.run_dir.path / "cluster.secrets" / "root.token"
+    with Client(addresses, PATIENCE_S, token=token_file.read_text().split()[0]) as client:
+        headers = {"Authorization": f"Bearer {client.create_token('shop', write='shop/')}"}
+    testbed.verb("partition", "n1/n2")
+
+    def first_error():
+        try:
+            for address in addresses:
+                urlopen(f"http://{address}/readyz?groups", timeout=PATIENCE_S).close()
+                for number in range(12):
+                    request = Request(f"http://{address}/v1/kv/shop/{number}?raw", b"tea", headers, method="PUT")
+                    urlopen(request, timeout=PATIENCE_S).close()
+        except OSError as error:
+            return str(error)
+        return None
+
+    def status():
+        return dkv("status", "-n", ",".join(addresses), "--token-file", str(token_file))
+
+    eventually(lambda: [metric(address, "dkv_network_peer_link_down") for address in addresses], [1, 1, 0])
+    eventually(first_error, None)
+    eventually(lambda: "link_down: n1 has no working link with n2" in status(), True)
+    verdict = "the link between n1 and n2 is down: the cluster can lose no more nodes"
+    eventually(lambda: status().splitlines()[-1], verdict)
+
+
+def test_both_clients_write_and_lock_through_a_follower(start, monkeypatch):
+    nodes = cluster(start, 3, "--on-slow-leader", "stay")
+    addresses = [node.ready["rest"] for node in nodes]
+    leader_port = int(leading(nodes).ready["rest"].rpartition(":")[2])
+    connect = socket.socket.connect
+    refused = []
+
+    def connect_through_firewall(connection, address):
+        if address[1] == leader_port:
+            refused.append(address)
+            raise ConnectionRefusedError
+        connect(connection, address)
+
+    async def count_under_lock():
+        async with AsyncClient(addresses, PATIENCE_S) as client, client.lock("job", ttl=PATIENCE_S):
+            return await client.incr("count")
+
+    monkeypatch.setattr(socket.socket, "connect", connect_through_firewall)
+    with Client(addresses, PATIENCE_S) as client, client.lock("job", ttl=PATIENCE_S):
+        assert client.incr("count") == 1
+    assert refused
+    refused.clear()
+    assert asyncio.run(count_under_lock()) == 2
+    assert refused
+
+
+def test_a_short_timeout_is_enough_for_the_status_beside_a_frozen_node(start):
+    nodes = cluster(start, 3)
+    leader = leading(nodes)
+    frozen = next(node for node in nodes if node is not leader)
+
+    def names_the_frozen_node():
+        """The link times out after 3 s, so each try freezes the node again."""
+        frozen.child.send_signal(signal.SIGSTOP)
+        output = dkv("status", "-n", leader.ready["rest"], "--timeout", "400ms")
+        frozen.child.send_signal(signal.SIGCONT)
+        return f"{frozen.name} does not answer: the cluster can lose no more nodes" in output
+
+    eventually(names_the_frozen_node, True)
