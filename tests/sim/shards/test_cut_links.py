@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Awaitable, Callable
 from functools import partial
 from itertools import combinations, permutations
@@ -21,8 +22,6 @@ from tests.sim.shards.world import World
 pytestmark = pytest.mark.plain
 
 GROUPS = (1, 2, 3)
-LINK_TIMEOUT_S = 3.5
-"""How long a real connection takes to end after a cut."""
 RECOVERY_S = 9.0
 HOLD_S = 8.0
 
@@ -34,16 +33,11 @@ def run(plot: Callable[[World], Awaitable[None]], nodes: int = 3, replicas: int 
         flapping.HOLD_S = hold_s  # The world restores it.
         await world.operator.configure(groups=len(GROUPS), replicas=replicas)
         await world.until(lambda: not any(peace.wrongs(world)), 0.2)
+        world.links.keep_up()
         await plot(world)
         heal(world)
 
     world.run(staged)
-
-
-def cut(world: World, *links: Link) -> None:
-    for link in links:
-        world.links.cut[link] = []
-        world.clock.after(LINK_TIMEOUT_S, partial(world.links.disconnect, *link, reset=False))
 
 
 def heal(world: World) -> None:
@@ -70,22 +64,24 @@ async def write_and_read(world: World, key: str, at: Process, deadline: float) -
     await at.keys.read([key], Level.LINEARIZABLE, deadline=deadline)
 
 
-def all_cuts() -> list[object]:
+def cuts_to_try() -> list[object]:
+    """Of five nodes, only every seventh cut is tried unless ``ALL_CUTS`` is set: all of them take a minute."""
     cases = []
     for nodes, replicas in ((3, 3), (5, 3), (5, 5)):
         one_way = [(link,) for link in permutations(NODES[:nodes], 2)]
         both_ways = [(link, link[::-1]) for link in combinations(NODES[:nodes], 2)]
-        for links in one_way + both_ways:
+        step = 1 if nodes == 3 or os.environ.get("ALL_CUTS") else 7
+        for links in (one_way + both_ways)[::step]:
             name = ",".join(f"{source[:2]}>{target[:2]}" for source, target in links)
             marks = [pytest.mark.slow] if nodes > 3 else []
             cases.append(pytest.param(nodes, replicas, links, id=f"{replicas} of {nodes}: {name}", marks=marks))
     return cases
 
 
-@pytest.mark.parametrize(("nodes", "replicas", "links"), all_cuts())
+@pytest.mark.parametrize(("nodes", "replicas", "links"), cuts_to_try())
 def test_every_node_serves_every_group_across_a_cut(nodes: int, replicas: int, links: tuple[Link, ...]) -> None:
     async def plot(world: World) -> None:
-        cut(world, *links)
+        world.links.sever(links)
         await asyncio.sleep(RECOVERY_S)
         before = terms(world)
         for group in GROUPS:
@@ -104,7 +100,7 @@ def test_a_flapping_link_gets_no_leadership_back_until_it_is_stable() -> None:
     async def plot(world: World) -> None:
         one, other, third = leaders(world)
         for _ in range(3):
-            cut(world, (one, other), (other, one))
+            world.links.sever([(one, other), (other, one)])
             await asyncio.sleep(RECOVERY_S)
             heal(world)
             await asyncio.sleep(HOLD_S / 2)
@@ -129,7 +125,7 @@ def test_a_node_gets_its_leadership_back_at_once_only_after_its_first_restart() 
 def test_an_isolated_node_is_no_cut_link() -> None:
     async def plot(world: World) -> None:
         node = world.leader(2).me
-        cut(world, *(link for link in permutations(world.founders, 2) if node in link))
+        world.links.sever([link for link in permutations(world.founders, 2) if node in link])
         world.clock.after(RECOVERY_S, partial(heal, world))
         for _ in range(60):
             await asyncio.sleep(0.25)
@@ -141,7 +137,7 @@ def test_an_isolated_node_is_no_cut_link() -> None:
 def test_a_node_that_can_dial_nobody_reports_it() -> None:
     async def plot(world: World) -> None:
         node = world.leader(2).me
-        cut(world, *((node, other) for other in world.founders if other != node))
+        world.links.sever([(node, other) for other in world.founders if other != node])
         await asyncio.sleep(RECOVERY_S)
         assert (node, world.leader(HOME).me) in reported_cuts(world)
 
@@ -151,7 +147,7 @@ def test_a_node_that_can_dial_nobody_reports_it() -> None:
 def test_nodes_know_the_groups_that_they_cannot_serve_if_no_leadership_can_move() -> None:
     async def plot(world: World) -> None:
         _, second, third = leaders(world)
-        cut(world, (second, third))
+        world.links.sever([(second, third)])
         await asyncio.sleep(RECOVERY_S)
         unserved = {node: at.sharding.link_monitor.groups_behind_cuts() for node, at in world.processes.items()}
         assert unserved == {world.leader(HOME).me: [], second: [3], third: [2]}
