@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from tests.sim.shards.members.world import MembersWorld
 
 TIMEOUT_S = 3.0
-KINDS = ("add", "add", "transfer", "remove", "retire", "leave", "replace")
+KINDS = ("add", "transfer", "remove", "retire", "leave", "swap", "replace")
 
 
 class Commands:
@@ -50,7 +50,7 @@ class Commands:
         kind = self._rng.choice(KINDS)
         if len(world.present()) < 3:
             kind = "add"
-        elif kind == "add" and len(world.present()) > world.profile.nodes + self._rng.randrange(2):
+        elif kind in ("add", "swap") and len(world.present()) > world.profile.nodes + self._rng.randrange(2):
             kind = "remove"
         node = self._rng.choice(sorted({*world.voters, *world.present()}))
         world.note(f"commands to {kind}", node)
@@ -59,14 +59,20 @@ class Commands:
         except DkvError as error:
             world.note("commands that failed", kind, error)
 
+    async def _add(self, wait_s: float) -> None:
+        joiner = self._world.add()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._world.until(lambda: joiner in self._world.voters, 0.02)
+
     async def _run(self, kind: str, node: NodeId) -> None:
         world = self._world
         match kind:
             case "add":
-                joiner = world.add()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(self._rng.choice((0, TIMEOUT_S))):
-                        await world.until(lambda: joiner in world.voters, 0.02)
+                await self._add(self._rng.choice((0, TIMEOUT_S)))
+            case "swap":
+                await self._add(TIMEOUT_S)
+                await self.leave(node)
             case "transfer":
                 await self.transfer(self._rng.choice((node, node, None)))
             case "remove":

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import TYPE_CHECKING
 
+from dkv.raft.configuration import is_change
 from dkv.raft.contracts import NodeId
-from dkv.raft.messages import NAMES, name_of
+from dkv.raft.messages import AppendEntries, decode, name_of
 from dkv.slots import HOME
 from tests.sim.shards.links import Frames, Link
 from tests.sim.shards.misfortunes import Misfortunes
@@ -17,8 +18,9 @@ from tests.sim.shards.storage import DiskFault
 if TYPE_CHECKING:
     from tests.sim.shards.world import World
 
-AIMED_MESSAGES = 4
-"""In each storm, so many types of message draw a fault on their sender or receiver, once each."""
+CHANGE = "a change of the voters"
+AIMS = (CHANGE, "RequestVote", "Vote", "PreVoteReply", "TimeoutNow", "SnapshotChunk", "ReadProbeReply")
+"""The messages that may draw a fault on their sender or receiver, before they arrive or just after."""
 
 
 class LastingFaults(Misfortunes):
@@ -26,7 +28,7 @@ class LastingFaults(Misfortunes):
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        kinds = (self.crash, self._doom, self._pause, self._cut, self._cut, self._split)
+        kinds = (self.crash, self._doom, self._black_out, self._pause, self._cut, self._cut, self._split)
         kinds += (self._flap, self._delay, self._break_disk, self._break_disk)
         self._kinds = (*kinds, *self._rng.sample(kinds, 3) * 3)
         self._aimed: list[str] = []
@@ -36,19 +38,21 @@ class LastingFaults(Misfortunes):
     def begin(self, storm_s: float) -> None:
         self._is_on = True
         self._world.links.harm = self._world.profile.harm
-        self._aimed = self._rng.sample(list(NAMES.values()), AIMED_MESSAGES)
+        self._aimed = [aim for aim in AIMS if self._rng.random() < 0.5]
         for _ in range(self._rng.randrange(4)):
             victim = self._rng.choice((self._world.leader(HOME), None))
-            self._clock.after(self._rng.random() * storm_s, partial(self._strike, victim))
+            self._clock.after(self._rng.random() ** 2 * storm_s, partial(self._strike, victim))
 
     def end(self) -> None:
+        self._world.is_stormy = False
         self._remedies = []
         self._aimed = []
         super().end()
 
-    def inject(self, node: NodeId) -> None:
+    def disable(self, node: NodeId) -> None:
+        """Give a node outside the majority a further fault, often one under which it misses everything."""
         if (process := self._world.processes.get(node)) is not None:
-            self._rng.choice(self._kinds)(process)
+            self._rng.choice((self._isolate, self._stall_disk, *self._rng.sample(self._kinds, 2)))(process)
 
     def heal(self, nodes: Collection[NodeId]) -> None:
         """These nodes, and the links between them."""
@@ -72,27 +76,40 @@ class LastingFaults(Misfortunes):
         self._world.links.heal(links)
 
     def _at_message(self, link: Link, frames: Frames) -> None:
-        if self._aimed and (name := name_of(frames[0][1])) in self._aimed and self._rng.random() < 0.5:
-            self._aimed.remove(name)
-            victim = self._world.processes.get(self._rng.choice(link))
-            self._clock.after(self._rng.choice((0, self._world.profile.delay_s)), partial(self._strike, victim))
+        """The storm often ends here, so that the majority has to recover from exactly this moment."""
+        for group, body in frames if self._aimed else ():
+            if group in self._world.truth.groups and (aim := _aim_of(body)) in self._aimed:
+                self._aimed.remove(aim)
+                self._world.note("faults at a message", aim, link)
+                delay_s = self._rng.choice((0, 0, 2 * self._world.profile.delay_s))
+                for node in self._rng.choice((link[:1], link[:1], link[1:], link)):
+                    self._clock.after(delay_s, partial(self._strike, self._world.processes.get(node)))
+                if self._rng.random() < 0.4:
+                    self._clock.after(delay_s, self.end)
 
     def _strike(self, process: Process | None = None) -> None:
-        if self._is_on and self._world.processes:
-            self.inject(process.me if process else self._rng.choice(list(self._world.processes)))
+        running = list(self._world.processes.values())
+        if self._is_on and running:
+            self._rng.choice(self._kinds)(process if process in running else self._rng.choice(running))
 
     def _later(self, remedy: Callable[[], None]) -> None:
         if self._is_on:
             super()._later(remedy)
 
-    def _break_disk(self, process: Process) -> None:
-        process.storage.fault = self._rng.choice(list(DiskFault))
+    def _stall_disk(self, process: Process) -> None:
+        self._break_disk(process, (DiskFault.HUNG, DiskFault.FULL))
+
+    def _break_disk(self, process: Process, faults: Sequence[DiskFault] = tuple(DiskFault)) -> None:
+        process.storage.fault = self._rng.choice(faults)
         self._world.note(f"{process.storage.fault} disks", process.me)
         self._later(partial(setattr, process.storage, "fault", None))
 
-    def _split(self, process: Process) -> None:
+    def _isolate(self, process: Process) -> None:
+        self._split(process, share=0.0)
+
+    def _split(self, process: Process, share: float = 0.3) -> None:
         nodes = list(self._world.disks)
-        side = [node for node in nodes if node == process.me or self._rng.random() < 0.3]
+        side = [node for node in nodes if node == process.me or self._rng.random() < share]
         links = [(a, b) for a in nodes for b in nodes if (a in side) != (b in side)]
         self._world.note("partitions", side)
         self._world.links.sever(links)
@@ -119,3 +136,10 @@ class LastingFaults(Misfortunes):
         self._flapping |= dict.fromkeys(links, flip)
         flip(True)
         self._later(partial(self._heal_links, links))
+
+
+def _aim_of(body: bytes) -> str:
+    message = decode(body)
+    if isinstance(message, AppendEntries) and any(is_change(entry.command) for entry in message.entries):
+        return CHANGE
+    return name_of(body)

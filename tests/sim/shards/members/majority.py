@@ -65,7 +65,7 @@ class Majority:
             if node in world.voters and self.is_among(set(chosen) - {node}):
                 chosen.remove(node)
                 if not self.nodes and world.rng.random() < 0.7:
-                    world.clock.after(0, partial(world.misfortunes.inject, node))
+                    world.clock.after(0, partial(world.misfortunes.disable, node))
         await self.heal(chosen)
 
     async def heal(self, nodes: list[NodeId]) -> None:

@@ -28,11 +28,11 @@ class MembersProfile(Profile):
             damage=not is_sharded and rng.random() < 0.3,
             kinds=("single", "single", "get", "get", "transfer"),
             bursts_per_s=rng.choice((1.0, 2.0, 6.0)),
-            storm_s=5.0,
+            storm_s=3.0,
             harm=rng.choice((0.0, 0.0, 0.05)),
             copy_rows=400,
             orphaned_s=1.0,
-            checkpoint_entries=rng.choice((10, 30, 1000)),
+            checkpoint_entries=rng.choice((6, 20, 1000)),
         )
 
     @property
@@ -43,5 +43,5 @@ class MembersProfile(Profile):
             super().options,
             learner_patience_s=usual.learner_patience_s,
             farewell_s=usual.farewell_s,
-            snapshot_chunk_bytes=2000,
+            snapshot_chunk_bytes=1000,
         )

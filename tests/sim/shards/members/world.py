@@ -1,7 +1,7 @@
 """Worlds in which faults outlast joins and leaves. The idea is TigerBeetle's "Simulation Testing For Liveness".
 
-A round begins with a storm of faults and commands. Then only a majority is healed, and must serve. The operator runs
-more commands while the other faults stay. Then another majority must serve, preferably of nodes that missed them.
+A round begins with storms of faults and commands. After each, only a majority is healed, and must serve. The operator
+runs more commands while the other faults stay. Then another majority must serve, preferably of nodes that missed them.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ from tests.sim.shards.world import World
 from tests.sim.truth import Violation
 
 ROUNDS = 2
+STORMS = 3
+"""The storms of a round with one group. Sharded worlds take more CPU time, and have one."""
 RECOVERY_S_MAX = 40.0
 """Longer than the product's timeouts for elections, links, joiners and snapshots."""
 NOTICE_S = 3.6
@@ -79,8 +81,9 @@ class MembersWorld(World):
     async def _storm(self) -> None:
         try:
             for _ in range(ROUNDS):
-                await self._inject_faults()
-                await self.check_recovery("after the storm")
+                for _ in range(STORMS if self.profile.groups == 1 else 1):
+                    await self._inject_faults()
+                    await self.check_recovery("after the storm")
                 await self._run_commands()
                 await self.check_recovery("after the commands")
                 former, self.majority.nodes = self.majority.nodes, []
@@ -93,16 +96,19 @@ class MembersWorld(World):
         await self.within(RECOVERY_S_MAX, lambda: set(self.present()) <= self.voters, "a node neither votes nor exits")
 
     async def _inject_faults(self) -> None:
-        storm_s = self.rng.uniform(1, self.profile.storm_s)
+        if self.rng.random() < 0.4:
+            await self.majority.heal(self.present())
+        storm_s = self.rng.uniform(0.5, self.profile.storm_s)
+        end = self.clock.time + storm_s
         self.note("storms")
         self.is_stormy = True
         self.majority.nodes = []
         self.misfortunes.begin(storm_s)
         self.spawn(self.clients.run())
-        for _ in range(self.rng.randrange(5)):
-            self.clock.after(self.rng.random() * storm_s, lambda: self.spawn(self.commands.run_any()))
-        await asyncio.sleep(storm_s)
-        self.is_stormy = False
+        while self.is_stormy and self.clock.time < end:
+            if self.rng.random() < 0.2:
+                self.spawn(self.commands.run_any())
+            await asyncio.sleep(self.rng.uniform(0, 0.3))
         self.misfortunes.end()
 
     async def check_recovery(self, when: str, avoided: Collection[NodeId] = ()) -> None:
