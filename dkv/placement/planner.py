@@ -95,8 +95,8 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
     if report.is_steady and set(report.voters) == set(placement.replicas):
         return replace(placement, adding=(), removing=())
     missing = [node for node in placement.replicas if node not in report.voters]
-    # If a node that is being added has failed or must leave, give the change up and go back to the current voters.
-    if any(node in picture.failed or picture.must_go(node) for node in missing):
+    # If a node that is being added is unavailable or must leave, give the change up and go back to the current voters.
+    if any(node in picture.unavailable or node in picture.failed or picture.must_go(node) for node in missing):
         removing = tuple(node for node in placement.hosts if node not in report.voters)
         return replace(placement, replicas=report.voters, adding=(), removing=removing, version=table.version + 1)
     return placement

@@ -21,6 +21,10 @@ ABSENT_S: Final = 1.0
 """A node that misses its reports for this long has had an outage: that is about the time in which it loses its
 leaderships.
 """
+UNAVAILABLE_S: Final = 10.0
+"""A group stops adding a node that has been down or unfit for this long, which outlasts a restart. It changes one
+replica at a time, so other nodes may be waiting.
+"""
 DRAIN_S: Final = 60.0
 """A node counts as leaving for this long after its removal was last asked for. After that it is given its share of
 replicas again.
@@ -79,6 +83,8 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     groups: Mapping[int, GroupReport]
     late: Collection[str] = ()
     """The nodes that did not report in this round, but were fit in a report less than ``SILENT_S`` ago."""
+    unavailable: Collection[str] = ()
+    """The nodes that have been down or unfit for ``UNAVAILABLE_S``."""
     failed: Collection[str] = ()
     leaving: Collection[str] = ()
     slow: Collection[str] = ()
@@ -148,6 +154,7 @@ class ReportTracker:
         self._failed_after_s = failed_after_s
         self._heard: dict[str, tuple[float, NodeReport | None]] = {}
         self._leaving_until: dict[str, float] = {}
+        self._unavailable_since: dict[str, float] = {}
         self._outages = FlapDamper(excuses_first=True)  # A single outage is usually a planned restart.
         self._cut_ends = FlapDamper(excuses_first=False)
 
@@ -168,6 +175,7 @@ class ReportTracker:
             members=tuple(self._heard),
             able=[node for node in fit if node not in leaving],
             late=[node for node in fit if node not in reports],
+            unavailable=self._unavailable(fit, reports, now),
             groups=newest(reports.values()),
             failed=[node for node, (at, _) in self._heard.items() if now - at >= self._failed_after_s],
             leaving=list(leaving),
@@ -178,6 +186,13 @@ class ReportTracker:
             load=load_of(reports.values()),
             wall_ms=wall_ms,
         )
+
+    def _unavailable(self, fit: Collection[str], reports: Mapping[str, NodeReport], now: float) -> list[str]:
+        """A missing report is not enough, because a snapshot on a narrow link delays the reports for minutes."""
+        unreached = {node for report in reports.values() for node in report.unreached}
+        nodes = [node for node in self._heard if node not in fit and (node in reports or node in unreached)]
+        self._unavailable_since = {node: self._unavailable_since.get(node, now) for node in nodes}
+        return [node for node, since in self._unavailable_since.items() if now - since >= UNAVAILABLE_S]
 
     def _cuts(self, now: float) -> set[frozenset[str]]:
         cuts: set[frozenset[str]] = set()

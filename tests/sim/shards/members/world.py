@@ -130,7 +130,7 @@ class MembersWorld(World):
 
     async def _run_commands(self) -> None:
         """No command may make a group depend on nodes that have long been unable to answer."""
-        silent = {node for node in self.disks if self._is_silent(node)}
+        silent = {node for node, disks in self.disks.items() if disks and self._is_silent(node)}
         await asyncio.sleep(NOTICE_S)
         before = self.majority.voter_sets()
         for _ in range(3):
