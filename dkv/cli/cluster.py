@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
@@ -74,6 +75,20 @@ def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
     if len(runners) > 1:
         lines.append("versions differ: " + "; ".join(f"{each} at {', '.join(at)}" for each, at in runners.items()))
     return list(dict.fromkeys(lines))
+
+
+def removal_advice(status: Mapping[str, Any], nodes: Mapping[str, Any]) -> list[str]:
+    """Return a line for each dead voter, given one node's ``/status`` and ``/nodes``.
+
+    There is none if the autopilot will remove it once it is replaced, or without a leader, which a removal needs.
+    """
+    if not status.get("leader") or status.get("config", {}).get("cluster_size"):
+        return []
+    unreached = [member for member in nodes["members"] if member.get("voter") and not member["reachable"]]
+    dead = [member["id"] for member in unreached if (member.get("gossip") or {}).get("status") in ("failed", None)]
+    return [
+        f"{name} is down and still counts as a voter. If it will not return, run: dkv remove {name}" for name in dead
+    ]
 
 
 def clusters_differ(answers: Iterable[Mapping[str, Any]]) -> str | None:
@@ -156,6 +171,9 @@ def _status(options: Options) -> None:
         if members and not split:
             witness = max(members, key=rank)
             with replace(options, nodes=[witness["node"]]).client(retry=Retry(max_attempts=1)) as client:
+                with suppress(DkvError):  # The next line reports an error.
+                    for line in removal_advice(witness, client.nodes()):
+                        print_line(line)
                 print_line(ask_tolerance(client))
             if not witness.get("leader"):
                 warn_of_view(witness["id"])

@@ -1,6 +1,8 @@
 """What ``dkv status`` says below its table."""
 
-from dkv.cli.cluster import remarks
+import pytest
+
+from dkv.cli.cluster import remarks, removal_advice
 
 
 def test_a_cluster_that_is_well_needs_no_remark() -> None:
@@ -11,3 +13,21 @@ def test_a_nodes_own_word_for_its_version_counts_more_than_gossip() -> None:
     old = {"id": "n2", "version": "1"}
     new = {"id": "n1", "version": "2", "versions": {"n1": "2", "n2": "2", "n3": "1"}}
     assert remarks([old, new, {"error": "down"}]) == ["versions differ: 2 at n1; 1 at n2, n3"]
+
+
+@pytest.mark.parametrize(
+    ("status", "member", "is_advised"),
+    [
+        pytest.param({}, {}, True, id="dead"),
+        pytest.param({}, {"gossip": None}, True, id="dead since before this node started"),
+        pytest.param({}, {"gossip": {"status": "alive"}}, False, id="behind a cut link"),
+        pytest.param({}, {"reachable": True}, False, id="only gossip fails"),
+        pytest.param({}, {"voter": False}, False, id="no voter"),
+        pytest.param({"leader": None}, {}, False, id="no leader"),
+        pytest.param({"config": {"cluster_size": 3}}, {}, False, id="left to the autopilot"),
+    ],
+)
+def test_the_advice_to_remove_a_voter(status, member, is_advised) -> None:
+    dead = {"id": "n3", "voter": True, "reachable": False, "gossip": {"status": "failed"}}
+    lines = removal_advice({"leader": {"id": "n1"}, "config": {}} | status, {"members": [dead | member]})
+    assert [line.rpartition(": ")[2] for line in lines] == ["dkv remove n3"] * is_advised
