@@ -8,6 +8,7 @@ Invariant: the result is an IP address in its usual notation, and never decides 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address, ip_network
@@ -42,7 +43,7 @@ class TrustedProxies:
             return ""
         client = ""
         for text in reversed(header.split(",")[-HOPS_MAX:]):
-            address = _address(text.strip())
+            address = _address(_without_port(text.strip()))
             if address is None:
                 break
             client = str(address)
@@ -59,7 +60,14 @@ class TrustedProxies:
 
 NO_PROXIES: Final = TrustedProxies()
 
+_WITH_PORT: Final = re.compile(r"(?:(?P<ipv4>[0-9.]+)|\[(?P<ipv6>.+)\])(?::[0-9]{1,5})?")
 _parse: Final = lru_cache(PARSED_MAX)(ip_address)
+
+
+def _without_port(text: str) -> str:
+    """Some load balancers write the client's port too, as in ``203.0.113.7:4711`` or ``[2001:db8::7]:4711``."""
+    match = _WITH_PORT.fullmatch(text)
+    return text if match is None else match["ipv4"] or match["ipv6"]
 
 
 def _address(text: str) -> IPv4Address | IPv6Address | None:

@@ -13,14 +13,14 @@ from msgspec.structs import replace
 
 from dkv.cli import slow_requests
 from dkv.cli.slow_requests import CHECK_INTERVAL_S, CHECK_TIMEOUT_S, SLOW_TIMEOUT_S
-from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging
+from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging, key_of
 from dkv.client.requests.steps import Done
 from dkv.client.sync import Client
 from dkv.errors import Timeout
 from dkv.runtime.transfer_window import TransferWindow
 
 PAGE_KEYS_MIN: Final = 8
-"""An export's first page, and its smallest. On a fast link, the eighth page has the full size."""
+"""A large export's first page, and its smallest. On a fast link, the eighth page has the full size."""
 
 
 class Exporter:
@@ -33,13 +33,20 @@ class Exporter:
         self._window = TransferWindow(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
 
     def scan(self, prefix: str) -> Iterator[Item]:
-        paging = Paging(prefix, "", None, self._window.size, snapshot=True, convert=Item.of)
-        return self._client._scan(paging, self._fetch_and_resize)
+        size = PAGE_KEYS_MAX if self._has_few_keys(prefix) else self._window.size
+        paging = Paging(prefix, "", None, size, snapshot=True, convert=Item.of)
+        yield from self._client._scan(paging, self._fetch_and_resize)
+
+    def _has_few_keys(self, prefix: str) -> bool:
+        """Whether the export may fit into one page. That needs no snapshot, which a slow reader could outlast."""
+        names = Paging(prefix, "", None, PAGE_KEYS_MAX, snapshot=False, convert=key_of, keys_only=True)
+        return self._fetch(names).value.next is None
 
     def _fetch_and_resize(self, paging: Paging[Any]) -> Done[Page]:
         asked_at = time.monotonic()
         done = self._fetch(paging)
-        self._window.record(len(done.value.items), time.monotonic() - asked_at)
+        if len(done.value.items) <= self._window.size:  # The duration of a full first page would count as latency.
+            self._window.record(len(done.value.items), time.monotonic() - asked_at)
         paging.resize(self._window.size)
         return done
 

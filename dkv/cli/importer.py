@@ -3,8 +3,9 @@
 Invariant: the batches in flight have no key in common, and are confirmed in the order of their lines. So the last line
 of a key wins, and an interrupted import can be resumed from one line with the same result.
 
-The bytes in flight follow the link's throughput. By default a batch gets a long timeout (``slow_requests``). Behind a
-load balancer it is sent again if it takes much longer than the one before.
+A file that fits into one batch is sent as one, and so is atomic. Otherwise the bytes in flight follow the link's
+throughput. By default a batch gets a long timeout (``slow_requests``). Behind a load balancer it is sent again if it
+takes much longer than the one before.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, wait
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import chain, islice
 from typing import Annotated, BinaryIO, Final
 
 import msgspec
@@ -358,9 +359,30 @@ def _new_id() -> str:
 
 def _portions(file: BinaryIO, first: int, window: TransferWindow) -> Iterator[tuple[int, list[bytes]]]:
     """Yield the lines from ``first`` on in batches, each with the number of its first line."""
+    lines = islice(lines_of(file), min(first - 1, sys.maxsize), None)
+    head, fits = _read_one_batch(lines)
+    if not fits:
+        yield from _split(chain(head, lines), first, window)
+    elif head:
+        yield first, head
+
+
+def _read_one_batch(lines: Iterator[bytes]) -> tuple[list[bytes], bool]:
+    """Read until the lines end or exceed a batch. Return them, and whether they fit."""
     raws: list[bytes] = []
     size_bytes = 0
-    for raw in islice(lines_of(file), min(first - 1, sys.maxsize), None):
+    for raw in lines:
+        raws.append(raw)
+        size_bytes += len(raw)
+        if len(raws) > BATCH_LINES_MAX or size_bytes > BATCH_BYTES_MAX:
+            return raws, False
+    return raws, True
+
+
+def _split(lines: Iterator[bytes], first: int, window: TransferWindow) -> Iterator[tuple[int, list[bytes]]]:
+    raws: list[bytes] = []
+    size_bytes = 0
+    for raw in lines:
         size_bytes += len(raw)
         if raws and (size_bytes * IN_FLIGHT_MAX > window.size or len(raws) == BATCH_LINES_MAX):
             yield first, raws

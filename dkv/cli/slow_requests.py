@@ -7,8 +7,10 @@ and a thread of its own. While it is late, small requests check that the cluster
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from typing import Any, Final, TypeVar
 
 from dkv.cli.commands import TIMEOUT_S
@@ -26,12 +28,15 @@ CHECK_INTERVAL_S: Final = 1.0
 CHECK_TIMEOUT_S: Final = TIMEOUT_S - CHECK_INTERVAL_S
 """The checks while a request is late. They notice a cluster that hangs within a command's usual timeout."""
 
+ELECTION_POLL_S: Final = 0.2
+"""How often a check asks again while a group has no leader: a few times in an election."""
+
 PROGRESS_BYTES_MIN: Final = 16 * 1024
 """A connection that carries this much in one interval makes progress. It is more than a TLS handshake and a check."""
 
 
 def in_thread(request: Callable[[], T]) -> Future[T]:
-    """Make a request in a daemon thread, so that Ctrl-C exits at once."""
+    """Make a request in a daemon thread, so that Ctrl-C exits at once. For its name see ``tls_threads``."""
     future: Future[T] = Future()
 
     def run() -> None:
@@ -40,12 +45,14 @@ def in_thread(request: Callable[[], T]) -> Future[T]:
         except Exception as error:
             future.set_exception(error)
 
-    threading.Thread(target=run, daemon=True).start()
+    threading.Thread(target=run, name="dkv-send", daemon=True).start()
     return future
 
 
 def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError | None:
-    """Ask ``node``, or any if that is None. Return an error if it is silent, or has neither a leader nor a majority."""
+    """Ask ``node``, or any if that is None. Return an error if it is silent, or if a Raft group has neither a leader
+    nor a majority.
+    """
     try:
         client._run(calls.leader(), node, timeout_s)
     except (Timeout, Unreachable) as error:
@@ -55,7 +62,27 @@ def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError 
             return error
     except DkvError:
         pass  # A refusal is an answer.
+    else:
+        return _check_groups(client, node, timeout_s)
     return None
+
+
+def _check_groups(client: Client, node: str | None, timeout_s: float) -> NoLeader | None:
+    """Return an error if a group with keys has no leader for ``timeout_s``, and then no majority either."""
+    deadline = time.monotonic() + timeout_s
+    with suppress(DkvError):
+        while (groups := _leaderless_groups(client, node)) and time.monotonic() < deadline:
+            time.sleep(ELECTION_POLL_S)
+        for group in groups:
+            if not _reaches_majority(client._run(calls.nodes(), node, CHECK_INTERVAL_S), group["replicas"]):
+                replicas = ", ".join(group["replicas"])
+                return NoLeader(f"Group {group['id']} has no leader, and no majority of {replicas} is reachable.")
+    return None
+
+
+def _leaderless_groups(client: Client, node: str | None) -> list[dict[str, Any]]:
+    table = client._run(calls.shards(figures=False), node, CHECK_INTERVAL_S)
+    return [group for group in table["groups"] if group["slots"] and not group["leader"]]
 
 
 def _lacks_majority(client: Client, node: str | None) -> bool:
@@ -63,9 +90,12 @@ def _lacks_majority(client: Client, node: str | None) -> bool:
         view = client._run(calls.nodes(), node, CHECK_INTERVAL_S)
     except DkvError:
         return False
-    voters = view["voters"]
+    return not _reaches_majority(view, view["voters"])
+
+
+def _reaches_majority(view: Mapping[str, Any], voters: Collection[str]) -> bool:
     reached = [member for member in view["members"] if member["reachable"] and member["id"] in voters]
-    return 2 * len(reached) <= len(voters)
+    return 2 * len(reached) > len(voters)
 
 
 def wait_while_alive(client: Client, request: Future[Any], node: str | None = None) -> None:

@@ -14,7 +14,9 @@ from urllib.request import Request, urlopen
 import pytest
 
 from dkv.cli.commands import TIMEOUT_S
+from dkv.cli.exporter import Exporter
 from dkv.cli.slow_requests import SLOW_TIMEOUT_S
+from dkv.client import Client
 from dkv.errors import ClientExit
 from dkv.slots import slot_of
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
@@ -76,6 +78,17 @@ def test_an_export_waits_for_a_slow_link(start):
         result = dkv(address, "export")
     assert result.returncode == 0, result.stderr
     assert json.loads(result.stdout) == json.loads(LINE)
+
+
+def test_a_small_export_outlasts_its_node(start):
+    node = start("n1")
+    sets = [{"cmd": "set", "key": str(number), "val": "v" * 1000} for number in range(500)]
+    assert node.settled("POST", "/", sets).status == 200
+    with Client(node.ready["rest"], timeout=PATIENCE_S) as client:
+        items = Exporter(client, allows_slow_link=True).scan("")
+        next(items)
+        node.end(signal.SIGKILL)
+        assert len(list(items)) == 499
 
 
 @pytest.mark.parametrize("command", ["import", "export"])

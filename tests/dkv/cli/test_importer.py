@@ -130,10 +130,23 @@ def test_a_batch_is_hedged_by_the_speed_of_the_one_before(monkeypatch):
         if call.mutation:
             hedges_s.append(call.hedge_s)
             clock.now += next(durations_s)
-        return [STORED]
+            return [STORED]
+        return {"groups": []}
 
     cluster = Cluster(0)
     cluster._run = serve
     line = json.dumps({"key": "k", "val": "v" * 500_000}) + "\n"
     list(Importer(cluster, keep=False, first=1, allows_slow_link=True).run(io.BytesIO(3 * line.encode())))
     assert hedges_s == pytest.approx([len(line) / importer.SLOWEST_BYTES_PER_S, 2.5, 12.0])
+
+
+@pytest.mark.parametrize(
+    ("lines", "line_bytes", "is_atomic"), [(1000, 80, True), (1001, 80, False), (512, 2048, True), (513, 2048, False)]
+)
+def test_a_file_that_fits_into_a_batch_is_one_request(monkeypatch, lines, line_bytes, is_atomic):
+    monkeypatch.undo()
+    text = "".join(json.dumps({"key": str(key), "val": ""}).ljust(line_bytes - 1) + "\n" for key in range(lines))
+    cluster = Cluster(0)
+    list(Importer(cluster, keep=False, first=1).run(io.BytesIO(text.encode())))
+    assert len(cluster.state) == lines
+    assert (cluster.paths == ["/"]) == is_atomic

@@ -36,3 +36,22 @@ def test_a_failed_check_counts_only_without_progress(monkeypatch):
             slow_requests.wait_while_alive(SimpleNamespace(_pool=pool), Future())
         pool.abandon(exchanges)
     assert not sizes
+
+
+@pytest.mark.parametrize(
+    ("group", "reached", "gives_up"),
+    [
+        pytest.param({}, "ade", True, id="no majority"),
+        pytest.param({}, "abd", False, id="an election"),
+        pytest.param({"leader": {"id": "b"}}, "ade", False, id="only this node is cut off"),
+        pytest.param({"slots": 0}, "ade", False, id="no keys"),
+    ],
+)
+def test_the_check_covers_every_group(group, reached, gives_up):
+    replies = {
+        "/leader": {"id": "d"},
+        "/v1/shards": {"groups": [{"id": 2, "slots": 9, "leader": None, "replicas": list("abc")} | group]},
+        "/nodes": {"members": [{"id": name, "reachable": name in reached} for name in "abcde"]},
+    }
+    client = SimpleNamespace(_run=lambda call, *_: replies[call.request.path])
+    assert ("Group 2 has no leader" in str(slow_requests.check_alive(client, None, 0.0))) == gives_up
