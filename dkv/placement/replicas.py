@@ -133,7 +133,7 @@ def urgent_handover(table: Table, picture: ClusterReport) -> Shift | None:
     """Return a transfer away from a leader that is leaving, is short of disk or has a cut link, or None.
 
     Because of links, a leadership moves only to a node with fewer cuts, so the transfers end. Home's moves first, since
-    its leader cannot give orders across a cut.
+    its leader cannot give orders across a cut. Without balancing, links move none: the operator places the leaders.
     """
     led = _led_counts(table, picture)
     for group in sorted(picture.groups.keys() & table.groups.keys()):
@@ -144,7 +144,7 @@ def urgent_handover(table: Table, picture: ClusterReport) -> Shift | None:
         successor = min(heirs, key=lambda node: (picture.cut_count(node), picture.is_avoided(node), led[node]))
         if group != HOME and leader not in picture.able:
             return Shift(group, leader, successor, "its leader leaves, or is short of disk")
-        if picture.cut_count(successor) < picture.cut_count(leader):
+        if table.settings.balance and picture.cut_count(successor) < picture.cut_count(leader):
             return Shift(group, leader, successor, "a link between its leader and another node is down")
     return None
 

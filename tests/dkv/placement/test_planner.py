@@ -109,10 +109,8 @@ def test_a_slow_node_is_given_no_leadership_until_it_has_recovered():
     assert "n3" in cluster.leaders.values()
 
 
-@pytest.mark.parametrize("balance", [True, False])
-def test_leaderships_leave_a_cut_link_and_return_only_by_balancing(balance):
+def test_leaderships_leave_a_cut_link_and_return_once_it_is_stable():
     cluster = Cluster(3, groups=PER_NODE)
-    cluster.table = replace(cluster.table, settings=replace(cluster.table.settings, balance=balance))
     cluster.cuts = [("n1", "n2")]
     assert cluster.settle()[0] == "move the leadership of group 1 from n1 to n3"
     assert set(cluster.leaders.values()) == {"n3"}
@@ -121,7 +119,14 @@ def test_leaderships_leave_a_cut_link_and_return_only_by_balancing(balance):
     assert cluster.table.settled_for
     cluster.unstable = []
     cluster.settle()
-    assert len(set(cluster.leaders.values())) == (3 if balance else 1)
+    assert len(set(cluster.leaders.values())) == 3
+
+
+def test_without_balancing_a_cut_link_moves_no_leadership():
+    cluster = Cluster(3, groups=PER_NODE)
+    cluster.table = replace(cluster.table, settings=replace(cluster.table.settings, balance=False))
+    cluster.cuts = [("n1", "n2")]
+    assert cluster.settle() == []
 
 
 def test_a_slow_node_leads_if_no_other_has_all_its_links():
