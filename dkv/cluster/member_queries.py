@@ -28,12 +28,14 @@ async def current_nodes(call: Call, rest: str, deadline: float) -> Nodes:
     return msgspec.convert(await call(rest, "GET", "/nodes", None, deadline), Nodes)
 
 
-async def is_stopping(call: Call, rest: str, deadline: float) -> bool:
-    """Return whether the node says that it is leaving or shutting down."""
+async def is_stopping(call: Call, rest: str, deadline: float) -> bool | None:
+    """Return whether the node says that it is leaving or shutting down, or None if it does not answer."""
     try:
         await call(rest, "GET", "/readyz", None, deadline)
-    except DkvError as error:
+    except NotReady as error:
         return "running" in _checks_in(error)
+    except DkvError:
+        return None
     return False
 
 

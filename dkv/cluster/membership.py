@@ -435,18 +435,21 @@ class Membership:
         await self._host.transfer(self._group, target or await self._successor(), deadline)
 
     async def _successor(self) -> NodeId | None:
-        """Return the most up-to-date of the live voters that are neither leaving nor shutting down."""
+        """Return the most up-to-date of the live voters that are neither leaving nor shutting down.
+
+        One that does not say so in time comes last, since it may have just frozen.
+        """
         others = self._live().intersection(self._replica.voters) - {self._replica.me}
         members = [member for member in self._directory.members() if member.identity in others]
         deadline = self._clock.now() + ASK_SUCCESSORS_S
         stopping = await asyncio.gather(*(is_stopping(self._call, member.rest, deadline) for member in members))
         peers = self._replica.status().peers
-        staying = [
-            member.identity
+        ranks = {
+            member.identity: (stops is not None, peers[member.identity].match_index, member.identity)
             for member, stops in zip(members, stopping, strict=True)
             if not stops and member.name not in self._leaving and member.identity in peers
-        ]
-        return max(staying, key=lambda node: (peers[node].match_index, node), default=None)
+        }
+        return max(ranks, key=ranks.__getitem__, default=None)
 
     async def _drop(self, identity: NodeId, deadline: float, progress: Progress) -> None:
         effect = f"The removal of {identity} has begun; retry to finish."

@@ -227,6 +227,20 @@ def test_if_all_nodes_leave_at_once_the_leader_stays():
     world.run(plot)
 
 
+@pytest.mark.parametrize("frozen", [N2, N3])
+def test_a_transfer_without_a_target_avoids_a_voter_that_has_just_frozen(frozen):
+    world = world_of(3)
+
+    async def plot():
+        await asyncio.sleep(1)
+        world.processes[frozen].loop.is_paused = True
+        await world.commands.transfer(None)
+        assert world.leader(HOME).me not in (N1, frozen)
+        world.processes[frozen].loop.resume()
+
+    world.run(plot)
+
+
 def test_a_transfer_to_a_leaving_node_is_refused():
     world = world_of(4, 2, replicas=5)
 
