@@ -316,7 +316,7 @@ class Importer:
             wait([batch.answers])
             return
         try:
-            wait_while_alive(self._client, batch.answers)
+            wait_while_alive(self._client, batch.answers, is_at_leader=True)
         except DkvError as error:
             raise UnknownOutcome(f"{error.message} {self.where_it_stands(Outcome.UNKNOWN)}") from None
 

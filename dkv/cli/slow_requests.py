@@ -98,16 +98,35 @@ def _reaches_majority(view: Mapping[str, Any], voters: Collection[str]) -> bool:
     return 2 * len(reached) > len(voters)
 
 
-def wait_while_alive(client: Client, request: Future[Any], node: str | None = None) -> None:
-    """Wait until ``request`` has ended. Raises the error of a check that fails before that."""
+def wait_while_alive(
+    client: Client, request: Future[Any], node: str | None = None, *, is_at_leader: bool = False
+) -> None:
+    """Wait until ``request`` has ended. Raises the error of a check that fails before that.
+
+    An error is ignored if a transfer made progress, as the check may have waited behind it.
+    """
     while wait([request], CHECK_INTERVAL_S).not_done:
-        error = _check_beside_transfer(client, node)
-        if error is not None and not request.done():
+        error, has_progress = _check_beside_transfer(client, node)
+        if has_progress or request.done():
+            continue
+        if error is not None:
             raise error
+        if is_at_leader and client._session.nodes.is_direct:
+            in_thread(lambda: _check_link_to_leader(client))
 
 
-def _check_beside_transfer(client: Client, node: str | None) -> DkvError | None:
-    """Like ``check_alive``, but ignore an error if a transfer made progress, as the check may have waited behind it."""
+def _check_link_to_leader(client: Client) -> None:
+    """Have a follower forward the open writes if the leader is silent. Their own timeout would take half a minute."""
+    leader = client._run(calls.leader(), None, CHECK_TIMEOUT_S)["rest"]
+    try:
+        client._run(calls.leader(), leader, CHECK_TIMEOUT_S / 2)
+    except (Timeout, Unreachable):
+        with client._lock:
+            client._session.nodes.note_unreachable(leader, client._clock())
+
+
+def _check_beside_transfer(client: Client, node: str | None) -> tuple[DkvError | None, bool]:
+    """Return the result of ``check_alive``, and whether a transfer made progress meanwhile."""
     before = _transferred_bytes(client)
     check = in_thread(lambda: check_alive(client, node, CHECK_TIMEOUT_S))
     has_progress = False
@@ -116,7 +135,7 @@ def _check_beside_transfer(client: Client, node: str | None) -> DkvError | None:
         after = _transferred_bytes(client)
         has_progress |= any(after.get(each, 0) - count >= PROGRESS_BYTES_MIN for each, count in before.items())
         if is_done:
-            return None if has_progress else check.result()
+            return check.result(), has_progress
         before = after
 
 

@@ -1,6 +1,8 @@
 """Real nodes with one broken link: between two of them, and between a client and the leader."""
 
 import asyncio
+import io
+import json
 import signal
 import socket
 import subprocess
@@ -9,6 +11,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
+from dkv.cli.importer import Importer
 from dkv.client import AsyncClient, Client
 from tests.benchmarks.callers import metric
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
@@ -74,6 +77,28 @@ def test_both_clients_write_and_lock_through_a_follower(start, monkeypatch):
     refused.clear()
     assert asyncio.run(count_under_lock()) == 2
     assert refused
+
+
+def test_an_import_goes_on_when_its_packets_to_the_leader_are_dropped(start, monkeypatch):
+    nodes = cluster(start, 3, "--on-slow-leader", "stay")
+    leader_port = int(leading(nodes).ready["rest"].rpartition(":")[2])
+    send = socket.socket.send
+    dropped = []
+
+    def send_through_firewall(connection, data, *flags):
+        if importer.stored and connection.getpeername()[1] == leader_port:
+            dropped.append(data)
+            return len(data)
+        return send(connection, data, *flags)
+
+    lines = "".join(json.dumps({"key": str(number), "val": "v"}) + "\n" for number in range(1500))
+    monkeypatch.setattr("dkv.cli.importer.SLOW_TIMEOUT_S", 3600.0)  # No timeout ends the wait.
+    with Client([node.ready["rest"] for node in nodes], PATIENCE_S) as client:
+        importer = Importer(client, keep=False, first=1, allows_slow_link=True)
+        monkeypatch.setattr(socket.socket, "send", send_through_firewall)
+        list(importer.run(io.BytesIO(lines.encode())))
+    assert dropped
+    assert importer.stored == 1500
 
 
 def test_a_short_timeout_is_enough_for_the_status_beside_a_frozen_node(start):
