@@ -120,6 +120,9 @@ membership change is under way, or the node's former identity is not yet known t
 LOST_S = 10.0
 """How long a node goes without a leader before it asks the other members whether it is still a member."""
 
+NEWER_MEMBERS_MAX = 3
+"""How many members that only gossip knows are asked that too. One that serves is enough."""
+
 ASK_AGAIN_S = 2.0
 """How long a restarted node goes without a leader before it reports its new address, if it has one."""
 
@@ -305,9 +308,7 @@ class Joiner:
 
         False means that this node was removed while it was unreachable.
         """
-        for member in components.directory.members():
-            if member.identity == self._me.identity:
-                continue
+        for member in self._possible_members(components):
             try:
                 known = await current_nodes(self._call, member.rest, self._clock.now() + CALL_S)
             except (DkvError, msgspec.ValidationError) as error:
@@ -316,6 +317,15 @@ class Joiner:
             if known.cluster == components.cluster:
                 return any(other.identity == self._me.identity for other in known.members)
         return None
+
+    def _possible_members(self, components: Components) -> list[MemberInfo]:
+        """Return the other members that this node knows, and then some from gossip: all known ones may have left."""
+        known = components.directory.members()
+        identities = {self._me.identity, *(member.identity for member in known)}
+        alive = [each for each in sightings(self._gossip.members()) if each.is_alive]
+        ours = [each.member for each in alive if each.cluster == components.cluster]
+        newer = [member for member in ours if member.identity not in identities]
+        return [member for member in known if member.identity != self._me.identity] + newer[:NEWER_MEMBERS_MAX]
 
 
 async def _pause(can_go_on: Callable[[], object] | None) -> None:

@@ -86,6 +86,22 @@ def test_a_removed_node_that_returns_exits_without_an_election(groups):
     world.run(plot)
 
 
+def test_a_removed_node_exits_although_all_members_that_it_knows_have_left():
+    world = world_of(3)
+
+    async def plot():
+        await kill(world, N3)
+        await world.commands.remove(N3, 20)
+        await add(world)
+        await world.commands.leave(N2, 20)
+        await world.commands.leave(N1, 20)
+        await asyncio.sleep(12)
+        world.clock.after(0, lambda: world.start(N3))
+        await world.within(30, lambda: N3 in world.buried, "n3 does not exit")
+
+    world.run(plot)
+
+
 def test_a_new_leader_does_not_count_a_stalled_voter():
     world = world_of(3)
 
