@@ -90,14 +90,14 @@ def test_a_removed_node_exits_although_all_members_that_it_knows_have_left():
     world = world_of(3)
 
     async def plot():
-        await kill(world, N3)
+        world.links.sever(links_between(N3, NODES))
         await world.commands.remove(N3, 20)
         await add(world)
         await world.commands.leave(N2, 20)
         await world.commands.leave(N1, 20)
         await asyncio.sleep(12)
-        world.clock.after(0, lambda: world.start(N3))
-        await world.within(30, lambda: N3 in world.buried, "n3 does not exit")
+        world.links.heal(links_between(N3, NODES))
+        await world.within(40, lambda: N3 in world.buried, "n3 does not exit")
 
     world.run(plot)
 
