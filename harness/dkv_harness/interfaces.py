@@ -283,11 +283,11 @@ class Members(Protocol):
         """Remove the node, whether running or not, and stop its process."""
         ...
 
-    async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> None:
+    async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> bool | None:
         """Ask the node ``at`` to remove the node ``name``, even if ``at`` is not the leader or has no majority.
 
-        Returns when the node has answered or the request has timed out. It never raises, and the outcome stays unknown.
-        ``within_s`` is the timeout that the node is told to use instead of its default.
+        Returns when the node has answered or the request has timed out. It never raises. Unless it returns True, the
+        outcome is unknown. ``within_s`` is the timeout that the node is told to use instead of its default.
         """
         ...
 

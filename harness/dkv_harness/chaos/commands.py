@@ -23,6 +23,8 @@ from dkv.notation import counted
 from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.coverage import Coverage, Scope
+from dkv_harness.chaos.episodes.runner import LAST_STEP
+from dkv_harness.chaos.episodes.settings import episode_settings
 from dkv_harness.chaos.execution import REFUSED_SETTING, Setting, Trials, execute, recorded, run_or_keep
 from dkv_harness.chaos.replay import until_violation
 from dkv_harness.chaos.seeds import Attempt
@@ -41,7 +43,7 @@ from dkv_harness.experiment.files import (
     load_verdict,
 )
 from dkv_harness.experiment.final_phase import BOUND_S
-from dkv_harness.experiment.means import Means, means_of
+from dkv_harness.experiment.means import Means, clocks_of, means_of
 from dkv_harness.experiment.target import (
     adapter_for,
     lacking,
@@ -49,10 +51,11 @@ from dkv_harness.experiment.target import (
 from dkv_harness.faults.catalog import EVERYTHING
 from dkv_harness.faults.disk import mounts
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork, enter_namespace, is_inside, obstacle
-from dkv_harness.faults.plan.dealing import Deal, Dealer, Size
+from dkv_harness.faults.plan.dealing import LOW_RATE, Deal, Dealer, Focus, Size
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.operations import clients_for
-from dkv_harness.faults.plan.plan import Pair, Plan
+from dkv_harness.faults.plan.plan import Pair, Plan, with_clients, with_episodes, with_steps
+from dkv_harness.faults.plan.step_drawing import draw_episodes, interruptions
 from dkv_harness.faults.plan.workloads import CLIENT, REGISTER, WORKLOADS, Calls
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import Ability
@@ -63,6 +66,8 @@ from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
 
 NODES = 5
+EPISODE_NODES = 3
+"""A small cluster has the fewest sound nodes to hide the mistake of one."""
 SHRINK_RERUNS = 2
 SEEDS = 2**31
 BUDGET_SEEDS = 10**6
@@ -124,6 +129,8 @@ def _run_plan(pair: Pair, out: Path, setting: Setting, tries_max: int | None) ->
         verdict = execute(pair, out, setting)
     else:
         out, verdict, tries = until_violation(lambda path: execute(pair, path, setting), out, tries_max)
+    if pair[0].episodes and not setting.as_json:
+        print(seeds.episodes_text(verdict, interruptions(pair[0].kinds)))
     is_violation = verdict.validity is Validity.INVALID
     commands = [replay_command(str(out), is_violation=is_violation)]
     if is_violation:
@@ -172,7 +179,8 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     chosen |= {name: value for name, value in options.items() if value and name not in ("system", "nodes")}
     chosen |= {name: 0.0 for name in ("round_trip_s", "flush_s", "cpu") if options.get(name) == 0 and name in chosen}
     chosen["writeback_s"] = _writeback_s(options["writeback_s"], system, former, bool(chosen.get("fuse"))) or math.inf
-    usual_backups = former.backups if former else backups_for(options["duration_s"] or 0) if system == "dkv" else 0
+    has_backups = system == "dkv" and not options["episodes"]
+    usual_backups = former.backups if former else backups_for(options["duration_s"] or 0) if has_backups else 0
     chosen["backups"] = usual_backups if options["backups"] is None else options["backups"]
     wanted = former.network if former and options["network"] == "auto" else options["network"]
     chosen["network"] = network = {"auto": "hook" if obstacle() else "kernel"}.get(wanted, wanted)
@@ -203,8 +211,11 @@ def _load_earlier_plan(run: Path, setting: Setting) -> Pair:
     pair = load_plan(run)
     system = pair[0].system
     means = _means(pair[0].system, setting)
-    for kind in dict.fromkeys(fault.kind for fault in pair[0].faults):
+    for kind in pair[0].kinds:
         means.require(kind, f"{run} has {kind} among its faults, which cannot be injected into {system} here")
+    verdict = load_verdict(run) if pair[0].episodes else None
+    if verdict is not None and (last_step := verdict.statistics.get(LAST_STEP)):
+        return with_steps(pair, range(int(last_step) + 1))  # The steps that were run, on any machine.
     return pair
 
 
@@ -216,7 +227,8 @@ def _nodes(options: dict[str, Any]) -> int:
     """Return the number of nodes that was asked for, or the default. Raises UsageError if the system has fewer."""
     system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
-    nodes: int = options["nodes"] or min(NODES, (adapter and adapter.nodes_max) or NODES)
+    usual = EPISODE_NODES if options["episodes"] else NODES
+    nodes: int = options["nodes"] or min(usual, (adapter and adapter.nodes_max) or usual)
     if adapter is not None:
         registry.check_count(system, adapter, nodes)
     return nodes
@@ -224,7 +236,11 @@ def _nodes(options: dict[str, Any]) -> int:
 
 def _scope(options: dict[str, Any], setting: Setting) -> Scope:
     size = Size(_nodes(options), setting.cluster.layout)
-    return offers.scope_of(_means(options["system"], setting), options["faults"], [size], [options["workload"]])
+    means = _means(options["system"], setting)
+    scope = offers.scope_of(means, options["faults"], [size], [options["workload"]])
+    if options["episodes"]:
+        return offers.with_only_episodes(scope, offers.episode_kinds(options, means, size), options["workload"])
+    return scope
 
 
 def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
@@ -232,6 +248,12 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
     means = _means(options["system"], setting)
     size = Size(_nodes(options), setting.cluster.layout)
     seed = options["seed"] if options["seed"] is not None else random.SystemRandom().randrange(SEEDS)
+    if options["episodes"]:
+        is_rough = offers.has_rough_callers(options["faults"], options["system"])
+        has_load = options["clients"] or is_rough or options["workload"] != REGISTER.name
+        rate = options["rate"] or (LOW_RATE if has_load else 0.0)
+        kinds = offers.episode_kinds(options, means, size)
+        return _draw_episodes(options, options["workload"], seed, size, kinds, options["duration_s"], rate)
     is_everything = EVERYTHING in offers.words_of(options["faults"])
     return _draw(
         options,
@@ -249,6 +271,8 @@ def _drawn(options: dict[str, Any], setting: Setting) -> Pair:
 
 def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
     """Draw the plan of one run of a budget."""
+    if deal.focus is Focus.EPISODES:
+        return _draw_episodes(options, deal.workload, deal.seed, deal.size, deal.kinds, deal.duration_s, deal.rate)
     return _draw(
         options,
         deal.workload,
@@ -265,12 +289,34 @@ def _dealt(options: dict[str, Any], deal: Deal) -> Pair:
         is_dealt=True,
         is_two_phase=deal.is_two_phase,
         first_turns=deal.first_turns,
-        on_minority=deal.on_minority,
         idle_faults=deal.idle_faults,
     )
 
 
-def _draw(options: dict[str, Any], workload: str, settings: Mapping[str, int] | None = None, **more: Any) -> Pair:
+def _draw_episodes(
+    options: dict[str, Any], workload: str, seed: int, size: Size, kinds: Sequence[str], duration_s: float, rate: float
+) -> Pair:
+    """Draw a plan with episodes. With a ``rate`` of 0 their own requests are the only load."""
+    conditions = ClusterSpec.of(options)
+    pair = _draw(
+        options,
+        workload,
+        episode_settings(seed, conditions) if options["system"] == "dkv" else None,
+        seed=seed,
+        duration_s=duration_s,
+        nodes=size.nodes,
+        rough_callers=offers.has_rough_callers(options["faults"] or "", options["system"]),
+        kinds=(),
+        clients=options["clients"] or clients_for(rate),
+        rate=rate or 1.0,
+    )
+    plan, operations = pair if rate else with_clients(pair, ())
+    if workload != REGISTER.name:  # Its checks of leases and expiry times rely on the clocks.
+        kinds = [kind for kind in kinds if not clocks_of([kind])]
+    return with_episodes(plan, draw_episodes(seed, kinds, duration_s)), operations
+
+
+def _draw(options: dict[str, Any], workload: str, settings: Mapping[str, int | str] | None = None, **more: Any) -> Pair:
     """Call ``draw`` with what all plans of a command share. Settings that the user gave override ``settings``."""
     system = options["system"]
     adapter = None if system == "dkv" else registry.find(system)
@@ -380,6 +426,8 @@ def _shrunk(before: Plan, shrinker: Shrinker, best: Candidate) -> str:
     if after is before:
         return f"no smaller plan was found that fails as often as the whole plan, which {best.tally}; {runs}"
     whole = f"the whole plan {first.tally}; " if first.pair[0] is before else ""
+    if before.episodes and after.episodes:
+        return f"steps {len(before.episodes.steps)} → {len(after.episodes.steps)}; {best.tally}; {whole}{runs}"
     return (
         f"faults {len(before.faults)} → {len(after.faults)}, seconds {before.duration_s:g} → {after.duration_s:g}, "
         f"clients {before.clients} → {after.clients}; {best.tally}; {whole}{runs}"

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.experiment.checks import WORK
 from dkv_harness.faults.catalog import KINDS, chosen
 from dkv_harness.faults.fault import Family
@@ -37,6 +38,18 @@ class Covered(msgspec.Struct, frozen=True, kw_only=True):
     """The runs in which a check held."""
     promises: dict[str, int] = {}
     """How often owners and scripts put a promise of dkv's manual to the test."""
+    episodes: dict[str, int] = {}
+    """The episodes' steps, and their checks that held."""
+    interrupted: dict[str, int] = {}
+    """How often an obstacle hit an activity, by the name that ``interruption`` gives the pair."""
+    missed_changes: dict[str, int] = {}
+    """The changes of members that were asked for while some node had a fault from beginning to end."""
+    skipped_checks: dict[str, int] = {}
+    """The episodes' checks that could not be made, by their reason."""
+
+
+def interruption(activity: str | None, obstacle: str | None) -> str:
+    return f"{activity}: {obstacle}"
 
 
 def tested_workloads(workloads: Collection[str], checks: Collection[Check]) -> dict[str, int]:
@@ -66,6 +79,8 @@ class Scope:
     """The system's workloads that the options exclude."""
     occasional_checks: Mapping[str, str] = field(default_factory=dict)
     """The checks that only some runs have, each with the reason to give if none had it."""
+    interruptions: Collection[tuple[str, str]] = ()
+    """The pairs of an activity and an obstacle that episodes may have."""
 
 
 @dataclass
@@ -106,7 +121,35 @@ class Coverage:
         ]
         if self.total.promises:
             rows.append(("promises checked", _listed(self.total.promises)))
+        return rows + self.episode_rows()
+
+    def episode_rows(self) -> list[tuple[str, str]]:
+        """Return the table's rows on episodes, if there were any."""
+        total = self.total
+        if not total.episodes:
+            return []
+        rows = [("episodes", f"{_listed(total.episodes)}, checks skipped {sum(total.skipped_checks.values()):,}")]
+        for activity, counts in self._interruptions().items():
+            rows.append((f"{activity} interrupted by", _listed(counts)))
+        if total.missed_changes:
+            rows.append(("changes that a node missed", _listed(total.missed_changes)))
         return rows
+
+    def left_out_of_episodes(self) -> list[str]:
+        """Return a sentence for each activity that some obstacle never hit, and for each reason to skip a check."""
+        sentences = []
+        for activity, counts in self._interruptions().items() if self.total.episodes else ():
+            if never := [obstacle for obstacle, count in counts.items() if not count]:
+                sentences.append(f"{activity}: never interrupted by {', '.join(never)}")
+        skipped = self.total.skipped_checks.items()
+        return sentences + [f"{counted(count, 'check')} skipped: {reason}" for reason, count in skipped]
+
+    def _interruptions(self) -> dict[str, dict[str, int]]:
+        by_activity: dict[str, dict[str, int]] = {}
+        for activity, obstacle in self.scope.interruptions:
+            count = self.total.interrupted.get(interruption(activity, obstacle), 0)
+            by_activity.setdefault(activity, {})[obstacle] = count
+        return by_activity
 
     def left_out(self) -> list[str]:
         """Return a sentence for each reason for which something was not tested."""
@@ -134,6 +177,7 @@ class Coverage:
             *faults_by_reason({**self.scope.unavailable, **idle, **self.scope.other_kinds}),
             *(f"{what} {', '.join(names)}: {why}" for what, names, why in others if names),
             *(f'check "{name}": {why}' for name, why in occasional if name not in self.total.checks),
+            *self.left_out_of_episodes(),
             *self.unjudged,
         ]
 

@@ -1,5 +1,7 @@
 """``Liveness`` checks that the healthy majority serves requests while a fault on one node lasts.
 
+Only plans of dkv 0.13 and older have such faults, and must still be replayed. New ones have episodes instead.
+
 Healing hides the bugs in which a faulty node blocks the others, such as a leader that cannot write but keeps leading.
 So the fault stays until the others have served a write and a read, which costs a sound system little time.
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, TypeVar
 
@@ -10,12 +10,13 @@ from dkv_harness.chaos import idle_phase, liveness
 from dkv_harness.chaos.coverage import Scope
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.experiment.final_phase import BOUND_S
 from dkv_harness.experiment.means import Means
 from dkv_harness.experiment.target import promise_for, workloads_of
 from dkv_harness.faults.catalog import EVERYTHING, KINDS
+from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.kinds.shards import AddGroup
 from dkv_harness.faults.plan.dealing import Fixed, Offer, Size
+from dkv_harness.faults.plan.step_drawing import KINDS_USED, interruptions, usable
 from dkv_harness.faults.plan.workloads import OWNERS
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Adapter
@@ -25,6 +26,7 @@ T = TypeVar("T")
 
 ROUGH = "rough"
 """The word of ``--faults`` for rough callers. They are clients for the whole run, and so no kind of fault."""
+NO_MAJORITIES = "the adapter does not set `elects_by_majority = True`"
 NODES = (3, 4, 5)
 """The sizes of a budget's clusters. No kind of fault needs more than five nodes."""
 GROUPS = (1, 2, 3, 4)
@@ -105,24 +107,44 @@ def for_budget(options: Mapping[str, Any], means: Means, adapter: Adapter | None
         kinds=kinds,
         fixed=fixed,
         is_dkv=adapter is None,
-        failover_s=_failover_s(adapter),
+        elects_by_majority=adapter is None or bool(adapter.elects_by_majority),
+        has_only_episodes=options["episodes"],
     )
-    return offer, replace(scope, occasional_checks=_occasional_checks(offer))
+    smallest = min(sizes, key=lambda size: (size.is_sharded, size.nodes))
+    if options["episodes"]:
+        return offer, with_only_episodes(scope, episode_kinds(options, means, smallest), workloads[0])
+    possible = interruptions(offer.episode_kinds(smallest, 0))
+    return offer, replace(scope, occasional_checks=_occasional_checks(offer), interruptions=possible)
 
 
-def _failover_s(adapter: Adapter | None) -> float | None:
-    if adapter is None:
-        return BOUND_S
-    return adapter.recovery_s if adapter.elects_by_majority else None
+def episode_kinds(options: Mapping[str, Any], means: Means, size: Size) -> tuple[str, ...]:
+    """Return the kinds of fault for ``--episodes``. Raises UsageError if the run cannot have episodes."""
+    if means.adapter is not None and not means.adapter.elects_by_majority:
+        raise UsageError(f"--episodes requires a majority to serve, but for {options['system']} {NO_MAJORITIES}")
+    if not ClusterShape(min(size.nodes, size.layout.replicas or size.nodes)).spare:
+        raise UsageError("--episodes leaves a node out of each majority, so it takes three nodes and replicas or more")
+    kinds = usable(kinds_for(means, options["faults"], size, 0), is_dkv=means.adapter is None)
+    if not kinds:
+        raise UsageError(
+            "--episodes needs a fault that keeps a node out of a majority: add kill, pause or isolate to --faults"
+        )
+    return kinds
+
+
+def with_only_episodes(scope: Scope, kinds: Collection[str], workload: str) -> Scope:
+    """Return the scope of a series whose runs all have episodes with these kinds."""
+    return Scope(
+        kinds=kinds,
+        workloads=[workload],
+        unavailable={kind: why for kind, why in scope.unavailable.items() if kind in KINDS_USED},
+        interruptions=interruptions(kinds),
+    )
 
 
 def _occasional_checks(offer: Offer) -> dict[str, str]:
-    if offer.failover_s is None:
-        return {liveness.NAME: "the adapter does not set `elects_by_majority = True`"}
-    reasons = {
-        liveness.NAME: f"it needs its own run of over {offer.failover_s:g} s, which the budget, the options or the "
-        "machine's load did not allow"
-    }
+    if not offer.elects_by_majority:
+        return {liveness.NAME: NO_MAJORITIES}
+    reasons = {liveness.NAME: "it needs a run with episodes, which the budget or the options did not allow"}
     if offer.is_dkv:
         reasons[idle_phase.NAME] = "in no decided run"
     return reasons

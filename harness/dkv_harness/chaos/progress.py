@@ -29,6 +29,13 @@ def opening(plan: Plan, path: Path) -> str:
 
     It is printed before the nodes start, so that the directory is known however the run ends.
     """
+    if plan.episodes is not None:
+        length = (
+            f"for {plan.duration_s:g} s"
+            if plan.episodes.is_timed
+            else f"of {counted(len(plan.episodes.steps), 'step')}"
+        )
+        return f"seed {plan.seed}: {counted(plan.nodes, 'node')}, episodes {length}; everything goes to {path}"
     families = Counter(KINDS[fault.kind].family for fault in plan.faults)
     faults = ", ".join(f"{count} {family}" for family, count in sorted(families.items())) or "none"
     return (

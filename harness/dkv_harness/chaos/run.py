@@ -21,6 +21,7 @@ from typing import Protocol
 import msgspec
 
 from dkv_harness.chaos import coverage
+from dkv_harness.chaos.episodes.runner import EpisodeRunner
 from dkv_harness.chaos.side_clients import is_sharded, side_clients
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
@@ -146,6 +147,7 @@ class Run:
         self._group = asyncio.TaskGroup()
         self._context = RunContext(self._group, AsyncExitStack(), experiment.events, experiment.announce)
         self._side_clients: list[SideClient] = []
+        self._episodes = EpisodeRunner(experiment, episodes) if (episodes := plan.episodes) else None
         experiment.own_violations = self._online_checks
         if is_sharded(target, plan):
             experiment.order.by_key = True
@@ -178,13 +180,14 @@ class Run:
     async def _execute(self) -> Verdict:
         experiment = self._experiment
         self._side_clients = side_clients(experiment, backups=self._backups, flood=self._flood)
+        if self._episodes is not None:
+            self._side_clients.insert(0, self._episodes)
         async with self._group, self._context.during_load:
             await self._prepare()
             async with experiment.observing():
                 await experiment.run_workload(self._workload(), keep_going=self._keep_going)
                 await self._context.during_load.aclose()
-                asked = sum(operation.time_s <= experiment.elapsed_s for operation in self._operations)
-                experiment.work = checks.worked(experiment.events, self._clients.punctuality.succeeded, asked)
+                experiment.work = self._work()
                 await self._finish()
             for side_client in self._side_clients:
                 await side_client.stop()
@@ -192,6 +195,17 @@ class Run:
             if self._hold and experiment.is_stopped:
                 await self._wait_cancelled()
         return verdict
+
+    def _work(self) -> Check:
+        experiment = self._experiment
+        asked = sum(operation.time_s <= experiment.elapsed_s for operation in self._operations)
+        if self._episodes is not None:
+            asked += self._episodes.requests.sent
+        return checks.worked(experiment.events, self._succeeded(), asked)
+
+    def _succeeded(self) -> int:
+        """Count the successes of the plan's clients and episodes, without the reads that go to every node."""
+        return self._clients.punctuality.succeeded + (self._episodes.requests.succeeded if self._episodes else 0)
 
     async def _wait_cancelled(self) -> None:
         """Wait for Ctrl-C, so that the user can inspect the frozen processes."""
@@ -307,20 +321,25 @@ class Run:
             experiment.record_fault(record)
         own = [check for side_client in self._side_clients for check in side_client.checks()]
         # A stopped run has found a violation already, and was too short to inject all its faults.
-        if not experiment.is_stopped:
+        if not experiment.is_stopped and self._episodes is None:
             reasons = [reason for _, reason in due if reason is not None]
             own.append(checks.harmed(len(reasons), reasons.count("")))
             if self._plan.nodes > 1:
                 leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
                 self._assumptions += assumptions.failover(due, leaders)
-        rate = assumptions.rate(self._plan.rate, punctuality.succeeded, experiment.elapsed_s)
+        if self._episodes is None:
+            self._assumptions.append(assumptions.fired(due))
+        if self._plan.rate:
+            self._assumptions.append(assumptions.rate(self._plan.rate, punctuality.succeeded, experiment.elapsed_s))
         statistics = experiment.figures() | {
             "late": asdict(punctuality) | {"latest_s": round(punctuality.latest_s, 3)},
-            "succeeded_per_s": assumptions.per_s(punctuality.succeeded, experiment.elapsed_s),
+            "succeeded_per_s": assumptions.per_s(self._succeeded(), experiment.elapsed_s),
             "network": self._target.network.name if self._target.network else "",
             coverage.KEY: msgspec.to_builtins(self._covered(due, own)),
         }
-        return experiment.verdict(own, [*self._assumptions, assumptions.fired(due), rate], statistics)
+        if self._episodes is not None:
+            statistics |= self._episodes.statistics()
+        return experiment.verdict(own, self._assumptions, statistics)
 
     def _covered(self, due: assumptions.Due, own: Sequence[Check]) -> coverage.Covered:
         experiment = self._experiment
@@ -344,10 +363,10 @@ class Run:
         workloads = coverage.tested_workloads(self._plan.workloads, [*experiment.checks, experiment.work, *own])
         if CLIENT.name in workloads and self._default_clients is None:
             workloads[CLIENT.name] = 0  # Among very few clients, the rough callers have taken its places.
-        return coverage.Covered(
+        return msgspec.structs.replace(
+            self._episodes.covered() if self._episodes else coverage.Covered(faults=dict(fired)),
             workloads=workloads,
             operations=dict(succeeded),
-            faults=dict(fired),
             states=states,
             promises={name: count for each in exercised for name, count in each.promises.items()},
         )
@@ -374,7 +393,7 @@ class Run:
                 elapsed_s=max(0.0, experiment.clock()),
                 duration_s=self._plan.duration_s,
                 counts={str(type): experiment.recorder.counts[type] for type in EventType},
-                faults=tuple(self._nemesis.active.values()),
+                faults=self._episodes.active_faults if self._episodes else tuple(self._nemesis.active.values()),
                 leader=survey.claimant,
                 term=survey.term,
                 judged=report.judged,

@@ -8,7 +8,7 @@ from __future__ import annotations
 import shlex
 import sys
 import textwrap
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -16,7 +16,7 @@ import msgspec
 
 from dkv.notation import counted
 from dkv_harness.chaos import triage
-from dkv_harness.chaos.coverage import Coverage, faults_by_reason
+from dkv_harness.chaos.coverage import Coverage, Scope, covered_by, faults_by_reason
 from dkv_harness.chaos.triage import Known, KnownFile, Result, Row
 from dkv_harness.errors import HarnessError, UsageError
 from dkv_harness.exits import Results
@@ -24,7 +24,7 @@ from dkv_harness.experiment.files import PLAN
 from dkv_harness.history import text
 from dkv_harness.history.records import Verdict
 from dkv_harness.report.files import PAGE, TEXT
-from dkv_harness.report.summary import replay_command
+from dkv_harness.report.summary import replay_command, steps
 from dkv_harness.runtime.terminal import clean
 
 ROWS = "seeds.jsonl"
@@ -126,11 +126,13 @@ class _Summary:
         self._out = out
         self._reports: dict[int, str] = {}
         self._paths: dict[int, Path] = {}
+        self._steps: dict[int, list[str]] = {}
 
     def add(self, attempt: Attempt) -> None:
         if isinstance(attempt.outcome, Verdict):
             row = triage.row_of(attempt.seed, attempt.outcome, self._known)
             self._coverage.add(attempt.outcome)
+            self._steps[attempt.seed] = steps(attempt.outcome)
         else:
             row = Row(attempt.seed, Result.TROUBLE, str(attempt.outcome))
         self._paths[row.seed] = attempt.path
@@ -157,19 +159,12 @@ class _Summary:
         totals = ["", *self._totals(), f"  {self._out / SUMMARY}"]
         if (failure := triage.worst_failure(self.rows)) is not None:
             return "\n".join([*totals, "", *self._failure_lines(failure)])
-        return "\n".join([*self._coverage_lines(), *totals])
-
-    def _coverage_lines(self) -> list[str]:
-        table = self._coverage.table()
-        width = max(len(title) for title, _ in table)
-        lines = ["", *(_wrapped(f"{title:<{width}}  ", counts) for title, counts in table)]
-        if left_out := self._coverage.left_out():
-            lines += ["", "Left out:", *(_wrapped("- ", sentence) for sentence in left_out)]
-        return lines
+        return "\n".join([*_coverage_lines(self._coverage.table(), self._coverage.left_out()), *totals])
 
     def _failure_lines(self, row: Row) -> list[str]:
         run = self._paths[row.seed]
-        lines = ["FAILED", f"Seed {row.seed}, {triage.WORDS[row.result]}: {clean(row.sentence)}"]
+        lines = [*map(clean, self._steps.get(row.seed, ()))]
+        lines += ["FAILED", f"Seed {row.seed}, {triage.WORDS[row.result]}: {clean(row.sentence)}"]
         if (run / PLAN).is_file():
             # A run without a verdict has no report, but its folder has the nodes' logs.
             lines.append(f"  {run / PAGE if (run / PAGE).is_file() else run}")
@@ -198,6 +193,22 @@ class _Summary:
         if self.is_interrupted:
             totals.append("The command was interrupted.")
         return totals
+
+
+def episodes_text(verdict: Verdict, interruptions: Collection[tuple[str, str]]) -> str:
+    """Return the steps that led to a single run's violation, or else what its episodes have covered."""
+    if lines := steps(verdict):
+        return "\n".join(["", *map(clean, lines), ""])
+    coverage = Coverage(Scope(interruptions=interruptions), covered_by(verdict))
+    return "\n".join([*_coverage_lines(coverage.episode_rows(), coverage.left_out_of_episodes()), ""])
+
+
+def _coverage_lines(table: Sequence[tuple[str, str]], left_out: Sequence[str]) -> list[str]:
+    width = max((len(title) for title, _ in table), default=0)
+    lines = ["", *(_wrapped(f"{title:<{width}}  ", counts) for title, counts in table)]
+    if left_out:
+        lines += ["", "Left out:", *(_wrapped("- ", sentence) for sentence in left_out)]
+    return lines
 
 
 def _wrapped(start: str, words: str) -> str:

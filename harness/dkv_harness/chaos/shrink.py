@@ -18,6 +18,7 @@ from dkv_harness.checker.delta_debugging import minimize
 from dkv_harness.faults.fault import milli
 from dkv_harness.faults.plan import plan
 from dkv_harness.faults.plan.plan import Pair
+from dkv_harness.faults.plan.steps import Step
 
 MARGIN_S = 1.5
 """How long a truncated plan continues after the violation, which may come a little later in a rerun."""
@@ -64,7 +65,7 @@ class Candidate:
 
 @dataclass
 class Shrinker:
-    """Shrinks a failing plan by truncating it, dropping and shortening faults, and dropping clients.
+    """Shrinks a failing plan by truncating it, dropping and shortening faults, and dropping clients or steps.
 
     ``trial`` runs a plan once, and ``reruns`` is the number of runs per candidate. ``say`` prints a progress line.
     ``time_s`` is the time for all runs, by the clock ``now``. ``trial`` is told how much of it is left, and returns
@@ -91,7 +92,13 @@ class Shrinker:
     def shrink(self, pair: Pair, violation_s: float = math.inf) -> Candidate | None:
         """Search, and return ``best``. ``violation_s`` is when the original run saw its violation."""
         self._end_s = self.now() + self.time_s
-        self._fail_again(pair, violation_s)
+        if pair[0].episodes is not None:
+            self._fewer_steps(pair)
+            return self.best
+        cut = None
+        if (end_s := violation_s + MARGIN_S) < pair[0].duration_s:
+            cut = Candidate(f"only {end_s:.1f} s", plan.until(pair, milli(end_s)))
+        self._fail_again(pair, cut)
         if self.kept:
             self._until_violation()
             self._fewer_faults()
@@ -105,11 +112,24 @@ class Shrinker:
     def _pair(self) -> Pair:
         return self.kept[-1].pair
 
-    def _fail_again(self, pair: Pair, violation_s: float) -> None:
-        """Find the plan to begin with: the one cut off after the violation if that always fails, else the whole one."""
-        cut = None
-        if (end_s := violation_s + MARGIN_S) < pair[0].duration_s:
-            cut = Candidate(f"only {end_s:.1f} s", plan.until(pair, milli(end_s)))
+    def _fewer_steps(self, pair: Pair) -> None:
+        """Shrink a plan with episodes. Each begins with a healed cluster, so the last one often fails alone."""
+        steps = _steps(pair)
+        last = [step.number for step in steps if step.episode == steps[-1].episode]
+        cut = Candidate(f"only episode {steps[-1].episode}", plan.with_steps(pair, last))
+        self._fail_again(pair, cut if len(last) < len(steps) else None)
+        if not self.kept:
+            return
+
+        def fails(numbers: Sequence[int]) -> bool:
+            return bool(numbers) and self._try(f"steps {','.join(map(str, numbers))}", plan.with_steps(pair, numbers))
+
+        minimize([step.number for step in _steps(self._pair)], fails)
+        self._confirm()
+
+    def _fail_again(self, pair: Pair, cut: Candidate | None) -> None:
+        """Find the plan to begin with: ``cut``, a part of the plan, if that always fails, and else the whole one."""
+        if cut is not None:
             while cut.runs < self.reruns and cut.runs == len(cut.failures) and self._run(cut):
                 self.kept = [cut] if cut.failures else []
             if cut.failures and cut.rate == 1:
@@ -198,3 +218,8 @@ class Shrinker:
             half = clients[: len(clients) // 2]
             if not half or not self._try(f"{len(half)} of {len(clients)} clients", plan.with_clients(self._pair, half)):
                 break
+
+
+def _steps(pair: Pair) -> Sequence[Step]:
+    episodes = pair[0].episodes
+    return episodes.steps if episodes else ()

@@ -31,6 +31,7 @@ PLANNED = (
     "seeds",
     "budget_s",
     "faults",
+    "episodes",
     "every_s",
     "lasting_s",
     "workload",
@@ -47,7 +48,7 @@ HEADINGS = {
     "Cluster": "--system --nodes --groups --replicas --setting --node-command --port-offset",
     "Conditions": "--tls --tokens --production --round-trip --flush --cpu",
     "Load": "--workload --promise --rate --clients --backups --flood",
-    "Faults": "--faults --every --lasting --network --fuse --writeback",
+    "Faults": "--faults --episodes --every --lasting --network --fuse --writeback",
     "After a violation": "--keep-going --hold --replay --shrink --reruns --shrink-time",
 }
 """The headings of the help, with their options. The rest follow under "Other options"."""
@@ -131,7 +132,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "budget_s",
     type=Time(0.0, LONGEST_S, min_open=True),
     help="Spend this time, such as 10m, on short runs that differ in workload, cluster, settings and faults. "
-    "Options that you give stay fixed. It ends early at the first new violation.",
+    "Up to half of it goes to episodes. Options that you give stay fixed. It ends early at the first new violation.",
 )
 @click.option("--nodes", type=click.IntRange(1, 15), help="Default: 5, or as many as the system can have.")
 @click.option(
@@ -171,6 +172,12 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="Families and kinds, with commas; see the list below. Or `none`, or `everything`, which adds to `all` "
     "the families `clients`, `resets` and `slow`, for dkv `rough` callers, "
     "and for another system its disks, links and clocks.",
+)
+@click.option(
+    "--episodes",
+    is_flag=True,
+    help="Interrupt elections, transfers, snapshots, joins and removals partway. Then require a bare majority to serve "
+    "while the other nodes keep their faults. The defaults are then 3 nodes and no further load.",
 )
 @click.option(
     "--workload",
@@ -279,6 +286,7 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     Examples:
       dkv-harness chaos --budget 10m
       dkv-harness chaos --time 20s --seed 7
+      dkv-harness chaos --episodes --time 2m
       dkv-harness chaos --system etcd --nodes 3 --faults kill-follower --every 1s
       dkv-harness chaos --system postgresql --workload list-append --setting isolation=repeatable-read
       dkv-harness chaos --system maelstrom --node-command ./my-raft --nodes 3 --rate 30
@@ -293,8 +301,10 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
         raise click.UsageError("--budget chooses its own runs: it takes one --seed, but neither --seeds nor --hold.")
     if options["known"] and not (options["seeds"] or options["budget_s"]):
         raise click.UsageError("--known needs --seeds, which may be a single one, or --budget.")
-    if options["budget_s"]:
-        options |= {name: None for name in VARIED if context.get_parameter_source(name) is ParameterSource.DEFAULT}
+    if options["episodes"] and (options["every_s"] or options["lasting_s"]):
+        raise click.UsageError("--episodes ends a fault when the cluster has responded, not by --every or --lasting.")
+    varied = VARIED if options["budget_s"] else ("rate",) if options["episodes"] else ()
+    options |= {name: None for name in varied if context.get_parameter_source(name) is ParameterSource.DEFAULT}
 
     def work(as_json: bool) -> int:
         # A budget includes the import below, which takes seconds on a busy machine.

@@ -265,7 +265,7 @@ class FinalPhase:
         """Repeat the checks of a sharded cluster at rest until all hold or their bound is reached."""
         system = self._target.shards
         found = list[Check]()
-        may_drain = not {fault.kind for fault in self._plan.faults}.isdisjoint(chosen([Family.MEMBERS]))
+        may_drain = not set(self._plan.kinds).isdisjoint(chosen([Family.MEMBERS]))
         give_up = self._clock() + self._bound_s + may_drain * DRAINED_S
         version = 0
         while system is not None and self._observer.invariants.groups:

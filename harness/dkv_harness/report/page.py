@@ -328,6 +328,7 @@ def _answer(recording: Recording) -> dict[str, Any]:
         "replay": summary.replay(recording),
         "manifest": recording.manifest,
         "set_up": summary.set_up(recording),
+        "steps": summary.steps(verdict),
         "assumptions": [
             {"name": assumption.name, "held": assumption.held, "sentence": assumption.sentence}
             for assumption in verdict.assumptions

@@ -11,7 +11,7 @@ from typing import Any
 from dkv.notation import counted
 from dkv_harness.history.events import EventType
 from dkv_harness.history.operations import Operation
-from dkv_harness.history.records import DISK_MODEL, Assumption, Check, Validity
+from dkv_harness.history.records import DISK_MODEL, Assumption, Check, Validity, Verdict
 from dkv_harness.report import fields, statistics
 from dkv_harness.report.operations import answered, mismatched
 from dkv_harness.report.recording import Recording
@@ -23,7 +23,9 @@ from dkv_harness.runtime.terminal import duration
 WORDS = {Validity.VALID: "Valid", Validity.INVALID: "Violation", Validity.UNKNOWN: "Unknown"}
 RERUNS = 10
 """The tries that are suggested for a violation. They find one that shows in every fourth run 94 times in 100."""
-TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults"})
+STEPS = "last_steps"
+"""The key in a verdict's statistics of the lines that tell the last episode."""
+TOLD_ABOVE = frozenset({"ok", "fail", "info", "operations_per_s", "succeeded_per_s", "latency_ms", "faults", STEPS})
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +76,12 @@ def replay_command(directory: str, *, is_violation: bool) -> str:
     """Return the command that replays a chaos run: once, or after a violation until it fails again."""
     command = f"dkv-harness chaos --replay {shlex.quote(directory)}"
     return f"{command} --reruns {RERUNS}" if is_violation else command
+
+
+def steps(verdict: Verdict) -> list[str]:
+    """Return the steps of the episode that led to a violation. Other runs have none."""
+    lines = verdict.statistics.get(STEPS)
+    return [*map(str, lines)] if verdict.validity is Validity.INVALID and isinstance(lines, list) else []
 
 
 def broken(recording: Recording) -> tuple[Assumption, ...]:

@@ -67,6 +67,7 @@ def render(recording: Recording) -> str:
             "assumptions that did not hold",
             [line for a in summary.broken(recording) for line in _wrapped(f"{a.name}: {a.sentence}")],
         ),
+        ("steps", [*map(clean, summary.steps(verdict))]),
         *((f"sub-history of {check.name}", story(check)) for check in verdict.checks),
         *((f"operations related to {check.name}", _related(recording, check)) for check in verdict.checks),
         *lead_up(recording),

@@ -26,7 +26,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.faults.catalog import KINDS
-from dkv_harness.faults.fault import UNTIL_SERVED, ClusterShape
+from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.plan import operations
 from dkv_harness.faults.plan.drawing import fits
 from dkv_harness.faults.plan.plan import IDLE_FAULTS, ROUGH_EVERY, Pair, Plan
@@ -85,7 +85,7 @@ class Machine:
         self.now_s += min(needed_s, setting.within_s)
         if needed_s > setting.within_s:
             raise self.cut_off
-        faults = {fault.kind: int(fault.kind != self.idle_kind) for fault in plan.faults}
+        faults = {kind: int(kind != self.idle_kind) for kind in plan.kinds}
         covered = {"workloads": dict.fromkeys(plan.workloads, 1), "faults": faults, "promises": {"kept": 2, "idle": 0}}
         slow = Assumption(name="minimum rate", held=False, sentence="only 3 a second")
         verdict = checks.verdict(self.found(len(self.plans)), [slow], {"ok": 9, "elapsed_s": 1, "covered": covered})
@@ -134,11 +134,12 @@ def test_ten_minutes_have_every_workload_and_nearly_every_kind(machine: Machine,
     assert 560 < machine.now_s <= 600
     possible = {name for name, kind in KINDS.items() if kind.family not in ("clients", "resets")}
     assert set(machine.kinds) <= possible
-    assert len(possible - set(machine.kinds)) <= 1
+    assert len(possible.difference(*(plan.kinds for plan in machine.plans))) <= len(possible) / 10 + 1
+    assert 0.4 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 5
     assert {name for plan in machine.plans for name in plan.workloads} == set(WORKLOADS)
     assert {plan.nodes for plan in machine.plans} == {3, 4, 5}
-    assert len({plan.rate for plan in machine.plans}) == 4
+    assert len({plan.rate for plan in machine.plans if not plan.episodes}) == 4
     with_owners = [plan for plan in machine.plans if "owners" in plan.workloads]
     assert 1 / 3 < len(with_owners) / len(machine.plans) < 2 / 3
     assert all(plan.tries_once(1) == (plan.workload != "lock") for plan in with_owners)
@@ -194,24 +195,46 @@ def test_green_names_the_promises_that_were_checked_and_those_that_were_not(mach
 @pytest.mark.parametrize(
     ("options", "durations_s"),
     [
-        ("--budget 2m", [25]),
-        ("--budget 2m --nodes 2", []),
-        ("--budget 2m --groups 2 --replicas 2", []),
-        ("--budget 2m --lasting 1s", []),
-        (f"--budget 5m --system {__name__}:Electing", [95]),
-        (f"--budget 3m --system {__name__}:Electing", []),
+        ("--budget 3m", [45]),
+        ("--budget 3m --time 30", [30]),
+        ("--budget 3m --episodes", [45, 45, 45]),
+        ("--budget 3m --nodes 2", []),
+        ("--budget 3m --groups 2 --replicas 2", []),
+        ("--budget 3m --lasting 1s", []),
+        ("--budget 3m --workload lock", []),
+        ("--budget 3m --faults delay", []),
+        (f"--budget 4m --system {__name__}:Electing", [45]),
         (f"--budget 3m --system {__name__}:Store", []),
     ],
 )
-def test_liveness_runs(machine: Machine, options: str, durations_s: list[float]) -> None:
+def test_runs_with_episodes(machine: Machine, options: str, durations_s: list[float]) -> None:
     assert machine.chaos(f"{options} --seed 1").exit_code == 0
-    plans = [plan for plan in machine.plans if any(UNTIL_SERVED in fault.parameters for fault in plan.faults)]
-    assert [plan.duration_s for plan in plans] == durations_s
+    assert [plan.duration_s for plan in machine.plans if plan.episodes] == durations_s
+
+
+def test_episodes_respect_the_given_options(machine: Machine) -> None:
+    machine.chaos("--budget 3m --seed 1 --faults kill,pause --nodes 4 --rate 9 --setting keep_entries=7")
+    (plan,) = (plan for plan in machine.plans if plan.episodes)
+    assert (plan.kinds, plan.nodes, plan.rate, plan.settings["keep_entries"]) == (("kill", "pause"), 4, 9, 7)
 
 
 @pytest.mark.parametrize(
-    ("adapter", "why"), [("Store", "the adapter"), ("Electing", "it needs its own run of over 90 s")]
+    ("options", "reason"),
+    [
+        ("--nodes 2", "three nodes"),
+        ("--budget 1m --faults delay", "add kill, pause or isolate"),
+        ("--every 1s", "not by --every"),
+        (f"--system {__name__}:Store", "elects_by_majority"),
+    ],
 )
+def test_impossible_episodes_are_refused(machine: Machine, options: str, reason: str) -> None:
+    refused = machine.chaos(f"--episodes {options}")
+    assert refused.exit_code != 0
+    assert reason in refused.output
+    assert not machine.plans
+
+
+@pytest.mark.parametrize(("adapter", "why"), [("Store", "the adapter"), ("Electing", "it needs a run with episodes")])
 def test_unchecked_liveness_is_reported(machine: Machine, adapter: str, why: str) -> None:
     assert (
         f'check "liveness during faults": {why}' in machine.chaos(f"--budget 1m --system {__name__}:{adapter}").stdout

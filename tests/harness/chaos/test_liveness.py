@@ -1,21 +1,30 @@
-"""The liveness check, on the fake system in virtual time."""
+"""The liveness check in the plans of dkv 0.13, on the fake system in virtual time."""
 
 import asyncio
 from unittest.mock import Mock
 
 from dkv_harness.chaos import liveness
+from dkv_harness.faults.fault import UNTIL_SERVED, Fault
 from dkv_harness.faults.plan.drawing import draw
-from dkv_harness.faults.plan.minority_faults import COMPLETE_FAILURES, MinorityFault
+from msgspec.structs import replace
 
 from tests.harness.chaos.runs import executed
 from tests.harness.fake_system import FakeSystem
 
-ISOLATED_LEADER = [MinorityFault("isolate-leader", "leader")]
+ISOLATED_LEADER = [("isolate-leader", "leader")]
+COMPLETE_FAILURES = [("kill", "leader"), ("pause", "leader"), *ISOLATED_LEADER, ("isolate-follower", "follower")]
 
 
 def checked(path, faults, target=FakeSystem.target):
     options = {"seed": 1, "nodes": 3, "kinds": (), "workload": "register", "clients": 2, "rate": 5, "system": "fake"}
-    verdict = executed(path, draw(duration_s=5 * len(faults), on_minority=faults, **options), target=target)
+    plan, operations = draw(duration_s=5 * len(faults), **options)
+    lasting = {"duration_s": 2.5, "parameters": {UNTIL_SERVED: True}}
+    planned = tuple(
+        Fault(number=place + 1, kind=kind, start_s=0.5 + 5 * place, targets=(role,), **lasting)
+        for place, (kind, role) in enumerate(faults)
+    )
+    plan = replace(plan, faults=planned, mix=plan.mix | {"every_s": 5.0})
+    verdict = executed(path, (plan, operations), target=target)
     return next(check for check in verdict.checks if check.name == liveness.NAME)
 
 

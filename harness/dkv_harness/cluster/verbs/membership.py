@@ -13,6 +13,7 @@ from dkv_harness.cluster.access import security
 from dkv_harness.cluster.access.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.roster import HERE, Place
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.survey.gossip import described
@@ -33,13 +34,18 @@ def add(cluster: Cluster, place: Place | None = None, timeout_s: float = CHANGE_
     roster = cluster.run_dir.load()
     place = place or (cluster.places(roster.next_number) if roster else HERE)
     with cluster.operator.acting("add") as added:
-        with security.next_node_certified(cluster.run_dir, place.host):
-            name: str = ask(cluster.run_dir, "add", host=place.host, entry=place.entry)["name"]
+        name = start_joiner(cluster.run_dir, place)
         added.append(name)
         cluster.say(f"waiting until {name} is a voter")
         survey = cluster.wait(lambda s: _votes(s, name), timeout_s, f"{name} to become a voter", [name])
     member = survey.member(name)
     return [f"added {name} (pid {member.pid}, {member.url}): {counted(len(survey.voters), 'voter')} now"]
+
+
+def start_joiner(run_dir: RunDir, place: Place) -> str:
+    """Start a new node under the next unused name, and return that name."""
+    with security.next_node_certified(run_dir, place.host):
+        return str(ask(run_dir, "add", host=place.host, entry=place.entry)["name"])
 
 
 def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[str]:

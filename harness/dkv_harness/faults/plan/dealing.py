@@ -4,14 +4,14 @@ This is swarm testing: short runs with few features each reach states that one r
 features suppress one another. But a budget has only some dozen runs, and independent draws would miss much. So each
 choice goes to what has had the fewest turns, and the seed only breaks ties.
 
-Two runs in five have a ``Focus``: they test Raft or storage on a small cluster, with no other workload and no feature.
+Every third run has episodes, which take up to half of the time. These runs and a few others have a ``Focus``: they test
+Raft or storage on a small cluster, with no other workload and no feature.
 
 Invariant: the same offer, seed, limits of time and reports of what fired give the same deals.
 """
 
 from __future__ import annotations
 
-import itertools
 import random
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -29,9 +29,8 @@ from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
 from dkv_harness.faults.kinds.power import KillAtInstall, PowerLoss, SlowDiskPowerLoss
 from dkv_harness.faults.kinds.process import Kill, Pause
 from dkv_harness.faults.kinds.shards import MoveSlots
-from dkv_harness.faults.plan import minority_faults
+from dkv_harness.faults.plan import step_drawing
 from dkv_harness.faults.plan.drawing import QUIET_S, STRANDED_S, WARM_UP_S
-from dkv_harness.faults.plan.minority_faults import HUNG_LEADER, MinorityFault
 from dkv_harness.faults.plan.operations import clients_for
 from dkv_harness.faults.plan.workloads import LIST_APPEND, LOCK, REGISTER, WATCH, WORKLOADS, Calls, Turn, Workload
 from dkv_harness.runtime.conditions_text import conditions_in
@@ -75,8 +74,6 @@ SETTINGS: Mapping[str, Sequence[int | None]] = {
 """The choices for dkv's settings; None is the default. They lead small runs onto the paths of large or busy ones."""
 SNAPSHOT_SETTINGS = {"checkpoint_entries": 15, "keep_entries": 2}
 """With these, a node that was absent for a second needs a snapshot."""
-FOCUS_CYCLE = (False, False, True, False, True)
-"""Which runs have a focus. The first two have none, so that a short budget has the owners and FIRST_KINDS."""
 FOCUS_RATE = 300.0
 """dkv's operations per second in a run with a focus, which has the CPU time that side clients would take."""
 STORAGE_KINDS = (SlowDiskPowerLoss.name, FlipBit.name, ZeroBlock.name)
@@ -85,11 +82,10 @@ STORAGE_SETTINGS = {"checkpoint_entries": 400, "keep_entries": 100_000}
 """Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log. The log is kept,
 because a snapshot from the leader would replace whatever a node has recovered wrongly.
 """
-MEMBERSHIP_EXTRA_S = 6.0
-"""A join and a leave take this much longer than the shortest run."""
-MINORITY_FAULTS = 5
-MINORITY_FAULT_S = 5.0
-"""A liveness run has MINORITY_FAULTS faults, and at least MINORITY_FAULT_S for each and for the recovery from it."""
+EPISODES_RUN_S = 45.0
+"""A run with episodes takes about as long as the two runs before it, with their starts and final checks."""
+EPISODE_NODES = (3, 3, 3, 3, 5)
+"""Bare majorities of an even number of nodes overlap in two, which hides the mistake of one."""
 LEFT_OUT_EVERY = 4
 """A workload that could share a run is left out once in so many times."""
 IDLE_EVERY = 4
@@ -99,14 +95,22 @@ IDLE_EVERY = 4
 class Focus(StrEnum):
     """What a run without side clients and features tests."""
 
-    LIVENESS = "liveness"
-    """The majority must serve while a fault on one node lasts."""
+    EPISODES = "episodes"
+    """Interrupted activities, and majorities that must serve while the faults last."""
     STORAGE = "storage"
     """Power losses with slow disks, and damage to each type of file."""
     LATENCY = "latency"
     """Long round trips, so that rounds of replication and of reads overlap."""
-    MEMBERSHIP = "membership"
-    """Changes of the voters, of which absent nodes learn from snapshots."""
+
+
+FOCUS_CYCLE = (
+    *(None, None, Focus.EPISODES),
+    *(None, Focus.STORAGE, Focus.EPISODES),
+    *(None, None, Focus.EPISODES),
+    *(None, Focus.LATENCY, Focus.EPISODES),
+    *(None, None, Focus.EPISODES),
+)
+"""The focus of each run. The first two have none, so that a short budget has the owners and FIRST_KINDS."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,8 +152,17 @@ class Offer:
     kinds: Callable[[Size, int], Sequence[str]]
     fixed: Fixed
     is_dkv: bool
-    failover_s: float | None = None
-    """The time within which a majority serves without the other nodes. None if the system does not promise that."""
+    elects_by_majority: bool = False
+    """Whether the system promises that a majority serves without the other nodes."""
+    has_only_episodes: bool = False
+
+    def episode_kinds(self, size: Size, seed: int) -> tuple[str, ...]:
+        """Return the kinds of fault for episodes, or none if the system, the cluster or the options rule them out."""
+        voters = min(size.nodes, size.layout.replicas or size.nodes)
+        is_paced = self.fixed.every_s or self.fixed.lasting_s
+        if not self.elects_by_majority or is_paced or not ClusterShape(voters).spare:
+            return ()
+        return step_drawing.usable(self.kinds(size, seed), is_dkv=self.is_dkv)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -179,8 +192,6 @@ class Deal:
     idle_faults: tuple[str, ...] | None
     """The kinds of fault in the idle phase, or None if the run has no such phase."""
     focus: Focus | None = None
-    on_minority: tuple[MinorityFault, ...] = ()
-    """The faults of a liveness run, which has no others."""
 
     @property
     def node_options(self) -> dict[str, Any]:
@@ -189,7 +200,8 @@ class Deal:
         return {"layout": self.size.layout} | {name: getattr(self, name) for name in names}
 
     def __str__(self) -> str:
-        words = ["+".join((self.workload, *self.beside)), f"{self.rate:g}/s", counted(self.size.nodes, "node")]
+        load = [f"{self.rate:g}/s"] if self.rate else []
+        words = ["+".join((self.workload, *self.beside)), *load, counted(self.size.nodes, "node")]
         conditions = conditions_in(self.node_options)
         features = {
             f"{self.size.layout.groups} groups": self.size.is_sharded,
@@ -215,7 +227,6 @@ class Dealer:
         self._runs = Counter[str]()
         """How many runs each workload was dealt."""
         self._deals = 0
-        self._focuses = itertools.cycle(Focus)
         self._shared: set[str] = set()
         """The workloads that have run beside another."""
         self._fired = Counter[str]()
@@ -236,8 +247,13 @@ class Dealer:
     def deal(self, longest_s: float) -> Deal:
         """Choose the next run, which lasts for ``longest_s`` at most."""
         size = min(self._offer.sizes, key=lambda size: (size.is_sharded, size.nodes))
-        focus = self._focus(size, longest_s)
-        deal = self._mixed(longest_s) if focus is None else self._focused(focus, size, longest_s)
+        focus = self._focus(size)
+        if focus is None:
+            deal = self._mixed(longest_s)
+        elif focus is Focus.EPISODES:
+            deal = self._with_episodes(longest_s)
+        else:
+            deal = self._focused(focus, size, longest_s)
         self._deals += 1
         return deal
 
@@ -290,33 +306,35 @@ class Dealer:
             idle_faults=self._idle_faults(size),
         )
 
-    def _focus(self, size: Size, longest_s: float) -> Focus | None:
-        """Return the next run's focus, if one is due and the options, the system and the time allow it."""
-        if not FOCUS_CYCLE[self._deals % len(FOCUS_CYCLE)] or REGISTER.name not in self._offer.workloads:
+    def _focus(self, size: Size) -> Focus | None:
+        """Return the next run's focus, if one is due and the options and the system allow it."""
+        if self._offer.has_only_episodes:
+            return Focus.EPISODES
+        focus = FOCUS_CYCLE[self._deals % len(FOCUS_CYCLE)]
+        if focus is None or REGISTER.name not in self._offer.workloads:
             return None
         is_dkv = self._offer.is_dkv
         kinds = self._offer.kinds(size, self.next_seed)
         is_possible = {
-            Focus.LIVENESS: self._can_check_liveness(size, kinds, longest_s),
+            Focus.EPISODES: bool(self._offer.episode_kinds(size, self.next_seed)),
             Focus.STORAGE: is_dkv and any(kind in kinds for kind in STORAGE_KINDS),
             Focus.LATENCY: is_dkv and self._fixed.round_trip_s != 0,
-            Focus.MEMBERSHIP: Add.name in kinds,
         }
-        focus = next(self._focuses)
         return focus if is_possible[focus] else None
 
-    def _can_check_liveness(self, size: Size, kinds: Sequence[str], longest_s: float) -> bool:
+    def _with_episodes(self, longest_s: float) -> Deal:
+        """Deal a run whose only requests are those of its episodes, unless the user has asked for load."""
         fixed = self._fixed
-        if self._offer.failover_s is None or fixed.every_s or fixed.lasting_s:
-            return False
-        voters = min(size.nodes, size.layout.replicas or size.nodes)
-        has_faults = bool(minority_faults.among(kinds, is_dkv=self._offer.is_dkv))
-        return ClusterShape(voters).spare > 0 and has_faults and (fixed.duration_s or longest_s) >= self._liveness_s
-
-    @property
-    def _liveness_s(self) -> float:
-        """The length of a liveness run, which outlasts a failover."""
-        return max(MINORITY_FAULTS * MINORITY_FAULT_S, (self._offer.failover_s or 0.0) + MINORITY_FAULT_S)
+        nodes = self._in_turn("nodes of episodes", EPISODE_NODES)
+        size = min(self._offer.sizes, key=lambda size: (size.is_sharded, abs(size.nodes - nodes)))
+        is_register = REGISTER.name in self._offer.workloads
+        rate = fixed.rate or (LOW_RATE if fixed.clients or fixed.rough_callers or not is_register else 0.0)
+        return replace(
+            self._plain(size, self._offer.episode_kinds(size, self.next_seed), rate),
+            workload=REGISTER.name if is_register else self._offer.workloads[0],
+            duration_s=fixed.duration_s or min(longest_s, EPISODES_RUN_S),
+            focus=Focus.EPISODES,
+        )
 
     def _usual_s(self, longest_s: float) -> float:
         return self._fixed.duration_s or min(longest_s, self.shortest_s + RUN_S - RUN_S_MIN)
@@ -326,45 +344,47 @@ class Dealer:
         fixed = self._fixed
         allowed = self._offer.kinds(size, self.next_seed)
         workload = REGISTER if focus is Focus.LATENCY else self._cumulative_workload()
-        duration_s = self._usual_s(longest_s)
-        on_minority: list[MinorityFault] = []
-        if focus is Focus.LIVENESS:
-            duration_s = fixed.duration_s or self._liveness_s
-            on_minority = self._minority_faults(allowed)
-            kinds = [*dict.fromkeys(fault.kind for fault in on_minority)]
-        elif focus is Focus.STORAGE:
+        if focus is Focus.STORAGE:
             kinds = [kind for kind in STORAGE_KINDS if kind in allowed]
-        elif focus is Focus.MEMBERSHIP:
-            duration_s = self._usual_s(min(longest_s, self.shortest_s + MEMBERSHIP_EXTRA_S))
-            kinds = [Add.name]  # Other faults would stop the writes that make a snapshot necessary.
         else:
             shuffled = self._rng.sample(allowed, len(allowed))
             kinds = self._few(sorted(shuffled, key=self._urgency), workload, size)
         round_trip_s, flush_s = REGIONS_S if focus is Focus.LATENCY else (None, None)
         is_quick = self._offer.is_dkv and not (fixed.tls or fixed.production)
-        rate = fixed.rate or (FOCUS_RATE if is_quick else LOW_RATE)
+        return replace(
+            self._plain(size, kinds, fixed.rate or (FOCUS_RATE if is_quick else LOW_RATE)),
+            workload=workload.name,
+            duration_s=self._usual_s(longest_s),
+            settings=STORAGE_SETTINGS if focus is Focus.STORAGE else _needed_settings(kinds),
+            round_trip_s=round_trip_s if fixed.round_trip_s is None else fixed.round_trip_s,
+            flush_s=flush_s if fixed.flush_s is None else fixed.flush_s,
+            idle_faults=self._idle_faults(size),
+            focus=focus,
+        )
+
+    def _plain(self, size: Size, kinds: Sequence[str], rate: float) -> Deal:
+        """Return a run that has only the features that the user has asked for."""
+        fixed = self._fixed
         return Deal(
             seed=self.next_seed,
             size=size,
-            workload=workload.name,
+            workload=REGISTER.name,
             beside=(),
             kinds=tuple(kinds),
-            duration_s=duration_s,
+            duration_s=RUN_S,
             rate=rate,
             clients=fixed.clients or clients_for(rate),
-            settings=STORAGE_SETTINGS if focus is Focus.STORAGE else _needed_settings(kinds),
+            settings={},
             backups=fixed.backups or 0,
             rough_callers=bool(fixed.rough_callers),
             is_two_phase=False,
             tls=fixed.tls,
             tokens=fixed.tokens,
             production=fixed.production,
-            round_trip_s=round_trip_s if fixed.round_trip_s is None else fixed.round_trip_s,
-            flush_s=flush_s if fixed.flush_s is None else fixed.flush_s,
+            round_trip_s=fixed.round_trip_s,
+            flush_s=fixed.flush_s,
             first_turns=self._first_turns(kinds),
-            idle_faults=self._idle_faults(size),
-            focus=focus,
-            on_minority=tuple(on_minority),
+            idle_faults=None,
         )
 
     def _cumulative_workload(self) -> Workload:
@@ -378,15 +398,6 @@ class Dealer:
     def _least_run(self, names: Sequence[str]) -> Workload:
         shuffled = self._rng.sample(names, len(names))
         return WORKLOADS[min(shuffled, key=lambda name: self._runs[name])]
-
-    def _minority_faults(self, kinds: Sequence[str]) -> list[MinorityFault]:
-        """Choose a liveness run's faults. A leader's hung disk is the hardest to notice, so every such run has it."""
-        tolerated = minority_faults.among(kinds, is_dkv=self._offer.is_dkv)
-        chosen = [fault for fault in tolerated if fault is HUNG_LEADER]
-        others = [fault for fault in tolerated if fault is not HUNG_LEADER]
-        while len(chosen) < MINORITY_FAULTS:
-            chosen.append(self._in_turn("minority", others))
-        return chosen
 
     def _first_turns(self, kinds: Sequence[str]) -> dict[str, int]:
         """Neighbours in the catalog begin at different turns, so that similar kinds cover different targets."""
@@ -438,15 +449,21 @@ class Dealer:
         return self._least_run(names)
 
     def _beside(self, workload: Workload, size: Size, *, has_room: bool) -> tuple[str, ...]:
-        """Choose the workloads that share the run. Every second run that has room gets a heavy one."""
+        """Choose the workloads that share the run. Every second run that has room gets a heavy one.
+
+        From the third run on, each that has room gets one until all have come, or a budget might end without one.
+        """
         names = self._offered(Turn.BESIDE_ALL)
         if workload.is_on_registers:
             names += self._offered(Turn.BESIDE_REGISTERS)
         names = [name for name in names if not self._leaves_out(name)]
-        self._shared.update(names)
         heavy = self._offered(Turn.BESIDE_SOME)
-        if heavy and has_room and self._once_in(2, f"beside {size.is_sharded}"):
+        overdue = [name for name in heavy if name not in self._shared] if self._deals >= 2 else []
+        if overdue and has_room:
+            names.append(overdue[0])
+        elif heavy and has_room and self._once_in(2, f"beside {size.is_sharded}"):
             names.append(self._in_turn(f"heavy {size.is_sharded}", heavy))
+        self._shared.update(names)
         return tuple(name for name in names if name != workload.name)
 
     def _leaves_out(self, workload: str) -> bool:

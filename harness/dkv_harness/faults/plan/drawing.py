@@ -23,8 +23,7 @@ from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Draft, Family, Fa
 from dkv_harness.faults.kinds.partitions import CUT_S, IsolateFollower, IsolateLeader, MinorityLeader, Partition
 from dkv_harness.faults.kinds.process import Pause
 from dkv_harness.faults.kinds.shards import AddGroup, Moves, MoveSlots
-from dkv_harness.faults.plan import minority_faults, operations
-from dkv_harness.faults.plan.minority_faults import MinorityFault
+from dkv_harness.faults.plan import operations
 from dkv_harness.faults.plan.plan import (
     BESIDE,
     DEFAULTS_EVERY,
@@ -399,7 +398,6 @@ def draw(
     is_dealt: bool = False,
     is_two_phase: bool = False,
     first_turns: Mapping[str, int] | None = None,
-    on_minority: Sequence[MinorityFault] = (),
     idle_faults: Sequence[str] | None = None,
 ) -> tuple[Plan, list[PlannedOperation]]:
     """Draw a plan and its operations. The same arguments give the same bytes.
@@ -409,7 +407,7 @@ def draw(
     ``without`` names operations that the system lacks. With ``default_clients``, every third client has the default
     settings of dkv's Python clients. With ``rough_callers``, every fourth is a rough caller instead. ``beside``
     names workloads that share the run. With ``is_dealt``, each of ``kinds`` comes in turn (``dealt_schedule``).
-    With ``is_two_phase``, clients get the longest timeout and a longer quiet period. The last three arguments are
+    With ``is_two_phase``, clients get the longest timeout and a longer quiet period. The last two arguments are
     those of a budget's ``Deal``.
     """
     assert min(duration_s, nodes, clients, rate) > 0, (duration_s, nodes, clients, rate)
@@ -429,11 +427,7 @@ def draw(
         quiet_s = min(quiet_s, QUIET_S[0])
     chaos_s = milli(duration_s - quiet_s)
     cluster = ClusterShape(nodes)
-    if on_minority:
-        every_s = milli(duration_s / len(on_minority))
-        faults_mix = Mix(every_s, chaos_s, (dict.fromkeys(kinds, 1.0),))
-        faults = minority_faults.schedule(on_minority, WARM_UP_S, every_s)
-    elif every_s is None:
+    if every_s is None:
         fixed = _stranding((workload, *beside), kinds, chaos_s, is_dealt=is_dealt)
         if (system, workload) == ("dkv", LOCK.name) and Pause.name in kinds and cluster.spare and lasting_s is None:
             fixed += _outlasting(chaos_s)

@@ -15,6 +15,7 @@ import msgspec
 
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.fault import FAILOVER_S, Fault, milli
+from dkv_harness.faults.plan.steps import Episodes
 from dkv_harness.faults.plan.workloads import CLIENT, WORKLOADS, Workload
 from dkv_harness.history.text import NoText, clean
 
@@ -30,6 +31,10 @@ BESIDE = "workloads_beside"
 """The key in ``Plan.mix`` that lists the workloads whose own clients run beside those of ``Plan.workload``."""
 IDLE_FAULTS = "idle_faults"
 """The key in ``Plan.mix`` of a run that ends with an idle phase. It lists the kinds that hit the leader then."""
+EPISODES = "episodes"
+"""The key in ``Plan.mix`` of a run's ``Episodes``. Such a plan has no ``faults``."""
+STEP_S = 1.5
+"""The usual duration of a step of an episode, with its share of the healing."""
 
 
 class PlannedOperation(msgspec.Struct, frozen=True, array_like=True):
@@ -85,6 +90,16 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
         return "every_s" in self.mix
 
     @property
+    def episodes(self) -> Episodes | None:
+        return msgspec.convert(self.mix[EPISODES], Episodes, strict=False) if EPISODES in self.mix else None
+
+    @property
+    def kinds(self) -> tuple[str, ...]:
+        """The kinds of fault that the run may inject."""
+        episodes = self.episodes
+        return episodes.kinds if episodes else tuple(dict.fromkeys(fault.kind for fault in self.faults))
+
+    @property
     def workloads(self) -> tuple[str, ...]:
         """The workload of the planned operations, and those that share the run with it."""
         return (self.workload, *self.mix.get(BESIDE, ()))
@@ -127,6 +142,8 @@ def from_json(data: bytes) -> Plan:
     """Decode a plan, in any supported text encoding. Raises UsageError if it is not a plan of this version."""
     try:
         plan = msgspec.json.decode(clean(data), type=Plan, strict=False)
+        if (episodes := plan.episodes) is not None:
+            plan = with_episodes(plan, episodes)
     except (msgspec.DecodeError, NoText) as error:
         raise UsageError(f"this is not a plan: {error}") from None
     if (plan.format, plan.version) != (FORMAT, VERSION):
@@ -136,6 +153,10 @@ def from_json(data: bytes) -> Plan:
     faults = [msgspec.structs.replace(fault, parameters=_numbers(fault.parameters)) for fault in plan.faults]
     settings = {name: int(value) if str(value).isdecimal() else value for name, value in plan.settings.items()}
     return msgspec.structs.replace(plan, faults=tuple(faults), settings=settings)
+
+
+def with_episodes(plan: Plan, episodes: Episodes) -> Plan:
+    return msgspec.structs.replace(plan, mix=plan.mix | {EPISODES: msgspec.to_builtins(episodes)})
 
 
 def _numbers(parsed: Any) -> Any:
@@ -187,6 +208,16 @@ def with_faults(pair: Pair, numbers: Collection[int]) -> Pair:
     plan, operations = pair
     kept = tuple(fault for fault in plan.faults if fault.number in numbers)
     return msgspec.structs.replace(plan, faults=kept), operations
+
+
+def with_steps(pair: Pair, numbers: Collection[int]) -> Pair:
+    """Return the plan with only the steps of these numbers. They are all run, however long that takes."""
+    plan, operations = pair
+    episodes = plan.episodes
+    assert episodes is not None, "the plan has no steps"
+    kept = tuple(step for step in episodes.steps if step.number in numbers)
+    plan = with_episodes(plan, msgspec.structs.replace(episodes, steps=kept, is_timed=False))
+    return until((plan, operations), len(kept) * STEP_S)
 
 
 def with_durations(pair: Pair, durations_s: dict[int, float]) -> Pair:

@@ -65,6 +65,11 @@ function checks(show) {
     held.length ? element('p.quiet', {}, `Assumptions that held: ${held.map((one) => one.name).join(', ')}.`) : '');
 }
 
+function steps() {
+  const lines = told.answer.steps;
+  return lines.length ? element('section', {}, element('h2', {}, 'Steps'), element('div.scroll', {}, element('pre', {}, lines.join('\n')))) : '';
+}
+
 function faultTable(show) {
   if (!told.faults.length) return '';
   const rows = told.faults.map((fault, k) => {

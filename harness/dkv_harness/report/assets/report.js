@@ -206,7 +206,7 @@ const stories = told.stories.map((story) => element('section', {},
   story === told.stories[0] ? '' : element('p', {}, told.answer.checks[story.check].sentence),
   storyOf(story)));
 page.append(answer(jumps), assumptions(), ...stories,
-  recorded ? instrument : element('p.quiet', {}, 'Nothing was recorded: no operation, no fault, no poll of a node.'), checks(showCheck), faultTable(showFault),
+  recorded ? instrument : element('p.quiet', {}, 'Nothing was recorded: no operation, no fault, no poll of a node.'), steps(), checks(showCheck), faultTable(showFault),
   element('div.pair', {}, latencyTable(), setUp()), tip);
 
 if (!readAddress() && violation) {

@@ -331,13 +331,41 @@ class DkvSystem(Supervised):
         self.arm(name, crashes.LEAVING)
         await self._change(membership.remove, name)
 
-    async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> None:
-        """Ask the node ``at``, which may be cut off from all others, to remove ``name``. The reply is ignored."""
+    async def start_joiner(self) -> str:
+        """Start a new node, and return its name without waiting for it to join."""
+        async with self._adding:
+            place = await asyncio.to_thread(self._place, self.roster.next_number)
+            name = await asyncio.to_thread(membership.start_joiner, self.run_dir, place)
+        await self.refresh()
+        return name
+
+    async def ask_removal(self, at: str, name: str, within_s: float | None = None) -> bool:
+        """Ask the node ``at``, which may be cut off from all others, to remove ``name``."""
         self.arm(name, crashes.LEAVING)
+        return await self._ask_for_change(at, "DELETE", f"/nodes/{name}", None, within_s) in (200, membership.NO_MEMBER)
+
+    async def forget(self, name: str) -> None:
+        """Kill a node that is no member any more, and drop it from the roster."""
+        await self.kill([name])
+        await self._ask("drop", name=name)
+        await self.refresh()
+
+    async def ask_leave(self, name: str, within_s: float) -> None:
+        """Like ``ask_removal``, but ask the node itself."""
+        self.arm(name, crashes.LEAVING)
+        await self._ask_for_change(name, "POST", "/leave", None, within_s)
+
+    async def ask_transfer(self, at: str, name: str, within_s: float) -> None:
+        """Like ``ask_removal``, but ask for ``name`` to lead."""
+        await self._ask_for_change(at, "POST", "/leader", {"target": name}, within_s)
+
+    async def _ask_for_change(self, at: str, method: str, path: str, body: Any, within_s: float | None) -> int:
+        """Return the reply's HTTP status, or 0 without a reply."""
         headers = {} if within_s is None else {"X-DKV-Timeout": f"{within_s:.3f}"}
-        ask = partial(exchange, self._facts[at]["rest"], "DELETE", f"/nodes/{name}", headers=headers, timeout_s=ASKED_S)
+        ask = partial(exchange, self._facts[at]["rest"], method, path, body, max(ASKED_S, within_s or 0.0), headers)
         with suppress(Unanswered):
-            await asyncio.to_thread(ask, credentials=self.cluster.credentials)
+            return (await asyncio.to_thread(ask, credentials=self.cluster.credentials)).status
+        return 0
 
     async def transfer(self, name: str | None) -> None:
         """Transfer leadership to this node, or with None to the most up-to-date follower."""

@@ -1,0 +1,262 @@
+"""Starts a step's activity, and either interrupts it with an obstacle or lets it finish."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import replace
+
+from dkv_harness.chaos.coverage import interruption
+from dkv_harness.chaos.episodes import majorities
+from dkv_harness.chaos.episodes.context import CHANGE_S, Context
+from dkv_harness.chaos.episodes.faults import Faults
+from dkv_harness.chaos.episodes.obstacles import Obstruction
+from dkv_harness.chaos.episodes.story import names
+from dkv_harness.chaos.episodes.view import POLL_S
+from dkv_harness.faults.kinds.membership import Add, Leave, Remove, Transfer
+from dkv_harness.faults.plan.steps import ADDING, REMOVING, Activity, NodeFault, Step, Subject
+from dkv_harness.survey.status import NodeStatus
+
+NAME = "changes keep a majority"
+NOTICE_S = 3.0
+"""A leader must have noticed a fault of this age. dkv counts a voter as alive for 2 s after its last answer."""
+ELECTIONS_MAX = 4
+JOIN_S = 2.0
+"""An activity is stopped after ELECTIONS_MAX election timeouts, however far it has got. A join has JOIN_S more."""
+NOT_FELT = "no majority had served since a fault began, so a leader need not have noticed it before a removal"
+FILL_ENTRIES = 10
+FILL_ROUNDS_MAX = 8
+"""The log is filled in rounds of FILL_ENTRIES writes, until the leader has trimmed it."""
+
+
+class ActivityRun:
+    """One step's activity under the leader ``leader``. ``subject`` is the node that it is about."""
+
+    def __init__(self, context: Context, step: Step, leader: str, subject: str, election_s: float) -> None:
+        self._context = context
+        self._view = context.view
+        self._injector = context.injector
+        self._step = step
+        self._election_s = election_s
+        self.leader = leader
+        self.subject = subject
+        self.joiner: str | None = None
+
+    @classmethod
+    def of(cls, context: Context, step: Step, election_s: float) -> ActivityRun | None:
+        """Give the step's roles to nodes. Return None if the cluster is in no state for its activity."""
+        view = context.view
+        leader = view.leader(context.healthy)
+        if leader is None:
+            return None
+        voters = view.fresh[leader].voters
+        followers = [node for node in context.healthy if node != leader and node in voters and node in view.fresh]
+        faulty = [node for node in context.injector.faults.nodes if node in voters and node in view.nodes]
+        subjects = {Subject.LEADER: [leader], Subject.FOLLOWER: followers, Subject.FAULTY: faulty or followers}
+        needs_three = step.activity in (*REMOVING, Activity.ELECTION, Activity.SNAPSHOT)
+        if not subjects[step.subject] or (needs_three and len(voters) < 3):
+            return None
+        return cls(context, step, leader, subjects[step.subject][0], election_s)
+
+    # ---- an activity that is interrupted
+
+    async def interrupt(self) -> None:
+        """Start the activity, and leave all links broken once it has got as far as the step says."""
+        context = self._context
+        step = self._step
+        await self._prepare()
+        about = self.joiner or self.subject
+        obstruction = Obstruction(context, step, self.leader, about, self._election_s)
+        context.story.say(f"{self._description()}, with {obstruction.description}")
+        await obstruction.begin(self._faults_during())
+        await self._start_joiner()
+        limit_s = ELECTIONS_MAX * self._election_s
+        performing = asyncio.ensure_future(self._perform(limit_s))
+        try:
+            has_hit = await self._wait_for_stage(obstruction, performing, limit_s + (JOIN_S if self.joiner else 0))
+            await self._injector.apply(replace(self._injector.faults, is_frozen=True))
+        finally:
+            performing.cancel()
+        await obstruction.end(has_hit=has_hit)
+        context.story.interrupted[interruption(step.activity, step.obstacle)] += has_hit
+        context.story.say("all links fail" if has_hit else "that had no effect; all links fail")
+        context.show()
+
+    async def _prepare(self) -> None:
+        """An election and a snapshot each need a node to be away, which a bare majority could not spare."""
+        activity = self._step.activity
+        if activity is Activity.ELECTION:
+            await self._injector.apply(Faults())
+        elif activity is Activity.SNAPSHOT:
+            fault = self._injector.faults.nodes.get(self.subject, NodeFault.ISOLATED)
+            await self._injector.apply(Faults({self.subject: fault}))
+            await self._fill_log()
+        elif activity in ADDING:
+            self.joiner = f"n{self._context.dkv.roster.next_number}"
+            self._injector.joiners.add(self.joiner)
+
+    def _faults_during(self) -> Faults:
+        if self._step.activity is Activity.ELECTION:
+            return Faults({self.leader: NodeFault.ISOLATED})
+        if self._step.activity is Activity.SNAPSHOT:
+            return Faults()
+        return Faults(self._injector.faults.nodes)
+
+    async def _wait_for_stage(self, obstruction: Obstruction, performing: asyncio.Future[None], limit_s: float) -> bool:
+        """Wait until the activity has reached the step's stage, or is over. Return whether the obstacle has hit it."""
+        context = self._context
+        give_up_s = context.experiment.clock() + limit_s
+        states = {self._state()}
+        await self._view.poll_again()  # A change of members would wait for the burst's writes.
+        context.requests.start_burst(self.leader, [self.leader, self.subject], self._step.requests)
+        while not await obstruction.has_hit():
+            states.add(self._state())
+            is_at_stage = len(states) > self._step.stage and not obstruction.can_hit
+            if is_at_stage or performing.done() or context.experiment.clock() > give_up_s:
+                return not obstruction.can_hit
+            await self._view.poll_again()
+        await asyncio.sleep((self._step.stage - 1) * 2 * POLL_S)
+        return True
+
+    def _state(self) -> frozenset[tuple[object, ...]]:
+        """The state of the healthy nodes, without what every write changes. A joiner counts once it has the voters."""
+        statuses = [self._view.fresh[node] for node in self._context.healthy if node in self._view.fresh]
+        return frozenset((its.role, its.term, its.voters, its.first_index) for its in statuses if len(its.voters) > 1)
+
+    # ---- a change of members that the faulty nodes miss
+
+    async def finish(self) -> None:
+        """Make the whole change. Raises Violation if the cluster accepts a removal that costs its majority."""
+        context = self._context
+        clock = context.experiment.clock
+        faulty = set(self._injector.faults.nodes)
+        age_s = await self._wait_until_noticed() if faulty and self._step.activity in REMOVING else None
+        await self._prepare()
+        began_s = clock()
+        context.story.say(self._description() + (f", without {names(faulty)}" if faulty else ""))
+        await self._injector.apply(self._faults_during())
+        await self._start_joiner()
+        performing = asyncio.ensure_future(self._perform(CHANGE_S))
+        try:
+            while not performing.done() and clock() < began_s + CHANGE_S:
+                await self._view.poll_again(clock() - began_s)
+        finally:
+            performing.cancel()
+        await self._view.poll()
+        if age_s is not None:
+            self._check_removal(faulty, age_s, began_s)
+        if faulty:
+            context.story.missed[str(self._step.activity)] += 1
+        context.show()
+
+    async def _wait_until_noticed(self) -> float | None:
+        """Wait until the faults are NOTICE_S old, and return their age. None if some have not been felt yet."""
+        tolerated_s = self._injector.tolerated_s
+        if tolerated_s.keys() != self._injector.faults.nodes.keys():
+            self._context.story.skip(NOT_FELT)
+            return None
+        clock = self._context.experiment.clock
+        since_s = max(tolerated_s.values())
+        await asyncio.sleep(since_s + NOTICE_S - clock())
+        await self._view.poll()
+        return clock() - since_s
+
+    def _check_removal(self, faulty: set[str], age_s: float, began_s: float) -> None:
+        is_retirement = self._step.activity is Activity.RETIREMENT
+        asked, removed = (self.subject, self.leader) if is_retirement else (self.leader, self.subject)
+        voters = set(self._view.known[asked].voters) if asked in self._view.known else {removed}
+        if removed not in voters and not majorities.has_majority_of(voters, voters - faulty):
+            sentence = (
+                f"{asked} removed {removed}, although {names(faulty)} had been faulty for {age_s:.1f} s: "
+                f"the remaining voters {names(voters)} have no healthy majority"
+            )
+            raise self._context.violation(NAME, sentence, began_s)
+        self._context.story.safe_changes += 1
+
+    # ---- the activities
+
+    def _description(self) -> str:
+        leader = self.leader
+        subject = self.subject
+        return {
+            Activity.REQUESTS: f"{leader} serves writes and reads",
+            Activity.ELECTION: f"the leader {leader} is isolated, and the others hold an election",
+            Activity.TRANSFER: f"{leader} hands the leadership to {subject}",
+            Activity.SNAPSHOT: f"{subject} was away, and catches up from a snapshot of {leader}",
+            Activity.CHECKPOINT: f"{leader} serves writes until the nodes make a checkpoint",
+            Activity.JOIN: f"{self.joiner} joins under the leader {leader}",
+            Activity.REMOVAL: f"{leader} is asked to remove {subject}",
+            Activity.LEAVE: f"{subject} is asked to leave, under the leader {leader}",
+            Activity.REPLACEMENT: f"{self.joiner} joins, and {leader} is asked to remove {subject}",
+            Activity.RETIREMENT: f"{leader} hands the leadership to {subject}, which is asked to remove {leader}",
+        }[self._step.activity or Activity.REQUESTS]
+
+    async def _start_joiner(self) -> None:
+        if self.joiner is None:
+            return
+        self._record(Add.name, self.joiner)
+        await self._context.dkv.start_joiner()
+        await self._injector.started([self.joiner])
+        self._injector.joiners.clear()
+        await self._view.poll()
+
+    async def _perform(self, within_s: float) -> None:
+        """Do the activity, and return when it is over. The caller polls the nodes meanwhile."""
+        known = self._view.known
+        commit_index = known[self.leader].commit_index
+        match self._step.activity:
+            case Activity.REQUESTS:
+                await asyncio.sleep(4 * POLL_S)
+            case Activity.ELECTION:
+                await self._until(self.subject, lambda status: status.applied_index > commit_index)
+            case Activity.SNAPSHOT:
+                await self._until(self.subject, lambda status: status.applied_index >= commit_index)
+            case Activity.CHECKPOINT:
+                await self._fill_log()
+            case Activity.TRANSFER:
+                await self._transfer(within_s)
+            case Activity.JOIN:
+                await self._until_joined()
+            case Activity.REMOVAL:
+                await self._remove(self.leader, self.subject, within_s)
+            case Activity.LEAVE:
+                self._record(Leave.name, self.subject)
+                self._context.experiment.world.leaving.add(self.subject)
+                await self._context.dkv.ask_leave(self.subject, within_s)
+            case Activity.REPLACEMENT:
+                await self._until_joined()
+                await self._remove(self.leader, self.subject, within_s)
+            case Activity.RETIREMENT:
+                await self._transfer(within_s)
+                await self._remove(self.subject, self.leader, within_s)
+
+    async def _until(self, node: str, condition: Callable[[NodeStatus], bool]) -> None:
+        while node not in self._view.fresh or not condition(self._view.fresh[node]):  # noqa: ASYNC110 - it is polled
+            await asyncio.sleep(POLL_S)
+
+    async def _until_joined(self) -> None:
+        joiner = self.joiner
+        assert joiner is not None, "a join has no joiner"
+        await self._until(joiner, lambda status: joiner in status.voters)
+
+    async def _transfer(self, within_s: float) -> None:
+        self._record(Transfer.name, self.subject)
+        await self._context.dkv.ask_transfer(self.leader, self.subject, within_s)
+
+    async def _remove(self, at: str, node: str, within_s: float) -> None:
+        self._record(Remove.name, node)
+        self._context.experiment.world.leaving.add(node)
+        await self._context.dkv.ask_removal(at, node, within_s)
+
+    async def _fill_log(self) -> None:
+        last_index = self._view.known[self.leader].last_index
+        for _ in range(FILL_ROUNDS_MAX):
+            if not await self._context.requests.fill(self.leader, FILL_ENTRIES):
+                return
+            await self._view.poll()
+            if self._view.known[self.leader].first_index > last_index + 2:
+                return
+
+    def _record(self, kind: str, node: str) -> None:
+        log = self._context.log
+        log.end(log.begin(kind, [node], "requested"))

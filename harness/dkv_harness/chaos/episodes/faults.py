@@ -1,0 +1,61 @@
+"""``Faults`` is the whole state of an episode's faults, from which the state of each link and disk follows. No I/O."""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+from dkv_harness.faults.kinds.disks import HUNG
+from dkv_harness.faults.links import overlaid
+from dkv_harness.faults.plan.steps import NodeFault
+from dkv_harness.interfaces import Link, Shape
+
+DROPPED = Shape(loss=1.0)
+HELD = Shape(delay_s=60.0)
+"""The longest delay that a fault hook accepts. The messages arrive when the shape is taken away."""
+
+_NOT_SENDING = (NodeFault.ISOLATED, NodeFault.LATE, NodeFault.MUTE)
+_NOT_RECEIVING = (NodeFault.ISOLATED, NodeFault.LATE, NodeFault.DEAF)
+_DISKS: Mapping[NodeFault | None, Mapping[str, Any]] = {
+    NodeFault.HUNG_DISK: HUNG,
+    NodeFault.FULL_DISK: {"full": True},
+    NodeFault.FAILING_DISK: {"io_error": True},
+}
+
+
+@dataclass(frozen=True)
+class Faults:
+    """The ``nodes`` that have a fault, and the shapes and disk settings of an obstacle.
+
+    With ``is_frozen`` no link works, so that the nodes stay in the state in which an activity was interrupted.
+    """
+
+    nodes: Mapping[str, NodeFault] = field(default_factory=dict)
+    shapes: Mapping[Link, Shape] = field(default_factory=dict)
+    disks: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    is_frozen: bool = False
+
+    def having(self, *faults: NodeFault) -> set[str]:
+        return {node for node, fault in self.nodes.items() if fault in faults}
+
+    def disk(self, node: str) -> dict[str, Any]:
+        return {**self.disks.get(node, {}), **_DISKS.get(self.nodes.get(node), {})}
+
+    def links(self, names: Collection[str], *, can_drop: bool) -> tuple[set[Link], dict[Link, Shape]]:
+        """Return the links to cut, and those to shape.
+
+        If the nodes ``can_drop`` single messages, a link that must not work stays connected. It then works again at
+        once when it is healed, whereas TCP would wait for its next retransmission.
+        """
+        links = [*itertools.permutations(names, 2)]
+        cut_off = self.having(NodeFault.CUT)
+        cuts = {link for link in links if not cut_off.isdisjoint(link)}
+        broken = [link for link in links if self._is_broken(*link)]
+        if not can_drop:
+            return cuts.union(broken), {}
+        return cuts, overlaid(self.shapes, dict.fromkeys(broken, DROPPED))
+
+    def _is_broken(self, sender: str, receiver: str) -> bool:
+        return self.is_frozen or self.nodes.get(sender) in _NOT_SENDING or self.nodes.get(receiver) in _NOT_RECEIVING

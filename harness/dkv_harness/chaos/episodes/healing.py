@@ -1,0 +1,90 @@
+"""``Healing`` ends an episode: it heals all faults, and brings the cluster back to its size, as an operator would.
+
+So every episode begins alike, and a failing one can be run alone.
+"""
+
+from __future__ import annotations
+
+from dkv_harness.chaos.episodes.context import CHANGE_S, Context
+from dkv_harness.chaos.episodes.faults import Faults
+from dkv_harness.survey.status import NodeStatus
+
+UNSETTLED = "the healed cluster did not come to rest, which ended the episodes"
+BOUNDS = 2
+"""Healing may take so many times as long as a recovery, since it may include a removal and a join."""
+
+
+class Healing:
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._view = context.view
+        self._world = context.experiment.world
+        self._last_index: int | None = None
+        """What all nodes must apply. Under load they are never at the same index, so it is noted once."""
+
+    async def run(self) -> bool:
+        """Return whether the cluster has come to rest in time. If not, the run's final checks judge it."""
+        context = self._context
+        clock = context.experiment.clock
+        began_s = clock()
+        await context.injector.apply(Faults())
+        await self._view.poll()
+        while not await self._advance():
+            if clock() > began_s + BOUNDS * context.bound_s:
+                context.story.skip(UNSETTLED)
+                context.show()
+                return False
+            await self._view.poll_again(clock() - began_s)
+        return True
+
+    async def _advance(self) -> bool:
+        """Make the next change, if one is due. Return whether the cluster is at rest."""
+        view = self._view
+        await self._context.injector.start_dead()
+        leader = view.leader(view.nodes)
+        if leader is None:
+            return False
+        status = view.fresh[leader]
+        size = self._context.experiment.plan.nodes
+        if unfinished := self._unfinished_removals(status):
+            await self._remove(unfinished[0], leader)
+        elif not view.fresh.keys() == set(status.voters) == set(view.nodes):
+            return False
+        elif len(status.voters) > size:
+            await self._remove(next(node for node in view.nodes if node != leader), leader)
+        elif len(status.voters) < size:
+            await self._add()
+        else:
+            return self._have_caught_up(status)
+        return False
+
+    def _unfinished_removals(self, leader: NodeStatus) -> list[str]:
+        """A sharded cluster keeps its replicas off a node for a minute after a request to remove it has failed."""
+        asked = [node for node in self._world.system.nodes if node in self._world.leaving]
+        return [node for node in asked if node not in leader.voters or len(leader.groups) > 1]
+
+    def _have_caught_up(self, leader: NodeStatus) -> bool:
+        if not self._context.experiment.target.log_indexes:
+            return True
+        if self._last_index is None:
+            self._last_index = leader.last_index
+        statuses = self._view.fresh.values()
+        has_applied = all(status.applied_index >= self._last_index for status in statuses)
+        if not has_applied and leader.last_index < self._last_index:  # A new leader has a shorter log.
+            self._last_index = None
+        return has_applied
+
+    async def _remove(self, node: str, leader: str) -> None:
+        """A request that is refused is repeated after the next poll."""
+        self._world.leaving.add(node)
+        system = self._context.dkv
+        if node == leader:
+            await system.ask_leave(node, CHANGE_S)
+        elif await system.ask_removal(leader, node, CHANGE_S):
+            await system.forget(node)
+            self._context.story.say(f"{node} is removed")
+
+    async def _add(self) -> None:
+        node = await self._context.dkv.start_joiner()
+        self._context.story.say(f"{node} joins")
+        await self._context.injector.started([node])

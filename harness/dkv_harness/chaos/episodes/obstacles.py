@@ -1,0 +1,127 @@
+"""``Obstruction`` puts a step's obstacle in the way of its activity, and tells when the activity has run into it."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from contextlib import suppress
+from dataclasses import replace
+
+from dkv_harness.chaos.episodes.context import Context
+from dkv_harness.chaos.episodes.faults import DROPPED, HELD, Faults
+from dkv_harness.errors import HarnessError
+from dkv_harness.faults.kinds.disks import HANGS
+from dkv_harness.faults.plan.step_drawing import OBSTACLE_KINDS
+from dkv_harness.faults.plan.steps import Activity, Obstacle, Step
+from dkv_harness.interfaces import Link, MessageKind, Shape
+
+SLOW_DISK = {"fsync_delay_s": HANGS["fsync_delay_s"]}
+DUPLICATED = Shape(duplicate=0.7, reorder=0.3)
+DELAY_SHARE = 0.7
+"""A round trip over slow links takes this share of the election timeout, so that they alone start no election."""
+
+
+class Obstruction:
+    """The obstacle of one step. ``subject`` is the node that the activity is about, which may be yet to start."""
+
+    def __init__(self, context: Context, step: Step, leader: str, subject: str, election_s: float) -> None:
+        assert step.obstacle is not None, f"step {step.number} has no obstacle"
+        self._context = context
+        self._world = context.experiment.world
+        self._step = step
+        self._obstacle = step.obstacle
+        self._subject = subject
+        self._election_s = election_s
+        is_at_subject = step.activity in (Activity.ELECTION, Activity.SNAPSHOT, Activity.TRANSFER) or step.is_narrow
+        can_be_hit = step.activity is Activity.SNAPSHOT or subject in context.healthy
+        self._victim = subject if is_at_subject and can_be_hit else leader
+        self._number = 0
+        self._hits_before = 0
+
+    @property
+    def can_hit(self) -> bool:
+        """Whether the obstacle acts at one moment, which can be seen. The others act all the time."""
+        return self._obstacle in (Obstacle.DROP, Obstacle.HOLD, Obstacle.CRASH)
+
+    @property
+    def description(self) -> str:
+        where = f"on the links of {self._subject}" if self._step.is_narrow else "on all links"
+        return {
+            Obstacle.CUT: "no obstacle at first",
+            Obstacle.DROP: f"each {self._step.at} dropped {where}",
+            Obstacle.HOLD: f"each {self._step.at} held back {where}",
+            Obstacle.DELAY: f"delays {where}",
+            Obstacle.DUPLICATE: f"duplicated and reordered messages {where}",
+            Obstacle.SLOW_DISK: f"a slow disk at {self._victim}",
+            Obstacle.CRASH: f"{self._victim} set to crash at {self._step.at}",
+        }[self._obstacle]
+
+    async def begin(self, faults: Faults) -> None:
+        """Change to these faults plus the obstacle."""
+        context = self._context
+        is_at_node = self._obstacle in (Obstacle.SLOW_DISK, Obstacle.CRASH)
+        nodes = [self._victim] if is_at_node else [self._subject] if self._step.is_narrow else context.view.nodes
+        self._number = context.log.begin(OBSTACLE_KINDS[self._obstacle][0], nodes, self.description)
+        disks = {self._victim: SLOW_DISK} if self._obstacle is Obstacle.SLOW_DISK else {}
+        self._hits_before = await self._hits(faults)
+        if self._obstacle is Obstacle.CRASH:
+            # A node that has yet to start gets its crash point below, and one that runs must have it before its links.
+            await self._set_crash_point({self._step.at: 1})
+        was_dead = self._victim in context.view.dead
+        await context.injector.apply(replace(faults, shapes=self._shapes(), disks=disks))
+        if self._obstacle is Obstacle.CRASH and was_dead:
+            await self._set_crash_point({self._step.at: 1})
+
+    async def has_hit(self) -> bool:
+        if self._obstacle is Obstacle.CRASH:
+            return self._victim in self._context.view.dead
+        return await self._hits(self._context.injector.faults) > self._hits_before
+
+    async def end(self, *, has_hit: bool) -> None:
+        """Take the obstacle away, except for messages that are held back. A node that has crashed stays down."""
+        context = self._context
+        if self._obstacle is Obstacle.CRASH:
+            await self._set_crash_point({})
+        await context.view.poll()
+        faults = context.injector.faults
+        crashed = [node for node in context.healthy if node in context.view.dead]
+        shapes = faults.shapes if self._obstacle is Obstacle.HOLD else {}
+        context.injector.note_crashed(crashed)
+        await context.injector.apply(replace(context.injector.faults, shapes=shapes, disks={}))
+        context.log.end(self._number, fired=has_hit)
+
+    def _shapes(self) -> dict[Link, Shape]:
+        step = self._step
+        pairs = itertools.permutations(sorted({*self._context.view.nodes, self._subject}), 2)
+        links = [link for link in pairs if self._subject in link or not step.is_narrow]
+        round_trip_s = DELAY_SHARE * self._election_s
+        match self._obstacle:
+            case Obstacle.DROP:
+                return dict.fromkeys(links, Shape(messages={MessageKind(step.at): DROPPED}))
+            case Obstacle.HOLD:
+                return dict.fromkeys(links, Shape(messages={MessageKind(step.at): HELD}))
+            case Obstacle.DUPLICATE:
+                return dict.fromkeys(links, DUPLICATED)
+            case Obstacle.DELAY if step.is_narrow:  # The subject learns everything late, and the others at once.
+                return {link: Shape(delay_s=round_trip_s) for link in links if link[1] == self._subject}
+            case Obstacle.DELAY:
+                return dict.fromkeys(links, Shape(delay_s=round_trip_s / 2))
+        return {}
+
+    async def _set_crash_point(self, kill_at: dict[str, int]) -> None:
+        await self._world.tell(self._victim, lambda node: self._world.ports.points(node, kill_at))
+
+    async def _hits(self, faults: Faults) -> int:
+        """Count the messages of the step's type that were dropped or held between nodes without a fault."""
+        if self._obstacle not in (Obstacle.DROP, Obstacle.HOLD):
+            return 0
+        view = self._context.view
+        senders = [node for node in view.nodes if node not in faults.nodes and node not in view.dead]
+        return sum(await asyncio.gather(*(self._hits_at(node, faults) for node in senders)))
+
+    async def _hits_at(self, node: str, faults: Faults) -> int:
+        with suppress(HarnessError):
+            effects = (await self._world.ports.state(node)).get("effects", {})
+            counts = (its for peer, its in effects.items() if peer not in faults.nodes)
+            return sum(count for its in counts for effect, count in its.items() if f" {self._step.at} " in effect)
+        return 0

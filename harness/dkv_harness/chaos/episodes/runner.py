@@ -1,0 +1,266 @@
+"""``EpisodeRunner`` carries out the steps of a run's plan, one after the other."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import random
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+from dkv_harness.chaos import liveness
+from dkv_harness.chaos.coverage import Covered
+from dkv_harness.chaos.episodes import activities, majorities
+from dkv_harness.chaos.episodes.activities import ActivityRun
+from dkv_harness.chaos.episodes.context import Context, Violation
+from dkv_harness.chaos.episodes.fault_log import FaultLog
+from dkv_harness.chaos.episodes.faults import HELD, Faults
+from dkv_harness.chaos.episodes.healing import Healing
+from dkv_harness.chaos.episodes.injector import Injector
+from dkv_harness.chaos.episodes.obstacles import SLOW_DISK
+from dkv_harness.chaos.episodes.requests import Requests
+from dkv_harness.chaos.episodes.restart_check import check_restart, truncated_follower
+from dkv_harness.chaos.episodes.service import Service
+from dkv_harness.chaos.episodes.story import Story, names
+from dkv_harness.chaos.episodes.view import POLL_S, View
+from dkv_harness.experiment import checks
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.faults.kinds.process import Kill
+from dkv_harness.faults.plan.steps import Episodes, NodeFault, Restart, Step
+from dkv_harness.history.records import Check, Validity
+from dkv_harness.interfaces import Link, Shape
+from dkv_harness.report.summary import STEPS
+from dkv_harness.workloads.side_client import RunContext, SideClient
+
+FILE = "episodes.txt"
+LAST_STEP = "last_step"
+"""The key in a verdict's statistics of the number of the last step that was begun."""
+ELECTION_S = 1.0
+"""The election timeout that is assumed for a store that does not report its own."""
+ONSET_S = 0.2
+"""How long a fault that begins gradually is given: time for a slow flush, or for some messages to be held back."""
+TRICKLE = Shape(rate_bytes_s=4000)
+TRICKLE_READS = 5
+"""Late messages arrive one by one, with reads in between."""
+NO_CHOICE = "the nodes that can be started are no majority"
+
+
+class EpisodeRunner(SideClient):
+    """Runs the episodes until the plan's time is up, or until the first violation of its own checks."""
+
+    def __init__(self, experiment: Experiment, episodes: Episodes) -> None:
+        self._experiment = experiment
+        self._episodes = episodes
+        self._tasks = asyncio.TaskGroup()
+        self._lines: list[str] = []
+        self._view = view = View(experiment)
+        log = FaultLog(experiment.clock, experiment.record_fault)
+        rng = random.Random(f"dkv-episodes {experiment.plan.seed} disks")
+        self._injector = Injector(experiment.world, view, log, episodes.kinds, rng)
+        self._story = Story(experiment.clock, self._lines.append)
+        self._requests = Requests(experiment, self._tasks)
+        self._context = Context(experiment, view, self._injector, log, self._requests, self._story)
+        self._violation: Check | None = None
+        self._last_step = 0
+        self._majority: Sequence[str] = ()
+
+    async def run(self, context: RunContext) -> None:
+        try:
+            async with self._tasks:
+                await self._run_episodes()
+        finally:
+            (self._experiment.files.path / FILE).write_text("".join(self._lines), "utf-8")
+
+    async def _run_episodes(self) -> None:
+        await self._view.poll()
+        await self._injector.apply(Faults())
+        try:
+            for number, steps in itertools.groupby(self._episodes.steps, lambda step: step.episode):
+                self._requests.episode = number
+                if not self._has_time() or not await self._run_episode([*steps]):
+                    return
+        except Violation as violation:
+            self._violation = violation.check
+            self._experiment.note_violation()
+
+    def _has_time(self) -> bool:
+        return not self._episodes.is_timed or self._experiment.clock() < self._experiment.plan.duration_s
+
+    async def _run_episode(self, steps: Sequence[Step]) -> bool:
+        """Return whether the cluster is ready for the next one."""
+        self._majority = self._view.nodes
+        for step in steps:
+            self._story.begin(step)
+            self._last_step = step.number
+            await self._run_step(step)
+            if not self._has_time():
+                break
+        self._story.say("everything is healed")
+        is_at_rest = await Healing(self._context).run()
+        if is_at_rest and self._can_check_restart() and (node := truncated_follower(self._view)):
+            await check_restart(self._context, node)
+            is_at_rest = await Healing(self._context).run()
+        return is_at_rest
+
+    def _can_check_restart(self) -> bool:
+        return self._experiment.target.exact_terms and Kill.name in self._episodes.kinds
+
+    async def _run_step(self, step: Step) -> None:
+        activity = ActivityRun.of(self._context, step, self._election_s()) if step.activity else None
+        leader = self._view.leader(self._context.healthy)
+        wanted: list[str] = []
+        if activity is not None and step.obstacle is None:
+            await activity.finish()
+            wanted = [*self._injector.faults.nodes, *filter(None, [activity.joiner])]
+        elif activity is not None:
+            await activity.interrupt()
+            if step.recovers_unaided:
+                await self._check_unaided_recovery()
+        first = [leader, activity and activity.subject, *self._injector.faults.nodes]
+        majority = self._choose_majority(step, [node for node in first if node], wanted)
+        if majority is None:
+            self._story.skip(NO_CHOICE)
+            await self._injector.apply(Faults())
+            return
+        await self._leave_only(majority, step)
+        await self._check_service(majority)
+        await self._read_at_faulty_nodes()
+
+    def _election_s(self) -> float:
+        configs = (status.config.get("raft_options", {}) for status in self._view.known.values())
+        return max((float(config.get("election_timeout_min_s", ELECTION_S)) for config in configs), default=ELECTION_S)
+
+    async def _check_unaided_recovery(self) -> None:
+        healthy = [node for node in self._context.healthy if node in self._view.known]
+        if not majorities.is_majority(healthy, self._view.known):
+            return
+        self._story.say(f"the links work again: {names(healthy)} must serve without any further help")
+        await self._injector.apply(Faults(self._injector.faults.nodes))
+        await self._check_service(healthy)
+
+    def _choose_majority(self, step: Step, first: Sequence[str], wanted: Sequence[str]) -> Sequence[str] | None:
+        """The nodes are ordered by their roles, so that the same choice has the same effect in a replay."""
+        nodes = [node for node in dict.fromkeys([*first, *self._view.nodes]) if node in self._view.known]
+        possible = majorities.bare_majorities(nodes, self._view.known)
+        if not self._injector.faults.is_frozen:  # The same majority would have nothing new to do.
+            possible = [each for each in possible if set(each) != set(self._majority)] or possible
+        return majorities.choose(possible, self._view.known, wanted, step.choice) if possible else None
+
+    async def _leave_only(self, majority: Sequence[str], step: Step) -> None:
+        """Heal the majority. The other nodes keep their faults, or get new ones."""
+        present = self._injector.faults
+        voters = {voter for node in majority for voter in self._view.known[node].voters}
+        removed = self._experiment.world.leaving - voters - present.nodes.keys()
+        others = [node for node in self._view.nodes if node not in majority and node not in removed]
+        new_faults = itertools.cycle(step.faults)
+        faults = {node: present.nodes.get(node) or next(new_faults) for node in others}
+        restarted = self._restarted(majority, step)
+        told = [f"{node} {fault}" for node, fault in faults.items()]
+        told += [f"{names(restarted)} restarted"] if restarted else []
+        self._story.say("; ".join([f"only {names(majority)} can work together, and must serve", *told]))
+        held = {link: shape for link, shape in present.shapes.items() if not faults.keys().isdisjoint(link)}
+        begun = {node: fault for node, fault in faults.items() if node not in present.nodes}
+        held |= await self._begin_gradually(begun, step)
+        await self._injector.apply(Faults(faults, held), restarted)
+        leader = self._view.leader([node for node in begun if begun[node] is not NodeFault.KILLED])
+        if leader is not None:
+            self._requests.start_burst(leader, [leader], step.requests)
+
+    def _restarted(self, majority: Sequence[str], step: Step) -> Sequence[str]:
+        if step.restart is Restart.ONE:
+            return [node for node in majority if node in self._majority][:1]
+        return majority if step.restart is Restart.ALL else ()
+
+    async def _begin_gradually(self, begun: Mapping[str, NodeFault], step: Step) -> dict[Link, Shape]:
+        """Slow a disk down before it hangs, and hold back what is on its way to a late node. Return those links.
+
+        A dkv node flushes a slow disk in a thread, and so stays responsive. A sudden hang would act like a pause.
+        """
+        nodes = self._view.nodes
+        late = [node for node in begun if begun[node] is NodeFault.LATE]
+        held = {(sender, node): HELD for node in late for sender in nodes if sender != node}
+        disks = {node: SLOW_DISK for node in begun if begun[node] is NodeFault.HUNG_DISK}
+        present = self._injector.faults
+        leader = self._view.leader(self._context.healthy)
+        if (held or disks) and leader is not None:
+            await self._injector.apply(replace(present, shapes={**present.shapes, **held}, disks=disks))
+            self._requests.start_burst(leader, [leader], step.requests)
+            await asyncio.sleep(ONSET_S * (2 if disks else 0.5))
+        return held
+
+    async def _check_service(self, majority: Sequence[str]) -> None:
+        self._majority = majority
+        if await Service(self._context, majority).check():
+            for node in self._injector.faults.nodes:
+                self._injector.tolerated_s.setdefault(node, self._experiment.clock())
+
+    async def _read_at_faulty_nodes(self) -> None:
+        """A node that still believes that it leads must not answer with an old value, also as a pause ends."""
+        faults = self._injector.faults
+        for node in faults.nodes.keys() - self._view.dead:
+            self._requests.start_read(node)
+        late = faults.having(NodeFault.LATE)
+        arriving = {link: TRICKLE for link, shape in faults.shapes.items() if shape == HELD}
+        lasting = {node: fault for node, fault in faults.nodes.items() if fault is not NodeFault.PAUSED}
+        if not arriving and lasting == faults.nodes:
+            return
+        await asyncio.sleep(POLL_S)
+        await self._injector.apply(Faults(lasting, {**faults.shapes, **arriving}))
+        for _ in range(TRICKLE_READS if arriving else 1):
+            for node in late:
+                self._requests.start_read(node)
+            await self._view.poll_again()
+
+    # ---- the results
+
+    def online_checks(self) -> list[Check]:
+        return [self._violation] if self._violation else []
+
+    def checks(self) -> list[Check]:
+        story = self._story
+        own = [
+            _held(liveness.NAME, "majorities", story.checks, Validity.UNKNOWN),
+            _held(activities.NAME, "changes", story.safe_changes, Validity.VALID),
+        ]
+        if self._violation is None:
+            return own
+        return [self._violation, *(check for check in own if check.name != self._violation.name)]
+
+    @property
+    def requests(self) -> Requests:
+        return self._requests
+
+    def covered(self) -> Covered:
+        story = self._story
+        return Covered(
+            faults=dict(self._context.log.fired),
+            episodes={
+                "steps": story.steps,
+                "majorities that served": story.checks,
+                "safe removals": story.safe_changes,
+            },
+            interrupted=dict(story.interrupted),
+            missed_changes=dict(story.missed),
+            skipped_checks=dict(story.skipped),
+        )
+
+    @property
+    def active_faults(self) -> tuple[str, ...]:
+        return tuple(f"{node} {fault}" for node, fault in self._injector.faults.nodes.items())
+
+    def statistics(self) -> dict[str, Any]:
+        """Return the number of the last step, and the story from the first violation's episode on."""
+        times_s = [check.time_s for check in self._experiment.violations() if check.time_s is not None]
+        lines = self._story.lines_since(min(times_s, default=self._experiment.clock()))
+        return {LAST_STEP: self._last_step, STEPS: lines}
+
+
+def _held(name: str, what: str, count: int, otherwise: Validity) -> Check:
+    """Return a check that has held ``count`` times. If it was never made, it is undecided or does not apply."""
+    if count:
+        return Check(name=name, validity=Validity.VALID, detail={what: count})
+    why = f"no {what} were checked"
+    if otherwise is Validity.VALID:
+        return checks.not_applicable(name, why)
+    return Check(name=name, validity=otherwise, sentence=why)

@@ -1,0 +1,64 @@
+"""``View`` is what the episodes know of the nodes. It polls through the run's observer, which records and checks."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.survey.status import NodeStatus
+from dkv_harness.survey.survey import State
+
+POLL_S = 0.03
+"""The pause between two polls. It is about as long as a stage of an activity."""
+
+
+class View:
+    """``fresh`` has the status of the nodes that answered the last poll, and ``known`` each node's latest one.
+
+    ``dead`` are the nodes without a process, and ``gone`` those of them that have exited after leaving the cluster.
+    ``former_ends`` has, for each node whose log was seen to get shorter, where that log ended before.
+    """
+
+    def __init__(self, experiment: Experiment) -> None:
+        self._experiment = experiment
+        self.fresh: dict[str, NodeStatus] = {}
+        self.known: dict[str, NodeStatus] = {}
+        self.dead: set[str] = set()
+        self.gone: set[str] = set()
+        self.former_ends: dict[str, int] = {}
+
+    @property
+    def nodes(self) -> list[str]:
+        """The nodes that run, or can be started again."""
+        return [node for node in self._experiment.target.system.nodes if node not in self.gone]
+
+    async def poll(self) -> None:
+        await self._experiment.observer.poll(digests=False)
+        survey = self._experiment.world.survey
+        self.fresh = {node: self._completed(status) for node, status in survey.statuses.items()}
+        for node, status in self.fresh.items():
+            if status.last_index < self.known.get(node, status).last_index:
+                self.former_ends[node] = self.known[node].last_index
+        ended = [member for member in survey.members if member.state not in (State.RUNNING, State.PAUSED)]
+        self.dead = {member.name for member in ended}
+        self.gone = {member.name for member in ended if member.exit_code == 0} & self._experiment.world.leaving
+        nodes = self.nodes
+        self.known = {node: status for node, status in (self.known | self.fresh).items() if node in nodes}
+
+    async def poll_again(self, waited_s: float = 0.0) -> None:
+        """Pause and poll. A long wait polls less often, to leave the CPU to the nodes."""
+        await asyncio.sleep(POLL_S + waited_s / 20)
+        await self.poll()
+
+    def leader(self, among: list[str]) -> str | None:
+        """Return the one of these nodes that leads in the highest term."""
+        leaders = [node for node in among if node in self.fresh and self.fresh[node].role == "leader"]
+        return max(leaders, key=lambda node: self.fresh[node].term, default=None)
+
+    def _completed(self, status: NodeStatus) -> NodeStatus:
+        """Another store reports neither its voters nor the end of its log, and its voters never change."""
+        if not self._experiment.world.survey.is_adapted:
+            return status
+        return msgspec.structs.replace(status, voters=tuple(self.nodes), last_index=status.commit_index)

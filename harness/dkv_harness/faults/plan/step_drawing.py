@@ -1,0 +1,239 @@
+"""Draws the steps of a run with episodes from a seed, using only the kinds of fault that are allowed.
+
+A run has only some dozen steps, and independent draws would leave most combinations out. So each choice is dealt from a
+shuffled deck, in which no option recurs before all have come.
+"""
+
+from __future__ import annotations
+
+import itertools
+import math
+import random
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+import msgspec
+
+from dkv_harness.faults.fault import milli
+from dkv_harness.faults.kinds.clocks import ClockRate
+from dkv_harness.faults.kinds.disks import DiskFull, IoError, SlowFsync
+from dkv_harness.faults.kinds.membership import Add, Leave, Remove, Transfer
+from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader, OneWay
+from dkv_harness.faults.kinds.power import POINTS, KillAtPoint, PowerLoss, TornWrite
+from dkv_harness.faults.kinds.process import Kill, Pause
+from dkv_harness.faults.kinds.shaping import Delay, Duplicate, LateEntries, SomeMessages
+from dkv_harness.faults.plan.steps import (
+    ADDING,
+    REMOVING,
+    Activity,
+    Episodes,
+    NodeFault,
+    Obstacle,
+    Restart,
+    Step,
+    Subject,
+)
+from dkv_harness.interfaces import MessageKind as Message
+
+T = TypeVar("T")
+
+ISOLATION = (IsolateLeader.name, IsolateFollower.name)
+"""Every activity needs these kinds. A step does not know in advance whether it hits a leader."""
+PORTABLE = (*ISOLATION, Kill.name, Pause.name)
+"""The kinds for other stores. Electing by majority does not imply that they tolerate a node that fails only in part."""
+
+NODE_FAULT_KINDS: Mapping[NodeFault, tuple[str, ...]] = {
+    NodeFault.ISOLATED: ISOLATION,
+    NodeFault.CUT: ISOLATION,
+    NodeFault.DEAF: (OneWay.name,),
+    NodeFault.MUTE: (OneWay.name,),
+    NodeFault.LATE: (ClockRate.name, LateEntries.name, *ISOLATION),
+    NodeFault.KILLED: (Kill.name,),
+    NodeFault.PAUSED: (Pause.name,),
+    NodeFault.HUNG_DISK: (SlowFsync.name, Kill.name),
+    NodeFault.FULL_DISK: (DiskFull.name,),
+    NodeFault.FAILING_DISK: (IoError.name,),
+}
+OBSTACLE_KINDS: Mapping[Obstacle, tuple[str, ...]] = {
+    Obstacle.CUT: ISOLATION,
+    Obstacle.DROP: (SomeMessages.name,),
+    Obstacle.HOLD: (SomeMessages.name,),
+    Obstacle.DELAY: (Delay.name,),
+    Obstacle.DUPLICATE: (Duplicate.name,),
+    Obstacle.SLOW_DISK: (SlowFsync.name,),
+    Obstacle.CRASH: (KillAtPoint.name,),
+}
+"""The kinds that each fault needs. It is recorded as the first of them."""
+
+FREQUENT_FAULTS = {NodeFault.ISOLATED: 8, NodeFault.KILLED: 2, NodeFault.LATE: 4, NodeFault.FULL_DISK: 2}
+FREQUENT_OBSTACLES = {Obstacle.DROP: 3, Obstacle.DELAY: 3}
+"""How many times as often as the others these come."""
+RESTARTS = (*[Restart.NONE] * 17, Restart.ONE, Restart.ONE, Restart.ALL)
+"""A restart takes as long as several steps without one."""
+STEPS = (4, 5, 6, 7, 8)
+"""The lengths of an episode."""
+STEP_S_MIN = 0.25
+"""A plan has enough steps for a machine on which they take only this long."""
+STEPS_MAX = 20_000
+"""The most steps of a plan, which last for hours. It keeps plan.json to a few megabytes."""
+
+_APPEND = (Message.APPEND_ENTRIES, Message.APPEND_REPLY)
+_VOTE = (Message.REQUEST_VOTE, Message.VOTE)
+_READ = (Message.READ_PROBE, Message.READ_PROBE_REPLY, Message.READ_INDEX_REQUEST, Message.READ_INDEX_REPLY)
+_SNAPSHOT = (Message.SNAPSHOT_NOTICE, Message.SNAPSHOT_PULL, Message.SNAPSHOT_CHUNK)
+
+
+@dataclass(frozen=True, slots=True)
+class _Parts:
+    """What an activity consists of. One without ``messages`` is never interrupted. ``points`` are prefixes."""
+
+    kinds: tuple[str, ...]
+    subjects: tuple[Subject, ...]
+    messages: tuple[Message, ...] = ()
+    points: tuple[str, ...] = ()
+
+
+_ANY = (Subject.FOLLOWER, Subject.LEADER)
+_FOLLOWER = (Subject.FOLLOWER,)
+_NOT_LEADER = (Subject.FOLLOWER, Subject.FAULTY)
+_MEMBERS = (Add.name, Remove.name)
+"""Healing undoes a change of the members, and so needs both of these kinds."""
+_PARTS = {
+    Activity.REQUESTS: _Parts((), _ANY, (*_APPEND, *_READ), ("append", "send", "answer", "apply")),
+    Activity.ELECTION: _Parts((), _FOLLOWER, (Message.PRE_VOTE_REPLY, *_VOTE, *_APPEND), ("vote", "append")),
+    Activity.TRANSFER: _Parts((Transfer.name,), _NOT_LEADER, (Message.TIMEOUT_NOW, *_VOTE, *_APPEND), ("vote",)),
+    Activity.SNAPSHOT: _Parts((), _NOT_LEADER, _SNAPSHOT, ("snapshot",)),
+    Activity.CHECKPOINT: _Parts((), _ANY, _APPEND, ("checkpoint", "trim")),
+    Activity.JOIN: _Parts(_MEMBERS, _FOLLOWER, _APPEND, ("append", "apply")),
+    Activity.REMOVAL: _Parts(_MEMBERS, _NOT_LEADER, _APPEND, ("append", "apply")),
+    Activity.LEAVE: _Parts((*_MEMBERS, Leave.name), _ANY, _APPEND, ("append", "apply")),
+    Activity.REPLACEMENT: _Parts(_MEMBERS, _FOLLOWER),
+    Activity.RETIREMENT: _Parts((*_MEMBERS, Transfer.name), _FOLLOWER),
+}
+_INTERRUPTED = (
+    Activity.REQUESTS,
+    Activity.ELECTION,
+    Activity.ELECTION,
+    Activity.TRANSFER,
+    Activity.TRANSFER,
+    Activity.SNAPSHOT,
+    Activity.SNAPSHOT,
+    Activity.CHECKPOINT,
+    Activity.JOIN,
+    Activity.JOIN,
+    Activity.REMOVAL,
+    Activity.LEAVE,
+)
+_MISSED = (Activity.REPLACEMENT, Activity.RETIREMENT, Activity.REMOVAL, Activity.JOIN)
+"""The changes that a faulty node misses as a whole. The second step of every third episode has one."""
+
+KINDS_USED = frozenset(
+    itertools.chain(
+        *NODE_FAULT_KINDS.values(),
+        *OBSTACLE_KINDS.values(),
+        *(parts.kinds for parts in _PARTS.values()),
+        (PowerLoss.name, TornWrite.name),
+    )
+)
+
+
+def usable(kinds: Collection[str], *, is_dkv: bool) -> tuple[str, ...]:
+    """Return those of these kinds that episodes can use. It is empty if they cannot keep a node out of a majority."""
+    found = tuple(kind for kind in kinds if kind in (KINDS_USED if is_dkv else PORTABLE))
+    return found if _allowed(NODE_FAULT_KINDS, found) else ()
+
+
+def interruptions(kinds: Collection[str]) -> list[tuple[Activity, Obstacle]]:
+    """Return the pairs that steps with these kinds can have."""
+    return [*itertools.product(_activities(dict.fromkeys(_INTERRUPTED), kinds), _allowed(OBSTACLE_KINDS, kinds))]
+
+
+def draw_episodes(seed: int, kinds: Sequence[str], duration_s: float) -> Episodes:
+    """Draw the steps for a run of this duration. ``kinds`` is a result of ``usable``."""
+    count = min(math.ceil(duration_s / STEP_S_MIN), STEPS_MAX)
+    steps = _Drawer(random.Random(f"dkv-episodes {seed}"), kinds).steps()
+    return Episodes(kinds=tuple(kinds), steps=tuple(itertools.islice(steps, count)))
+
+
+def _allowed(needs: Mapping[T, Collection[str]], kinds: Collection[str]) -> list[T]:
+    return [option for option, needed in needs.items() if set(needed).issubset(kinds)]
+
+
+def _activities(wanted: Collection[Activity], kinds: Collection[str]) -> list[Activity]:
+    return [activity for activity in wanted if {*ISOLATION, *_PARTS[activity].kinds}.issubset(kinds)]
+
+
+def _weighted(options: Sequence[T], weights: Mapping[T, int]) -> list[T]:
+    return [option for option in options for _ in range(weights.get(option, 1))]
+
+
+class _Drawer:
+    def __init__(self, rng: random.Random, kinds: Collection[str]) -> None:
+        self._rng = rng
+        self._decks: dict[str, list[Any]] = {}
+        self._interrupted = _activities(_INTERRUPTED, kinds)
+        self._missed = _activities(_MISSED, kinds)
+        self._faults = _weighted(_allowed(NODE_FAULT_KINDS, kinds), FREQUENT_FAULTS)
+        self._obstacles = _weighted(_allowed(OBSTACLE_KINDS, kinds), FREQUENT_OBSTACLES)
+        self._restarts = RESTARTS if Kill.name in kinds else (Restart.NONE,)
+
+    def steps(self) -> Iterator[Step]:
+        numbers = itertools.count(1)
+        for episode in itertools.count(1):
+            misses_change = bool(self._missed) and self._deal("misses a change", (True, False, False))
+            done: list[Activity | None] = []
+            for place in range(self._deal("length", STEPS)):
+                step = self._majority(next(numbers), episode)
+                if misses_change and place == 1:
+                    step = self._with_activity(step, self._deal("missed", self._missed))
+                elif not (misses_change and place == 0) and self._deal("has an activity", (True, True, False)):
+                    step = self._with_interruption(step, done)
+                yield step
+                if sum(each in ADDING for each in done) != sum(each in REMOVING for each in done):
+                    break  # One more step follows a change of size. An even number of voters shows little.
+                done.append(step.activity)
+
+    def _deal(self, deck: str, options: Sequence[T]) -> T:
+        if not self._decks.get(deck):
+            self._decks[deck] = self._rng.sample(options, len(options))
+        option: T = self._decks[deck].pop()
+        return option
+
+    def _majority(self, number: int, episode: int) -> Step:
+        return Step(
+            number=number,
+            episode=episode,
+            choice=milli(self._rng.random()),
+            faults=(self._deal("fault", self._faults), self._rng.choice(self._faults)),
+            requests=self._deal("requests", (3, 12, 12)),
+            restart=self._deal("restart", self._restarts),
+        )
+
+    def _with_activity(self, step: Step, activity: Activity) -> Step:
+        subject = self._deal(f"subject of {activity}", _PARTS[activity].subjects)
+        return msgspec.structs.replace(step, activity=activity, subject=subject)
+
+    def _with_interruption(self, step: Step, done: Collection[Activity | None]) -> Step:
+        """An episode adds one node at most, and removes one at most, so that healing stays short."""
+        if not self._interrupted:
+            return step
+        activity = self._deal("interrupted", self._interrupted)
+        if any(activity in changes and not set(changes).isdisjoint(done) for changes in (ADDING, REMOVING)):
+            self._decks["interrupted"].insert(0, activity)
+            return step
+        parts = _PARTS[activity]
+        obstacle = self._deal(f"obstacle to {activity}", self._obstacles)
+        at = ""
+        if obstacle in (Obstacle.DROP, Obstacle.HOLD):
+            at = self._deal(f"message of {activity}", parts.messages)
+        elif obstacle is Obstacle.CRASH:
+            at = self._deal(f"point of {activity}", [point for point in POINTS if point.startswith(parts.points)])
+        return msgspec.structs.replace(
+            self._with_activity(step, activity),
+            obstacle=obstacle,
+            at=str(at),
+            is_narrow=activity in (Activity.JOIN, Activity.SNAPSHOT) or self._deal("narrow", (True, False, False)),
+            stage=self._deal(f"stage of {activity}", (1, 1, 2, 3)),
+            recovers_unaided=self._deal(f"recovery from {activity}", (True, False)),
+        )

@@ -1,0 +1,36 @@
+"""The links that an episode's faults break."""
+
+import pytest
+from dkv_harness.chaos.episodes.faults import DROPPED, HELD, Faults
+from dkv_harness.faults.plan.steps import NodeFault
+from dkv_harness.interfaces import Shape
+
+
+def spelt(links):
+    return " ".join(sorted(map("".join, links)))
+
+
+@pytest.mark.parametrize(
+    ("fault", "cut", "dropping"),
+    [
+        (NodeFault.ISOLATED, "", "ab ac ba ca"),
+        (NodeFault.DEAF, "", "ba ca"),
+        (NodeFault.MUTE, "", "ab ac"),
+        (NodeFault.CUT, "ab ac ba ca", ""),
+        (NodeFault.FULL_DISK, "", ""),
+    ],
+)
+def test_a_fault_breaks_only_the_links_of_its_node(fault, cut, dropping):
+    cuts, shapes = Faults({"a": fault}).links("abc", can_drop=True)
+    assert (spelt(cuts), spelt(shapes)) == (cut, dropping)
+    assert all(shape == DROPPED for shape in shapes.values())
+
+
+def test_another_store_gets_cuts_instead_of_dropped_messages():
+    cuts, shapes = Faults(is_frozen=True).links("ab", can_drop=False)
+    assert (spelt(cuts), shapes) == ("ab ba", {})
+
+
+def test_held_messages_stay_held_when_their_link_breaks():
+    _, shapes = Faults({"a": NodeFault.LATE}, {("b", "a"): HELD}).links("ab", can_drop=True)
+    assert shapes["b", "a"] == Shape(delay_s=HELD.delay_s, loss=1.0)

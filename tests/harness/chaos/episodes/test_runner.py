@@ -1,0 +1,88 @@
+"""Episodes on the fake system, in virtual time."""
+
+import asyncio
+
+import pytest
+from dkv_harness.chaos import liveness
+from dkv_harness.chaos.coverage import Coverage, Scope, covered_by
+from dkv_harness.chaos.episodes import service
+from dkv_harness.chaos.shrink import Outcome, Shrinker
+from dkv_harness.faults.plan import plan
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.step_drawing import PORTABLE, draw_episodes, interruptions
+from dkv_harness.faults.plan.steps import Episodes, NodeFault, Step
+from dkv_harness.report import files as reports
+
+from tests.harness.chaos.runs import executed
+
+ISOLATED_LEADER = Episodes(kinds=PORTABLE, steps=(Step(number=1, episode=1, choice=0.99),), is_timed=False)
+
+
+def planned(episodes, duration_s=30):
+    options = {"seed": 1, "nodes": 3, "kinds": (), "workload": "register", "clients": 1, "rate": 1, "system": "fake"}
+    drawn, operations = plan.with_clients(draw(duration_s=duration_s, **options), ())
+    return plan.with_episodes(drawn, episodes), operations
+
+
+def liveness_of(verdict):
+    return next(check for check in verdict.checks if check.name == liveness.NAME)
+
+
+def without_failover(system):
+    elect = system._elect
+    system._elect = lambda: None if system.cuts or system.shapes else elect()
+    return system.target()
+
+
+def overloaded(system):
+    survey = system.survey
+
+    async def slow_survey(**options):
+        await asyncio.sleep(30 if system.shapes else 0)
+        return await survey(**options)
+
+    system.survey = slow_survey
+    return without_failover(system)
+
+
+def test_a_sound_system_passes_and_the_summary_counts_its_steps(tmp_path):
+    verdict = executed(tmp_path, planned(draw_episodes(1, PORTABLE, 30)))
+    assert verdict.validity == "valid"
+    assert 30 <= verdict.statistics["elapsed_s"] < 40
+    coverage = Coverage(Scope(interruptions=[*interruptions(PORTABLE), ("join", "crash")]), covered_by(verdict))
+    rows = dict(coverage.episode_rows())
+    assert f"steps {verdict.statistics['last_step']}, checks skipped 0" in rows["episodes"]
+    assert rows["election interrupted by"].startswith("cut links")
+    assert "join: never interrupted by crash" in coverage.left_out_of_episodes()
+    assert sum(coverage.total.faults.values()) == sum(verdict.statistics["faults"].values())
+
+
+def test_recovery_only_after_healing_is_a_violation_with_a_story(tmp_path):
+    verdict = executed(tmp_path, planned(ISOLATED_LEADER), target=without_failover)
+    assert liveness_of(verdict).validity == "invalid"
+    assert "did not serve a read within 20 s" in verdict.sentence
+    reports.write(tmp_path)
+    steps = (tmp_path / reports.TEXT).read_text().partition("STEPS\n")[2].partition("\n\n")[0]
+    assert "step 1 only" in steps
+    assert "is isolated" in steps
+    assert steps.count("voters n1, n2, n3") == 3
+
+
+def test_an_overloaded_machine_skips_the_check_and_leaves_the_run_undecided(tmp_path):
+    verdict = executed(tmp_path, planned(ISOLATED_LEADER), target=overloaded)
+    assert covered_by(verdict).skipped_checks == {service.UNRESPONSIVE: 1}
+    assert liveness_of(verdict).validity == "unknown"
+
+
+@pytest.mark.slow
+def test_a_failure_shrinks_to_the_step_that_causes_it(tmp_path):
+    harmless = {"faults": (NodeFault.PAUSED,)}
+    steps = [Step(number=number, episode=(number + 2) // 3, **harmless) for number in range(1, 7)]
+    steps[4] = Step(number=5, episode=2, choice=0.99)
+    paths = (tmp_path / str(number) for number in range(100))
+
+    def trial(pair, _):
+        return Outcome(executed(next(paths), pair, target=without_failover).validity == "invalid")
+
+    best = Shrinker(trial, 1, lambda _: None).shrink(planned(Episodes(kinds=PORTABLE, steps=tuple(steps))))
+    assert [step.number for step in best.pair[0].episodes.steps] == [5]

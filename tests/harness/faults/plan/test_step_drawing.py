@@ -1,0 +1,64 @@
+"""The steps that a seed draws."""
+
+from itertools import groupby
+
+import pytest
+from dkv_harness.faults.catalog import KINDS, chosen
+from dkv_harness.faults.plan import plan, step_drawing
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.step_drawing import draw_episodes, interruptions, usable
+from dkv_harness.faults.plan.steps import ADDING, REMOVING, Activity, NodeFault, Restart
+
+ALL = usable(KINDS, is_dkv=True)
+
+
+def steps_with(words, *, is_dkv=True):
+    return draw_episodes(1, usable(chosen(words.split(",")), is_dkv=is_dkv), 300).steps
+
+
+def test_a_seed_gives_the_same_steps_whatever_the_duration():
+    short = draw_episodes(1, ALL, 10).steps
+    assert short == draw_episodes(1, ALL, 20).steps[: len(short)] != draw_episodes(2, ALL, 10).steps
+
+
+def test_a_long_plan_has_every_interruption_and_every_fault():
+    steps = steps_with("all")
+    assert {(step.activity, step.obstacle) for step in steps if step.obstacle} == set(interruptions(ALL))
+    assert {step.activity for step in steps} == {None, *Activity}
+    assert {step.faults[0] for step in steps} == set(NodeFault)
+    assert set(KINDS) >= step_drawing.KINDS_USED
+
+
+def test_an_episode_adds_and_removes_one_node_at_most():
+    for _, steps in groupby(steps_with("all"), lambda step: step.episode):
+        activities = [step.activity for step in steps]
+        assert sum(map(ADDING.__contains__, activities)) <= 1
+        assert sum(map(REMOVING.__contains__, activities)) <= 1
+
+
+def test_steps_use_only_the_allowed_kinds():
+    steps = steps_with("pause")
+    assert {(step.activity, step.faults, step.restart) for step in steps} == {
+        (None, (NodeFault.PAUSED,) * 2, Restart.NONE)
+    }
+
+
+def test_another_store_gets_only_complete_failures():
+    steps = steps_with("all", is_dkv=False)
+    assert {step.faults[0].name for step in steps} == {"ISOLATED", "CUT", "KILLED", "PAUSED"}
+    assert {step.activity for step in steps}.isdisjoint({Activity.TRANSFER, *ADDING, *REMOVING})
+
+
+@pytest.mark.parametrize("words", ["delay", "kill-leader", "isolate-follower"])
+def test_kinds_that_keep_no_node_out_allow_no_episodes(words):
+    assert usable(chosen([words]), is_dkv=True) == ()
+
+
+def test_steps_survive_the_plans_file_and_can_be_taken_out():
+    drawn, operations = draw(seed=1, duration_s=9, nodes=3, kinds=(), workload="register", clients=1, rate=5)
+    episodes = draw_episodes(1, ALL, 9)
+    loaded = plan.from_json(plan.to_json(plan.with_episodes(drawn, episodes)))
+    assert (loaded.episodes, loaded.kinds) == (episodes, ALL)
+    fewer = plan.with_steps((loaded, operations), [2, 4])[0].episodes
+    assert fewer.steps == (episodes.steps[1], episodes.steps[3])
+    assert not fewer.is_timed
