@@ -11,6 +11,7 @@ from tests.zoo.held_out import HELD_OUT
 from tests.zoo.pipelines import PIPELINES
 from tests.zoo.promises import PROMISES
 from tests.zoo.reported import REPORTED
+from tests.zoo.reported_again import REPORTED_AGAIN
 from tests.zoo.serving import SERVING
 from tests.zoo.shards import SHARDS
 from tests.zoo.storage import STORAGE
@@ -21,6 +22,12 @@ MUTANTS = {
     for mutant in (*STORAGE, *CONSENSUS, *SERVING, *WATCHES, *PIPELINES, *BACKUPS, *SHARDS, *CALLERS, *COUNTS)
 }
 
-SETS = {"held-out": HELD_OUT, "promises": PROMISES, "blind-spots": BLIND_SPOTS, "reported": REPORTED}
+SETS = {
+    "held-out": HELD_OUT,
+    "promises": PROMISES,
+    "blind-spots": BLIND_SPOTS,
+    "reported": REPORTED,
+    "reported-again": REPORTED_AGAIN,
+}
 """Further mutants, for which no options are chosen. A node can carry a whole set."""
 SCORED = {name: mutant for mutants in SETS.values() for name, mutant in mutants.items()}
