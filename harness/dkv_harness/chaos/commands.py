@@ -297,7 +297,7 @@ def _draw_episodes(
     options: dict[str, Any], workload: str, seed: int, size: Size, kinds: Sequence[str], duration_s: float, rate: float
 ) -> Pair:
     """Draw a plan with episodes. With a ``rate`` of 0 their own requests are the only load."""
-    conditions = ClusterSpec.of(options)
+    conditions = replace(ClusterSpec.of(options), layout=size.layout)
     pair = _draw(
         options,
         workload,

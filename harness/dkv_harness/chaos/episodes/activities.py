@@ -13,6 +13,7 @@ from dkv_harness.chaos.episodes.faults import Faults
 from dkv_harness.chaos.episodes.obstacles import Obstruction
 from dkv_harness.chaos.episodes.story import names
 from dkv_harness.chaos.episodes.view import POLL_S
+from dkv_harness.cluster.configuration.roster import NODES_MAX
 from dkv_harness.faults.kinds.membership import Add, Leave, Remove, Transfer
 from dkv_harness.faults.plan.steps import ADDING, REMOVING, Activity, NodeFault, Step, Subject
 from dkv_harness.survey.status import NodeStatus
@@ -24,6 +25,8 @@ ELECTIONS_MAX = 4
 JOIN_S = 2.0
 """An activity is stopped after ELECTIONS_MAX election timeouts, however far it has got. A join has JOIN_S more."""
 NOT_FELT = "no majority had served since a fault began, so a leader need not have noticed it before a removal"
+SPARE_NAMES = 2
+"""A long run uses up the names of nodes. Its members then stay, and healing can still restore the size."""
 FILL_ENTRIES = 10
 FILL_ROUNDS_MAX = 8
 """The log is filled in rounds of FILL_ENTRIES writes, until the leader has trimmed it."""
@@ -55,6 +58,9 @@ class ActivityRun:
         subjects = {Subject.LEADER: [leader], Subject.FOLLOWER: followers, Subject.FAULTY: faulty or followers}
         needs_three = step.activity in (*REMOVING, Activity.ELECTION, Activity.SNAPSHOT)
         if not subjects[step.subject] or (needs_three and len(voters) < 3):
+            return None
+        changes_members = step.activity in (*ADDING, *REMOVING)
+        if changes_members and context.dkv.roster.next_number + SPARE_NAMES > NODES_MAX:
             return None
         return cls(context, step, leader, subjects[step.subject][0], election_s)
 
@@ -197,7 +203,6 @@ class ActivityRun:
         self._record(Add.name, self.joiner)
         await self._context.dkv.start_joiner()
         await self._injector.started([self.joiner])
-        self._injector.joiners.clear()
         await self._view.poll()
 
     async def _perform(self, within_s: float) -> None:

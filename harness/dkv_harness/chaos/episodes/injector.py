@@ -85,6 +85,8 @@ class Injector:
         for node in nodes:
             self._disks.pop(node, None)
             self._slow_clocks.discard(node)
+        self.joiners.difference_update(nodes)
+        await self._set_links()
         await self._world.launch([*nodes])
         self._view.dead.difference_update(nodes)
         await self._set_disks_and_clocks()
@@ -118,6 +120,7 @@ class Injector:
         links = self._world.links
         names = sorted(self.joiners.union(self._view.nodes))
         cuts, shapes = self.faults.links(names, can_drop=self._world.hooks is not None)
+        cuts = {link for link in cuts if self.joiners.isdisjoint(link)}  # The kernel knows only nodes that exist.
         former_cuts = links.cuts.get(LINKS_OWNER, frozenset())
         if cuts - former_cuts:
             await links.cut(LINKS_OWNER, cuts | former_cuts)

@@ -108,6 +108,8 @@ class EpisodeRunner(SideClient):
 
     async def _run_step(self, step: Step) -> None:
         activity = ActivityRun.of(self._context, step, self._election_s()) if step.activity else None
+        if step.activity and activity is None:
+            self._story.say(f"no {step.activity} is possible now")
         leader = self._view.leader(self._context.healthy)
         wanted: list[str] = []
         if activity is not None and step.obstacle is None:

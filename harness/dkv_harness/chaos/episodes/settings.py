@@ -21,7 +21,9 @@ def episode_settings(seed: int, cluster: ClusterSpec) -> dict[str, int | str]:
     """Return the ``[raft_options]``. Nodes with a CPU limit keep the default election timeout."""
     rng = random.Random(f"dkv-episodes {seed} settings")
     delays_s = (cluster.round_trip_s or 0.0) + (cluster.flush_s or 0.0)
-    election_s = max(DEFAULT_ELECTION_S if cluster.cpu else ELECTION_S, ELECTION_DELAYS * delays_s)
+    needs_more_cpu = cluster.tls or cluster.layout.groups != 1
+    least_s = DEFAULT_ELECTION_S if cluster.cpu else ELECTION_S * (2 if needs_more_cpu else 1)
+    election_s = max(least_s, ELECTION_DELAYS * delays_s)
     times_s = {
         "heartbeat_s": election_s / 5,
         "election_timeout_min_s": election_s,

@@ -1,0 +1,49 @@
+"""Episodes on real nodes: sound ones pass, and a membership bug is found in the step that causes it."""
+
+import shlex
+import sys
+
+import pytest
+from dkv_harness.chaos.coverage import covered_by
+from dkv_harness.chaos.episodes.settings import episode_settings
+from dkv_harness.chaos.execution import Setting, execute
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.faults.catalog import KINDS
+from dkv_harness.faults.plan import plan
+from dkv_harness.faults.plan.drawing import draw
+from dkv_harness.faults.plan.step_drawing import usable
+from dkv_harness.faults.plan.steps import Activity, Episodes, NodeFault, Obstacle, Step
+from dkv_harness.report.summary import steps as told_steps
+
+pytestmark = pytest.mark.slow
+
+ISOLATE_A_FOLLOWER = Step(number=1, episode=1)
+
+
+def verdict_of(path, steps, node_command=None):
+    cluster = ClusterSpec(node_command=node_command)
+    options = {"seed": 1, "duration_s": 3, "nodes": 3, "kinds": (), "workload": "register", "clients": 1, "rate": 1}
+    drawn, operations = plan.with_clients(draw(settings=episode_settings(1, cluster), **options), ())
+    episodes = Episodes(kinds=usable(KINDS, is_dkv=True), steps=steps, is_timed=False)
+    setting = Setting(kernel=None, network="hook", as_json=True, cluster=cluster)
+    return execute((plan.with_episodes(drawn, episodes), operations), path, setting)
+
+
+def test_sound_nodes_serve_after_a_missed_replacement_and_an_interrupted_election(tmp_path):
+    steps = (
+        ISOLATE_A_FOLLOWER,
+        Step(number=2, episode=1, activity=Activity.REPLACEMENT, faults=(NodeFault.KILLED,)),
+        Step(number=3, episode=2, activity=Activity.ELECTION, obstacle=Obstacle.DROP, at="RequestVote"),
+    )
+    verdict = verdict_of(tmp_path, steps)
+    assert verdict.validity == "valid", verdict.sentence
+    assert covered_by(verdict).episodes["steps"] == 3
+    assert "n4 joins" in (tmp_path / "episodes.txt").read_text()
+
+
+@pytest.mark.plain
+def test_a_removal_that_costs_the_majority_is_a_violation(tmp_path):
+    mutant = shlex.join([sys.executable, "-m", "tests.zoo.node", "--mutant", "removal-counts-dead-voters", "serve"])
+    verdict = verdict_of(tmp_path, (ISOLATE_A_FOLLOWER, Step(number=2, episode=1, activity=Activity.REMOVAL)), mutant)
+    assert verdict.sentence.startswith("changes keep a majority: "), verdict.sentence
+    assert any("step 2" in line and "is asked to remove" in line for line in told_steps(verdict))
