@@ -12,9 +12,10 @@ import click
 import pytest
 from click.testing import CliRunner
 from dkv_harness.cli.main import verbs
-from dkv_harness.cluster.verbs.commands import FAULT_NAMES
-from dkv_harness.cluster.verbs.partitions import parse_duration
-from dkv_harness.experiment.event_list import FORMS, parse_events
+from dkv_harness.cluster.definitions.arguments import parse_duration
+from dkv_harness.cluster.definitions.definition import Interface
+from dkv_harness.cluster.verbs.commands import DEFINITIONS, offered
+from dkv_harness.experiment.event_list import parse_events
 from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.stages import parse_stages
@@ -39,14 +40,14 @@ def test_each_command_is_listed_once_with_a_whole_sentence(path: str) -> None:
     group, listed = command_at(path), help_of(path).partition("Options:")[2]
     rows = re.findall(r"^  ([a-z][a-z-]*)  +(.*(?:\n    .*)*)", listed, re.MULTILINE)
     assert sorted(name for name, _ in rows) == sorted(
-        {*group.list_commands(click.Context(group))} - {*FAULT_NAMES.values()}
+        {*group.list_commands(click.Context(group))} - {each.alias for each in DEFINITIONS}
     )
     assert [text for _, text in rows if not re.fullmatch(r"[A-Z].*[^.]\.", text, re.DOTALL)] == []
     assert len({text for _, text in rows}) == len(rows)
     assert [name for name, _ in rows if "Example" not in help_of(f"{path} {name}")] == []
 
 
-@pytest.mark.parametrize("name", sorted({*FORMS} & {*verbs.commands}))
+@pytest.mark.parametrize("name", sorted({each.verb for each in offered(Interface.EVENT)} & {*verbs.commands}))
 def test_a_verbs_example_is_a_valid_command(name: str) -> None:
     example = verbs.commands[name].help.rpartition("dkv-harness ")[2]
     verbs.commands[name].make_context(name, shlex.split(example)[1:])
@@ -54,7 +55,9 @@ def test_a_verbs_example_is_a_valid_command(name: str) -> None:
 
 
 def test_a_second_name_is_in_its_commands_help() -> None:
-    assert [second for name, second in FAULT_NAMES.items() if f"`{second}`" not in help_of(f"dkv-harness {name}")] == []
+    for definition in DEFINITIONS:
+        if definition.alias:
+            assert f"`{definition.alias}`" in help_of(f"dkv-harness {definition.name}")
 
 
 def test_keep_ttl_tells_of_a_missing_key() -> None:

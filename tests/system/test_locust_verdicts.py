@@ -43,7 +43,7 @@ def test_the_manuals_shop_gets_rows_and_an_earlier_fault_stays(testbed: Testbed,
         with socket.socket() as probe:
             return probe.connect_ex(("127.0.0.1", port)) == 0
 
-    partitions.slow_disk(testbed.cluster, "n1", "1ms")
+    testbed.verb("slow-disk", "n1", "1ms")
     port, _ = free_pair()
     flags = (
         f"-H http://127.0.0.1:{port} -u 10 -r 10 --dkv-event-time 2 --dkv-require 1.stall<1s,3.stall<1h --dkv-out out"

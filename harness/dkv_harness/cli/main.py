@@ -23,14 +23,20 @@ from dkv_harness.cli.measure import measure
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
+from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.verbs import commands
+
+
+def _names(definitions: tuple[Definition, ...]) -> str:
+    return " ".join(definition.name for definition in commands.offered(Interface.COMMAND, definitions))
+
 
 TASKS = {
     "Run a local cluster": "up status ui top logs down clean",
     "Test under faults": "chaos check report scenario sweep doctor",
-    "Stop and start nodes": "kill start stop restart roll pause resume",
-    "Break links, disks and CPUs": "partition isolate heal one-way slow-link slow-disk slow-cpu corrupt",
-    "Change the cluster": "add remove leave transfer move",
+    "Stop and start nodes": _names(commands.PROCESSES),
+    "Break links, disks and CPUs": _names(commands.FAULTS),
+    "Change the cluster": _names(commands.CHANGES),
     "Measure": "measure loadtests bench compare",
 }
 
@@ -79,7 +85,7 @@ def verbs(context: click.Context, directory: str | None, output: str | None) -> 
 
 for _command in (*lifecycle.VERBS, *viewing.VERBS, *operating.VERBS):
     verbs.add_command(_command)
-for _fault, _verb in commands.FAULT_NAMES.items():
-    verbs.add_command(verbs.commands[_fault], _verb)
+for _definition in commands.offered(Interface.COMMAND):
+    verbs.add_command(verbs.commands[_definition.name], _definition.verb)
 for _own in (bench, chaos, check, compare, doctor, loadtests, measure, report, scenario, sweep):
     verbs.add_command(_own)

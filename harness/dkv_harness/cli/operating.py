@@ -11,9 +11,10 @@ from collections.abc import Callable, Sequence
 
 import click
 
-from dkv_harness.cli.verb import cluster_in, verb
+from dkv_harness.cli.verb import cluster_in, defined
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.file_damage import corruption
 from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
 from dkv_harness.cluster.operator import Command
@@ -34,12 +35,13 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 
 
 def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
-    command = Command(" ".join([name, *map(str, words)]))
+    definition = commands.BY_NAME[name]
+    command = Command(" ".join([definition.verb, *map(str, words)]))
 
     def action(cluster: Cluster) -> list[str]:
-        if name not in commands.DEPOSING:
+        if not definition.deposes:
             return commands.carry_out(cluster, command, name, *words)
-        with succession.following(cluster, meanwhile=name in commands.LASTING) as leaders:
+        with succession.following(cluster, meanwhile=definition.waits) as leaders:
             sentences = commands.carry_out(cluster, command, name, *words)
             if name == "kill" and words[-1] in succession.ENDING_SIGNALS:
                 leaders.expect_end(node for act in command.acts for node in act.nodes)
@@ -48,11 +50,28 @@ def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
     _act(view, run_dir, action)
 
 
-@verb("kill", "leader")
+def _plain(definition: Definition) -> click.Command:
+    """Make the command of a definition that has no options. click counts the arguments if they have only one form."""
+
+    def body(view: View, run_dir: RunDir, words: Sequence[str] = (), **single: str) -> None:
+        words = words or [single[name] for name in sorted(single)]
+        if all(len(form) != len(words) for form in definition.forms):
+            raise UsageError(f"{definition.name} takes {definition.usage}")
+        _command(view, run_dir, definition.name, *words)
+
+    command = defined(definition.name)(body)
+    if definition.forms[1:]:
+        command.params.append(click.Argument(["words"], nargs=-1, metavar=definition.usage))
+    else:
+        for place, argument in enumerate(definition.forms[0]):
+            command.params.append(click.Argument([f"word{place}"], metavar=argument.metavar))
+    return command
+
+
+@defined("kill")
 @click.argument("selector")
 @click.option("-s", "--signal", "signal_name", default="KILL", show_default=True, help="A name or a number.")
 def kill(view: View, run_dir: RunDir, selector: str, signal_name: str) -> None:
-    """Send nodes a signal (SIGKILL)."""
     number = _signal_number(signal_name)
     _command(view, run_dir, "kill", selector, *([] if number == signal.SIGKILL else [number]))
 
@@ -66,56 +85,23 @@ def _signal_number(text: str) -> int:
         raise UsageError(f"{text!r} is not a signal: write KILL, TERM, STOP, … or a number") from None
 
 
-def _process_verb(name: str, example: str, summary: str) -> click.Command:
-    def body(view: View, run_dir: RunDir, selector: str) -> None:
-        _command(view, run_dir, name, selector)
-
-    body.__doc__ = summary
-    return verb(name, example)(click.argument("selector")(body))
-
-
-stop = _process_verb("stop", "n2", "End nodes gracefully (SIGTERM).")
-start = _process_verb("start", "all", "Start stopped nodes from their data. Wait until they are ready.")
-restart = _process_verb("restart", "n1,n2", "Stop nodes, all at once, and start them again.")
-roll = _process_verb("roll", "all", "Restart nodes one after the other, each when the last is ready.")
-pause = _process_verb("pause", "leader", "Freeze nodes (SIGSTOP). They answer nothing until they are resumed.")
-resume = _process_verb("resume", "all", "Resume paused nodes (SIGCONT).")
-leave = _process_verb("leave", "n3", "Have one node leave the cluster and end by itself.")
-
-
-@verb("add")
-def add(view: View, run_dir: RunDir) -> None:
-    """Add a node to the cluster. Wait until it votes and has its share of the groups."""
-    _command(view, run_dir, "add")
-
-
-@verb("remove", "n3")
-@click.argument("name")
-def remove(view: View, run_dir: RunDir, name: str) -> None:
-    """Take the node NAME out of the cluster, dead or alive. Stop its process."""
-    _command(view, run_dir, "remove", name)
-
-
-@verb("transfer", "n2")
+@defined("transfer")
 @click.argument("name", required=False)
 @click.option("--group", type=click.IntRange(1), help="The group whose leadership moves. [default: 1]")
 def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
-    """Transfer leadership to the node NAME. Without NAME, to the follower that is most up to date."""
     if group is None:
         _command(view, run_dir, "transfer", *([name] if name else []))
     else:
         _act(view, run_dir, lambda cluster: moves.move_leader(cluster, group, name))
 
 
-@verb("move", "0-15 3")
+@defined("move")
 @click.argument("words", metavar="SLOTS GROUP | GROUP FROM TO", nargs=-1, required=True)
 def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
-    """Move slots to another group, or a replica to another node. The cluster stays available.
-
-    \b
-      move 17 3         slot 17 goes to group 3
-      move 0-15,40 3    so do these slots
-      move 3 n1 n4      the replica of group 3 goes from n1 to n4
+    """\b
+    move 17 3         slot 17 goes to group 3
+    move 0-15,40 3    so do these slots
+    move 3 n1 n4      the replica of group 3 goes from n1 to n4
     """
     match words:
         case (text, group) if group.isdecimal():
@@ -127,73 +113,7 @@ def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
             raise UsageError("move takes slots and a group (move 17 3), or a group and two nodes (move 3 n1 n4)")
 
 
-@verb("partition", "n1,n2/n3,n4,n5")
-@click.argument("sides", metavar="SIDE[/SIDE...]")
-def partition(view: View, run_dir: RunDir, sides: str) -> None:
-    """Cut the links between groups of nodes: n1,n2/n3,n4,n5. A single SIDE is cut off from the rest.
-
-    This replaces all earlier cuts. A node on no side keeps all its links. Each side is a SELECTOR.
-    """
-    _command(view, run_dir, "partition", sides)
-
-
-@verb("isolate", "leader")
-@click.argument("selector")
-def isolate(view: View, run_dir: RunDir, selector: str) -> None:
-    """Cut every link of each selected node, besides what is cut already."""
-    _command(view, run_dir, "isolate", selector)
-
-
-@verb("slow-link", "n1 n2 50ms")
-@click.argument("ends", metavar="SELECTOR [SELECTOR]", nargs=-1, required=True)
-@click.argument("delay", metavar="DELAY")
-def slow(view: View, run_dir: RunDir, ends: tuple[str, ...], delay: str) -> None:
-    """Delay the messages between two nodes. With one SELECTOR, delay all messages of those nodes.
-
-    The delay applies in each direction, so a round trip grows by twice the DELAY. 0ms removes it.
-    """
-    if len(ends) > 2:
-        raise UsageError("slow-link takes one SELECTOR or two, and a duration: slow-link n1 n2 50ms")
-    _command(view, run_dir, "slow", *ends, delay)
-
-
-@verb("slow-disk", "leader 200ms")
-@click.argument("selector")
-@click.argument("delay", metavar="DELAY")
-def slow_disk(view: View, run_dir: RunDir, selector: str, delay: str) -> None:
-    """Make each flush of the selected nodes take longer. 0ms or `heal` undoes it."""
-    _command(view, run_dir, "slow-disk", selector, delay)
-
-
-@verb("slow-cpu", "leader 10%")
-@click.argument("selector")
-@click.argument("share", metavar="SHARE")
-def throttle(view: View, run_dir: RunDir, selector: str, share: str) -> None:
-    """Let the selected nodes run for only a share of every 100 ms. 100% or `heal` ends it."""
-    _command(view, run_dir, "throttle", selector, share)
-
-
-@verb("one-way", "n1 n2")
-@click.argument("source", metavar="FROM")
-@click.argument("target", metavar="TO")
-def cut(view: View, run_dir: RunDir, source: str, target: str) -> None:
-    """Cut one direction: nothing that FROM sends reaches TO. What is cut already stays so; each is a SELECTOR."""
-    _command(view, run_dir, "cut", source, target)
-
-
-@verb("heal")
-@click.argument("ends", metavar="[FROM TO]", nargs=-1)
-def heal(view: View, run_dir: RunDir, ends: tuple[str, ...]) -> None:
-    """Heal all faults of links, clocks and disks. Also disarm crash points, and end throttling.
-
-    With FROM and TO, each a SELECTOR, only that direction of the link is healed.
-    """
-    if len(ends) not in (0, 2):
-        raise UsageError("heal takes no node, or two: heal n1 n2")
-    _command(view, run_dir, "heal", *ends)
-
-
-@verb("corrupt", "n3 --kind flip-bit")
+@defined("corrupt")
 @click.argument("name", metavar="NODE")
 @click.option(
     "--kind", type=click.Choice([kind.value for kind in DamageKind]), help="The kind of damage. [default: random]"
@@ -219,9 +139,7 @@ def corrupt(
     seed: int | None,
     force: bool,
 ) -> None:
-    """Damage one file of a stopped NODE, as a failing disk would. This cannot be undone.
-
-    \b
+    """\b
       flip-bit     one bit is inverted
       zero-block   one aligned block of 4 KiB is zeroed, or gets other contents
       cut-file     the file is truncated
@@ -236,8 +154,5 @@ def corrupt(
     view.done(sentences, node=name, kind=damage.kind.value, file=damage.file.name, offset=offset, seed=seed)
 
 
-VERBS = (
-    *(kill, stop, start, restart, roll, pause, resume),
-    *(leave, add, remove, transfer, move),
-    *(partition, isolate, slow, slow_disk, throttle, cut, heal, corrupt),
-)
+_WITH_OWN_SYNTAX = {command.name: command for command in (kill, transfer, move, corrupt)}
+VERBS = tuple(_WITH_OWN_SYNTAX.get(each.name) or _plain(each) for each in commands.offered(Interface.COMMAND))

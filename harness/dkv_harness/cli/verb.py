@@ -41,10 +41,19 @@ Body = Callable[..., None]
 
 def _help(name: str, body: Body, example: str) -> str:
     paragraphs = [inspect.getdoc(body) or ""]
-    if "selector" in inspect.signature(body).parameters or "SELECTOR" in paragraphs[0]:
+    if definition := commands.BY_NAME.get(name):
+        paragraphs.insert(0, definition.help)
+    usage = definition.usage if definition else ""
+    if "selector" in inspect.signature(body).parameters or "SELECTOR" in " ".join([*paragraphs, usage]):
         paragraphs.append(SELECTOR)
-    paragraphs += [f"`{commands.FAULT_NAMES[name]}` is the same command."] if name in commands.FAULT_NAMES else []
-    return "\n\n".join([*paragraphs, f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
+    if definition and definition.alias:
+        paragraphs.append(f"`{definition.alias}` is the same command.")
+    return "\n\n".join([*filter(None, paragraphs), f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
+
+
+def defined(name: str) -> Callable[[Body], click.Command]:
+    """Like ``verb``, for a verb whose help is in its definition. The function's docstring is added to that help."""
+    return verb(name, commands.BY_NAME[name].example)
 
 
 def verb(name: str, example: str = "") -> Callable[[Body], click.Command]:

@@ -23,6 +23,7 @@ from dkv_harness.cluster.access.fault_ports import FAULT_S
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.configuration.roster import HERE, Places
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
 from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
@@ -67,9 +68,9 @@ class Cluster:
         self.cancelled = threading.Event()
         """Set by another thread to make ``wait`` give up."""
 
-    def lacks(self, verb: str) -> str:
-        """Return why this cluster does not support the command ``verb``, or "" if it does."""
-        return "" if self.operator.can(verb) else "the nodes were started without fault ports"
+    def lacks(self, command: Definition) -> str:
+        """Return why this cluster does not support the command, or "" if it does."""
+        return "" if self.operator.can(command.needs) else "the nodes were started without fault ports"
 
     @property
     def credentials(self) -> Credentials:

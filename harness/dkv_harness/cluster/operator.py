@@ -27,7 +27,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.floods.flood import Flood
 from dkv_harness.cluster.supervision.control import ANSWER_S, ask
 from dkv_harness.errors import HarnessError
-from dkv_harness.interfaces import Link
+from dkv_harness.interfaces import Ability, Link
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import State
 
@@ -36,7 +36,7 @@ GRACE_S = 10.0
 STILL_S = 2.0
 POLL_S = 0.01
 """The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
-NETWORK_VERBS = ("isolate", "partition", "cut", "slow")
+ON_LINKS = (Ability.CUT, Ability.SHAPE)
 DISK_VERBS = {"full": "disk-full", "io_error": "io-error", "fsync_delay_s": "slow-disk", "volatile": "volatile-disk"}
 """The name of the act that gives a disk each of its faults."""
 
@@ -93,11 +93,11 @@ class Operator:
         self.floods: list[Flood] = []
         """The floods that this operator has begun, also those that have ended."""
 
-    def can(self, verb: str) -> bool:
-        """Whether this operator has the means for the command ``verb``."""
-        if verb in NETWORK_VERBS:
+    def can(self, needs: Ability | None) -> bool:
+        """Whether this operator has the means for a command that needs this."""
+        if needs in ON_LINKS:
             return self.links is not self.ports or self.ports.exist()
-        return verb not in ("slow-disk", "heal") or bool(self.disks) or self.ports.exist()
+        return needs is not Ability.DISK or bool(self.disks) or self.ports.exist()
 
     @contextmanager
     def acting(self, verb: str, names: Iterable[str] = ()) -> Iterator[list[str]]:

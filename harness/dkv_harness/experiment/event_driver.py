@@ -34,9 +34,6 @@ TAIL_S = 1.25
 """How long the load continues after the last window. A request of that window that is still unanswered at the end has
 then waited for over a second.
 """
-SIGNALS = ("kill", "pause", "resume")
-LASTING = ("stop", "start", "restart", "roll", "add", "leave", "remove", "transfer")
-"""The commands that wait for nodes. If such a one is timed, a signal with a later time does not wait for its end."""
 
 
 def planned_windows(events: Sequence[Event], began_s: float) -> list[EventWindow]:
@@ -96,7 +93,7 @@ class EventDriver:
             await driving
 
     def _drive(self, threads: ThreadPoolExecutor) -> None:
-        reasons = left_out(self._events, lambda event: "" if event.verb == "heal" else self._cluster.lacks(event.verb))
+        reasons = left_out(self._events, lambda event: self._cluster.lacks(event.definition))
         for window, reason in zip(self.windows[1:], reasons, strict=True):
             window.left_out = reason
         before = self.windows[0]
@@ -173,9 +170,10 @@ class EventDriver:
 
 
 def overtakes(event: Event, earlier: Event) -> bool:
-    """Whether ``event`` comes at its time even if the command of ``earlier`` still runs."""
+    """Whether ``event`` comes at its time even if the command of ``earlier`` still runs. Only a signal does."""
     is_later = earlier.at_s is not None and event.at_s is not None and event.at_s - earlier.at_s > LEAD_S
-    return is_later and event.verb in SIGNALS and earlier.verb in LASTING
+    is_signal = event.definition in commands.PROCESSES and not event.definition.waits
+    return is_later and is_signal and earlier.definition.waits
 
 
 def _has_no_election(survey: Survey) -> bool:

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 from dkv.runtime.user_files import expand_home
 from dkv_harness.cluster import selectors
+from dkv_harness.cluster.definitions.arguments import NAME
+from dkv_harness.cluster.definitions.definition import Definition, Form, Interface
 from dkv_harness.cluster.floods import flood
-from dkv_harness.cluster.verbs import partitions
-from dkv_harness.cluster.verbs.commands import FAULT_NAMES, first_name
+from dkv_harness.cluster.verbs.commands import BY_NAME, offered
 from dkv_harness.errors import UsageError
 from dkv_harness.history.text import NoText, decoded
 
@@ -35,30 +36,6 @@ _SLOW = [each for role in _ROLES for fault, end in _FAULTS.items() for each in (
 _BUSY = [each for kind in flood.STEADY_KINDS for each in (f"flood {kind}", "heal")]
 NAMED = {"churn": _CHURN, "slow": _SLOW, "all": _CHURN + _SLOW, "busy": _BUSY}
 
-_ONE = ("SELECTOR",)
-FORMS: Mapping[str, tuple[str, ...]] = {
-    **dict.fromkeys(("kill", "stop", "start", "restart", "roll", "pause", "resume"), _ONE),
-    "add": ("",),
-    "leave": _ONE,
-    "remove": ("NAME",),
-    "transfer": ("", "NAME"),
-    "isolate": _ONE,
-    "partition": ("SIDES",),
-    "cut": ("SELECTOR SELECTOR",),
-    "slow": ("SELECTOR DELAY", "SELECTOR SELECTOR DELAY"),
-    "slow-disk": ("SELECTOR DELAY",),
-    "throttle": ("SELECTOR SHARE",),
-    "flood": ("KIND", "KIND NUMBER"),
-    "heal": ("", "SELECTOR SELECTOR"),
-}
-"""For each verb (the first word of a command), the forms that its arguments may take."""
-ENDED_BY = {"kill": "start", "stop": "start", "pause": "resume"} | dict.fromkeys(
-    ("isolate", "partition", "cut", "slow", "slow-disk", "throttle", "flood"), "heal"
-)
-_NAME = r"n[1-9]\d*"
-_TERM = f"({_NAME}|{'|'.join(selectors.ROLES)}|leader:[1-9]\\d*)"
-_PATTERNS = {"NAME": _NAME, "SELECTOR": f"{_TERM}(,{_TERM})*", "SIDES": f"{_TERM}([,/]{_TERM})*"}
-_PARSERS: Mapping[str, Callable[[str], float]] = {"DELAY": partitions.parse_duration, "SHARE": partitions.parse_share}
 _AT = re.compile(r"at (\S+) (.*)")
 
 
@@ -78,7 +55,11 @@ class Event(NamedTuple):
     @property
     def verb(self) -> str:
         first = self.command.split()[0]
-        return FAULT_NAMES.get(first, first)
+        return BY_NAME[first].verb if first in BY_NAME else first
+
+    @property
+    def definition(self) -> Definition:
+        return BY_NAME[self.verb]
 
     @property
     def words(self) -> list[str]:
@@ -129,29 +110,27 @@ def _event(text: str) -> Event:
     event = Event(timed[2], seconds_in(timed[1], needs_unit=True)) if timed else Event(text)
     if timed and math.isnan(event.at_s or 0.0):
         raise ValueError(f"{text!r} is no event: {quoted(timed[1])} is not a time, written as {TIMES_WITH_UNIT}")
-    verb = event.verb
     words = event.words
-    if verb not in FORMS:
+    known = offered(Interface.EVENT)
+    if BY_NAME.get(event.verb) not in known:
         raise ValueError(
-            f"{text!r} is no event: there are {', '.join(map(first_name, FORMS))}, each also behind 'at 20s'; "
+            f"{text!r} is no event: there are {', '.join(each.name for each in known)}, each also behind 'at 20s'; "
             f"the lists {', '.join(NAMED)}; and @FILE"
         )
-    forms = FORMS[verb]
     try:
-        if verb == "flood":
+        if event.verb == "flood":
             flood.parse(" ".join(words))
-            return event
-        if any(len(form.split()) == len(words) and all(map(_fits, form.split(), words)) for form in forms):
+        if any(_fits(form, words) for form in event.definition.forms):
             return event
     except UsageError as error:
         raise ValueError(f"{text!r}: {error}") from error
-    usage = " or ".join(f"{event.command.split()[0]} {form}".strip() for form in forms)
+    usage = f"{event.command.split()[0]} {event.definition.usage}".strip()
     roles = ", ".join(selectors.ROLES)
     raise ValueError(f"{text!r}: expected {usage}. Nodes are n1, n2, …; roles {roles}")
 
 
-def _fits(kind: str, word: str) -> bool:
-    return _PARSERS[kind](word) >= 0 if kind in _PARSERS else bool(re.fullmatch(_PATTERNS[kind], word))
+def _fits(form: Form, words: Sequence[str]) -> bool:
+    return len(form) == len(words) and all(argument.fits(word) for argument, word in zip(form, words, strict=True))
 
 
 def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
@@ -159,7 +138,7 @@ def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
     for event in events:
         if event.command == "add":
             return
-        if unknown := [name for name in re.findall(rf"\b{_NAME}\b", event.command) if name not in nodes]:
+        if unknown := [name for name in re.findall(rf"\b{NAME.pattern}\b", event.command) if name not in nodes]:
             raise ValueError(f"{event.command!r}: there is no {unknown[0]}, only {', '.join(nodes)}")
 
 
@@ -176,7 +155,7 @@ def left_out(events: Sequence[Event], lacks: Callable[[Event], str]) -> list[str
         ended = open_faults.pop(event.verb, [])
         if not reason and ended and all(ended):
             reason = "the fault that it ends is left out"
-        if event.verb in ENDED_BY:
-            open_faults.setdefault(ENDED_BY[event.verb], []).append(reason)
+        if ends := event.definition.ended_by:
+            open_faults.setdefault(ends[0], []).append(reason)
         reasons.append(reason)
     return reasons

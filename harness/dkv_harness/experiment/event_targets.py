@@ -9,11 +9,12 @@ import random
 from collections.abc import Sequence
 
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.operator import NETWORK_VERBS
+from dkv_harness.cluster.operator import ON_LINKS
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.disk import mounts
 from dkv_harness.faults.injectors import network_kernel, relay
+from dkv_harness.interfaces import Ability
 from dkv_harness.systems.supervised.adapted import AdaptedSystem
 from dkv_harness.systems.supervised.adapted_cluster import AdaptedCluster
 from dkv_harness.systems.supervised.dkv import DkvSystem
@@ -25,7 +26,8 @@ def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
     Unless this process is already in the testbed's network namespace, it is replaced by ``command`` running in a new
     one. So ``command`` must be this process's own command line.
     """
-    if not any(event.verb in NETWORK_VERBS for event in events) or network_kernel.obstacle() or relay.obstacle():
+    is_needed = any(event.definition.needs in ON_LINKS for event in events)
+    if not is_needed or network_kernel.obstacle() or relay.obstacle():
         return False
     if not network_kernel.is_inside():
         network_kernel.enter_namespace(command)
@@ -34,7 +36,7 @@ def prepare_network(events: Sequence[Event], command: Sequence[str]) -> bool:
 
 def uses_fuse(events: Sequence[Event]) -> bool:
     """Whether nodes will keep their data on the testbed's FUSE disks for these events."""
-    return any(event.verb == "slow-disk" for event in events) and mounts.obstacle() is None
+    return any(event.definition.needs is Ability.DISK for event in events) and mounts.obstacle() is None
 
 
 def cluster_of(target: Target) -> Cluster:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, REPLICAS, Layout
+from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_DISK, SLOW_LINK
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.fault import Family, Kind
 from dkv_harness.faults.kinds import (
@@ -78,9 +79,7 @@ _KINDS: tuple[type[Kind], ...] = (
     clients.DelayClients,
     resets.ResetPeers,
     resets.ResetClients,
-    slow.SlowDisk,
-    slow.SlowLink,
-    slow.SlowCpu,
+    *map(slow.kind_of, (SLOW_DISK, SLOW_LINK, SLOW_CPU)),
     clocks.ClockJump,
     clocks.ClockRate,
     clocks.HastyLeader,

@@ -16,6 +16,7 @@ from aiohttp import web
 
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.processes.process import module_command
+from dkv_harness.cluster.verbs.commands import BY_NAME
 from dkv_harness.cluster.views.view import View
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.live.dashboard import Dashboard
@@ -107,20 +108,6 @@ def policy(nonce: str) -> str:
 # ---- the commands that can be clicked
 
 
-NODES = {
-    "kill": (1,),
-    "stop": (1,),
-    "start": (1,),
-    "pause": (1,),
-    "resume": (1,),
-    "isolate": (1,),
-    "transfer": (1,),
-    "cut": (2,),
-    "heal": (0, 2),
-}
-"""The subcommands of ``dkv-harness`` that the page may run, each with the numbers of nodes that it accepts."""
-
-
 class Command(msgspec.Struct, frozen=True):
     """A clicked command: a subcommand, the names of its nodes, and for ``transfer`` perhaps a group."""
 
@@ -137,10 +124,9 @@ class Result(msgspec.Struct, frozen=True):
 
 
 def check(command: Command, names: Collection[str]) -> None:
-    """Raise UsageError unless the command is in ``NODES`` and its nodes exist, so that no other command can be run."""
-    if len(command.nodes) not in NODES.get(command.verb, ()) or (
-        command.group is not None and command.verb != "transfer"
-    ):
+    """Raise UsageError unless the command is defined as one to click and its nodes exist, so that no other can run."""
+    clicks = BY_NAME[command.verb].clicks if command.verb in BY_NAME else ()
+    if len(command.nodes) not in clicks or (command.group is not None and command.verb != "transfer"):
         raise UsageError(f"the page has no such command: {command.verb} {' '.join(command.nodes)}")
     if strange := [name for name in command.nodes if name not in names]:
         raise UsageError(f"no node is called {strange[0]}: there are {', '.join(names)}")

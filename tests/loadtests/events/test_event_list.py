@@ -4,17 +4,12 @@ from argparse import Namespace
 from pathlib import Path
 
 import pytest
-from dkv_harness.cli.main import verbs
-from dkv_harness.cluster.verbs.commands import FAULT_NAMES, VERBS
 from dkv_harness.experiment.event_driver import overtakes
-from dkv_harness.experiment.event_list import FORMS, Event, check_names, left_out, parse_events
-from dkv_harness.faults import catalog
-from dkv_harness.fixtures.cluster import ClusterUnderTest
+from dkv_harness.experiment.event_list import Event, check_names, left_out, parse_events
 from dkv_harness.load.options import flags
 
 
-def test_events_are_commands_of_the_testbed() -> None:
-    assert set(FORMS) == set(VERBS) <= {*verbs.commands, "flood"}
+def test_all_is_churn_and_slow() -> None:
     assert parse_events("all") == parse_events("churn; slow")
 
 
@@ -79,14 +74,6 @@ def test_a_node_must_be_there_or_have_been_added() -> None:
 def test_flags_that_do_not_go_with_the_events(options: dict[str, object]) -> None:
     with pytest.raises(ValueError, match=r"^--dkv-"):
         flags.plan_of(flags.completed(Namespace(**{"dkv_events": "add", **options})))
-
-
-@pytest.mark.parametrize("name", ["kill", "pause", "isolate", "partition", "slow-disk", *FAULT_NAMES])
-def test_a_fault_has_one_name_as_command_and_event_in_chaos_and_in_pytest(name: str) -> None:
-    assert verbs.commands[name] is verbs.commands[Event(name).verb]
-    assert Event(name).verb in FORMS
-    assert catalog.chosen([name])
-    assert hasattr(ClusterUnderTest, name.replace("-", "_"))
 
 
 @pytest.mark.parametrize(

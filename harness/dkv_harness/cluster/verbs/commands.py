@@ -1,61 +1,215 @@
-"""The commands that act on a running cluster, by name. The command line and lists of events both run them from here."""
+"""The definitions of all commands and faults that act on a running cluster, and ``carry_out``, which runs one."""
 
 from __future__ import annotations
 
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.definitions.arguments import FROM, NAME, SIDES, TO, Word
+from dkv_harness.cluster.definitions.definition import Definition, Interface
+from dkv_harness.cluster.definitions.simple_faults import SIMPLE_FAULTS, SimpleFault
 from dkv_harness.cluster.operator import Command, current_command
 from dkv_harness.cluster.verbs import membership, moves, partitions
+from dkv_harness.interfaces import Ability
+
+
+@dataclass(frozen=True, eq=False, kw_only=True)
+class Action(Definition):
+    """A command that has a function of its own. ``run`` takes the cluster and the arguments, and returns sentences."""
+
+    run: Callable[..., list[str]]
 
 
 def _with_groups(change: Callable[..., list[str]]) -> Callable[..., list[str]]:
     return lambda cluster, *words: change(cluster, *words) + moves.after_change(cluster)
 
 
-VERBS: Mapping[str, Callable[..., list[str]]] = {
-    "kill": lambda cluster, selector, number=signal.SIGKILL: cluster.kill(selector, number),
-    "stop": Cluster.stop,
-    "start": Cluster.start,
-    "restart": Cluster.restart,
-    "roll": Cluster.restart_in_turn,
-    "pause": Cluster.pause,
-    "resume": Cluster.resume,
-    "add": _with_groups(membership.add),
-    "leave": _with_groups(membership.leave),
-    "remove": _with_groups(membership.remove),
-    "transfer": lambda cluster, name=None: membership.transfer(cluster, name),
-    "isolate": partitions.isolate,
-    "partition": partitions.partition,
-    "cut": partitions.cut,
-    "slow": lambda cluster, *words: partitions.slow(cluster, words[:-1], words[-1]),
-    "slow-disk": partitions.slow_disk,
-    "throttle": partitions.throttle,
-    "flood": Cluster.flood,
-    "heal": lambda cluster, *ends: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster),
-}
-"""The function that implements each command of ``dkv-harness``. It takes the cluster and the command's arguments.
-``flood`` is only an event, because a flood ends with the process that began it.
-"""
-FAULT_NAMES = {"slow-cpu": "throttle", "slow-link": "slow", "one-way": "cut"}
-"""Maps a fault's name, which ``chaos`` and the fixture use too, to its command's other name."""
-LASTING = frozenset({"stop", "restart", "roll", "leave", "remove"})
-"""The commands that may take a leader away, and go on for longer than the election."""
-DEPOSING = LASTING | {"kill", "pause", "isolate", "partition", "cut"}
-"""All commands that may take a leader away. A slow link, disk or processor does so later, if at all."""
+_process = partial(Action, needs=Ability.PROCESS, deposes=True, clicks=(1,))
+_cut = partial(Action, needs=Ability.CUT, deposes=True, ended_by=("heal",))
+_members = partial(Action, needs=Ability.MEMBERS, waits=True)
+_ENDS_A_FAULT = dict.fromkeys((Interface.FIXTURE, Interface.CHAOS), "each fault is ended when its time is over")
+_KIND = Word("KIND", r"\S+")
+
+PROCESSES = (
+    _process(
+        "kill",
+        "leader",
+        "Send nodes a signal (SIGKILL).",
+        run=lambda cluster, selector, number=signal.SIGKILL: cluster.kill(selector, number),
+        ended_by=("start",),
+    ),
+    _process(
+        "start",
+        "all",
+        "Start stopped nodes from their data. Wait until they are ready.",
+        run=Cluster.start,
+        deposes=False,
+        waits=True,
+        absent=_ENDS_A_FAULT,
+    ),
+    _process(
+        "stop",
+        "n2",
+        "End nodes gracefully (SIGTERM).",
+        run=Cluster.stop,
+        ended_by=("start",),
+        waits=True,
+        absent={Interface.FIXTURE: "`stop()` ends the whole cluster there; `cluster.cluster.stop` is this command"},
+    ),
+    _process(
+        "restart",
+        "n1,n2",
+        "Stop nodes, all at once, and start them again.",
+        run=Cluster.restart,
+        waits=True,
+        clicks=(),
+        absent={Interface.FIXTURE: "it is `cluster.cluster.restart`", Interface.CHAOS: "it is `restart-all`"},
+    ),
+    _process(
+        "roll",
+        "all",
+        "Restart nodes one after the other, each when the last is ready.",
+        run=Cluster.restart_in_turn,
+        waits=True,
+        clicks=(),
+        absent={Interface.CHAOS: "`stop` restarts single nodes, and the upgrade scenario all of them in turn"},
+    ),
+    _process(
+        "pause",
+        "leader",
+        "Freeze nodes (SIGSTOP). They answer nothing until they are resumed.",
+        run=Cluster.pause,
+        ended_by=("resume", "kill", "stop"),
+    ),
+    _process(
+        "resume", "all", "Resume paused nodes (SIGCONT).", run=Cluster.resume, deposes=False, absent=_ENDS_A_FAULT
+    ),
+)
+HEAL = Action(
+    "heal",
+    "",
+    "Heal all faults of links, clocks and disks. Also disarm crash points, and end throttling.\n\n"
+    "With FROM and TO, each a SELECTOR, only that direction of the link is healed.",
+    arguments=((), (FROM, TO)),
+    run=lambda cluster, *ends: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster),
+    clicks=(0, 2),
+    absent={Interface.CHAOS: _ENDS_A_FAULT[Interface.CHAOS]},
+)
+FAULTS = (
+    _cut(
+        "partition",
+        "n1,n2/n3,n4,n5",
+        "Cut the links between groups of nodes: n1,n2/n3,n4,n5. A single SIDE is cut off from the rest.\n\n"
+        "This replaces all earlier cuts. A node on no side keeps all its links. Each side is a SELECTOR.",
+        arguments=((SIDES,),),
+        run=partitions.partition,
+    ),
+    _cut(
+        "isolate",
+        "leader",
+        "Cut every link of each selected node, besides what is cut already.",
+        run=partitions.isolate,
+        clicks=(1,),
+    ),
+    HEAL,
+    _cut(
+        "one-way",
+        "n1 n2",
+        "Cut one direction: nothing that FROM sends reaches TO. What is cut already stays so; each is a SELECTOR.",
+        arguments=((FROM, TO),),
+        alias="cut",
+        run=partitions.cut,
+        clicks=(2,),
+    ),
+    *SIMPLE_FAULTS,
+    Definition(
+        "corrupt",
+        "n3 --kind flip-bit",
+        "Damage one file of a stopped NODE, as a failing disk would. This cannot be undone.",
+        arguments=((),),
+        absent={Interface.EVENT: "it cannot be undone after the test", Interface.CHAOS: "it is `corruption`"},
+    ),
+    Definition(
+        "power-loss",
+        "leader",
+        "Kill nodes, and discard all that they had not flushed.",
+        absent=dict.fromkeys((Interface.COMMAND, Interface.EVENT), "it needs nodes that were started on FUSE disks"),
+    ),
+    Action(
+        "flood",
+        "batches 256",
+        "Keep the cluster busy with expensive requests.",
+        arguments=((_KIND,), (_KIND, Word("NUMBER", r"\d+"))),
+        run=Cluster.flood,
+        ended_by=("heal",),
+        absent={
+            Interface.COMMAND: "a flood ends with the process that began it",
+            Interface.FIXTURE: "a test makes its own load",
+            Interface.CHAOS: "it is the option `--flood`",
+        },
+    ),
+)
+CHANGES = (
+    _members(
+        "add",
+        "",
+        "Add a node to the cluster. Wait until it votes and has its share of the groups.",
+        arguments=((),),
+        run=_with_groups(membership.add),
+    ),
+    _members(
+        "remove",
+        "n3",
+        "Take the node NAME out of the cluster, dead or alive. Stop its process.",
+        arguments=((NAME,),),
+        run=_with_groups(membership.remove),
+        deposes=True,
+    ),
+    _members(
+        "leave",
+        "n3",
+        "Have one node leave the cluster and end by itself.",
+        run=_with_groups(membership.leave),
+        deposes=True,
+    ),
+    _members(
+        "transfer",
+        "n2",
+        "Transfer leadership to the node NAME. Without NAME, to the follower that is most up to date.",
+        arguments=((), (NAME,)),
+        run=lambda cluster, name=None: membership.transfer(cluster, name),
+        clicks=(1,),
+    ),
+    Definition(
+        "move",
+        "0-15 3",
+        "Move slots to another group, or a replica to another node. The cluster stays available.",
+        arguments=((),),
+        absent={Interface.EVENT: "a move by hand gets no row in the table", Interface.CHAOS: "it is `shards`"},
+    ),
+)
+DEFINITIONS = (*PROCESSES, *FAULTS, *CHANGES)
+BY_NAME = {name: definition for definition in DEFINITIONS for name in (definition.name, definition.verb)}
+"""Each definition under its name and under its alias."""
 
 
-def first_name(verb: str) -> str:
-    """Return the name under which the help and the manual list this command."""
-    return next((fault for fault, its in FAULT_NAMES.items() if its == verb), verb)
+def offered(interface: Interface, among: tuple[Definition, ...] = DEFINITIONS) -> list[Definition]:
+    """Return the definitions that an interface has."""
+    return [definition for definition in among if interface not in definition.absent]
 
 
-def carry_out(cluster: Cluster, command: Command, verb: str, *words: Any) -> list[str]:
-    """Run ``verb`` to its end, and return sentences for the user. Its acts go to ``command``. Raises HarnessError."""
+def carry_out(cluster: Cluster, command: Command, name: str, *words: Any) -> list[str]:
+    """Run ``name`` to its end, and return sentences for the user. Its acts go to ``command``. Raises HarnessError."""
+    definition = BY_NAME[name]
     token = current_command.set(command)
     try:
-        return VERBS[verb](cluster, *words)
+        if isinstance(definition, SimpleFault):
+            return partitions.inject(cluster, definition, *words)
+        assert isinstance(definition, Action), f"{name} has no function"
+        return definition.run(cluster, *words)
     finally:
         current_command.reset(token)

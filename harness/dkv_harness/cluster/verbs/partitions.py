@@ -2,26 +2,20 @@
 
 from __future__ import annotations
 
-import math
-import re
-from collections.abc import Sequence
 from dataclasses import replace
 from itertools import chain
 
-from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 from dkv_harness.cluster.access import links
 from dkv_harness.cluster.access.exchange import KeptConnections
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.conditions import inexact
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.simple_faults import Part, SimpleFault
 from dkv_harness.cluster.operator import Operator
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.interfaces import Link, Shape
+from dkv_harness.interfaces import Ability, Link, Shape
 from dkv_harness.survey.survey import State, Survey
-
-DELAY_S_MAX = 60.0
-"""The longest delay that can be injected. It exceeds every timeout in dkv, so a slower link would act as a cut one."""
 
 
 def current_faults(run_dir: RunDir) -> Broken:
@@ -58,18 +52,6 @@ def isolate(cluster: Cluster, selector: str) -> list[str]:
     return [f"isolated {','.join(names)}", *cluster.operator.set_links("isolate", names, wanted)]
 
 
-def slow(cluster: Cluster, ends: Sequence[str], delay: str) -> list[str]:
-    """Delay messages in both directions: between two selections of nodes, or between one and all other nodes."""
-    delay_s = parse_duration(delay)
-    survey = cluster.survey_for(*ends)
-    chosen = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
-    slowed = links.both_ways(*chosen) if len(chosen) == 2 else links.around(chosen[0], survey.names)
-    now = cluster.operator.links.current()
-    wanted = Broken(now.cuts, {**now.shapes, **dict.fromkeys(slowed, Shape(delay_s=delay_s))})
-    warnings = cluster.operator.set_links("slow", chain(*chosen), wanted)
-    return [f"{' ↔ '.join(map(','.join, chosen))}: {delay_s * 1000:g} ms each way", *warnings, *inexact(link_s=delay_s)]
-
-
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
     directed = _directed(cluster, source, target)
@@ -87,43 +69,32 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     return [f"{source} → {target} is whole again", *warnings]
 
 
-def slow_disk(cluster: Cluster, selector: str, delay: str) -> list[str]:
-    """Add ``delay`` to each fsync of the selected nodes."""
-    delay_s = parse_duration(delay)
-    names = _running(cluster, selector)
-    failures = cluster.operator.set_disks(names, {"fsync_delay_s": delay_s})
-    return [f"{','.join(names)}: {delay_s * 1000:g} ms more for each flush", *failures, *inexact(flush_s=delay_s)]
-
-
-def throttle(cluster: Cluster, selector: str, share: str) -> list[str]:
-    """Let the selected nodes run for only a share of the time, such as ``10%``."""
-    wanted = parse_share(share)
-    names = _running(cluster, selector)
-    cluster.operator.throttle(names, wanted)
-    return [f"{','.join(names)}: running {wanted * 100:g}% of the time"]
+def inject(cluster: Cluster, fault: SimpleFault, *words: str) -> list[str]:
+    """Inject a simple fault. ``words`` are the command's arguments: one selector or two, and the value."""
+    *ends, text = words
+    value = fault.quantity.parse(text)
+    operator = cluster.operator
+    warnings: list[str] = []
+    if fault.part is Part.LINK:
+        survey = cluster.survey_for(*ends)
+        sides = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
+        hit = links.both_ways(*sides) if len(sides) == 2 else links.around(sides[0], survey.names)
+        now = operator.links.current()
+        wanted = Broken(now.cuts, {**now.shapes, **dict.fromkeys(hit, Shape(delay_s=value))})
+        warnings = [*operator.set_links(fault.verb, chain(*sides), wanted), *inexact(link_s=value)]
+    else:
+        sides = [_running(cluster, ends[0])]
+        if fault.part is Part.DISK:
+            warnings = [*operator.set_disks(sides[0], {fault.field: value}), *inexact(flush_s=value)]
+        else:
+            operator.throttle(sides[0], value)
+    return [fault.text(fault.done, " ↔ ".join(map(",".join, sides)), value), *warnings]
 
 
 def heal(cluster: Cluster) -> list[str]:
     """Heal every fault of every node: links, clocks, disks, armed crash points, throttling and floods."""
-    warnings = cluster.operator.heal(needs_ports=bool(cluster.lacks("heal")))
+    warnings = cluster.operator.heal(needs_ports=not cluster.operator.can(Ability.DISK))
     return ["every link is whole again, and every other fault is taken back", *warnings]
-
-
-def parse_share(text: str) -> float:
-    """Parse ``10%`` into 0.1, or raise UsageError. The minimum is 1%, below which timer errors would dominate."""
-    if not re.fullmatch(r"(100|[1-9][0-9]?)%", text):
-        raise UsageError(f"{text!r} is not a share of the time: write 1% to 100%")
-    return int(text[:-1]) / 100
-
-
-def parse_duration(text: str) -> float:
-    """Parse ``50ms`` or ``1.5s`` into seconds, or raise UsageError."""
-    seconds = seconds_in(text, needs_unit=True)  # A bare 50 is more likely meant as milliseconds than as seconds.
-    if math.isnan(seconds):
-        raise UsageError(f"{quoted(text)} is not a duration, which is written as {TIMES_WITH_UNIT}")
-    if seconds > DELAY_S_MAX:
-        raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: `partition` cuts")
-    return seconds
 
 
 def _running(cluster: Cluster, selector: str) -> list[str]:

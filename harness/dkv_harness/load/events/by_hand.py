@@ -14,8 +14,9 @@ from itertools import pairwise
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.crashes import Crash
 from dkv_harness.cluster.operator import DISK_VERBS
+from dkv_harness.cluster.verbs.commands import DEFINITIONS
 from dkv_harness.experiment.event_driver import LEAD_S
-from dkv_harness.experiment.event_list import ENDED_BY, Event
+from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.counters.timeline import JOINS, LEADERLESS, LEADS, LEAVES, SILENT, STARTING, Span
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.results.event_costs import EventWindow
@@ -26,10 +27,8 @@ POLLED_LEAD_S = 0.5
 UNSEEN_S = 2.0
 """The delay with which a poll may notice a change: it waits 1 s for a silent node's faults, and 1 s for its status."""
 _ENDED_BY = {
-    **{verb: (end,) for verb, end in ENDED_BY.items()},
     **dict.fromkeys(DISK_VERBS.values(), ("heal",)),
-    "pause": ("resume", "kill", "stop"),
-    "throttle": ("heal", "resume", "kill", "stop"),
+    **{each.verb: each.ended_by for each in DEFINITIONS if each.ended_by},
 }
 """The acts that end each fault of a node, besides that node's leaving."""
 _POLLED: dict[str, tuple[str, str]] = {

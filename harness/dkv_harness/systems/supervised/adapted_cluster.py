@@ -20,8 +20,9 @@ from dkv_harness.cluster.configuration import ports
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import NODES_DEFAULT, ClusterSpec
+from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
-from dkv_harness.cluster.operator import NETWORK_VERBS
+from dkv_harness.cluster.operator import ON_LINKS
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.interfaces import Ability
@@ -77,19 +78,19 @@ class AdaptedCluster(Cluster):
     def elects_by_majority(self) -> bool | None:
         return self._adapter.elects_by_majority
 
-    def lacks(self, verb: str) -> str:
+    def lacks(self, command: Definition) -> str:
         name = self._roster.system
         abilities = self._adapter.abilities
-        can = self.operator.can(verb)
-        if verb in ("add", "leave", "remove", "transfer"):
+        can = self.operator.can(command.needs)
+        if command.needs is Ability.MEMBERS:
             return f"the adapter of {name} cannot change members or leaders"
-        if verb in NETWORK_VERBS:
+        if command.needs in ON_LINKS:
             return "" if can and Ability.CUT in abilities else f"{name}'s links cannot be reached here"
-        if verb == "flood":
+        if command.name == "flood":
             return "" if name in flood.SYSTEMS else f"floods speak to dkv and etcd, not to {name}"
-        if verb == "slow-disk":
+        if command.needs is Ability.DISK:
             return "" if can else f"{name}'s data are not on the testbed's FUSE disks"
-        return "" if verb == "heal" or Ability.PROCESS in abilities else f"the adapter of {name} allows no signals"
+        return "" if command.needs in (None, *abilities) else f"the adapter of {name} allows no signals"
 
     def status(self, name: str) -> NodeStatus | None:
         """Return one node's own status, or None if it does not answer. Blocks for a second at most."""

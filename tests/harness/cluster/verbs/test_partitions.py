@@ -12,6 +12,8 @@ from dkv_harness.cluster.access.exchange import exchange
 from dkv_harness.cluster.access.observe import is_paused
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions import arguments
+from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import UsageError
 from dkv_harness.survey.survey import State
@@ -26,13 +28,13 @@ def cut(document: dict[str, Any]) -> list[str]:
 
 @pytest.mark.parametrize(("text", "seconds"), [("50ms", 0.05), ("1.5s", 1.5), ("0ms", 0.0), ("60s", 60.0)])
 def test_durations(text: str, seconds: float) -> None:
-    assert partitions.parse_duration(text) == pytest.approx(seconds)
+    assert arguments.parse_duration(text) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("text", ["", "50", "-1s", "fast", "61s", "5m"])
 def test_no_durations(text: str) -> None:
     with pytest.raises(UsageError):
-        partitions.parse_duration(text)
+        arguments.parse_duration(text)
 
 
 @pytest.mark.slow
@@ -72,7 +74,7 @@ def test_without_fault_ports_nothing_is_broken(harness: Harness) -> None:
 @pytest.mark.parametrize("text", ["", "10", "0%", "101%", "0.1", "-5%"])
 def test_no_shares(text: str) -> None:
     with pytest.raises(UsageError):
-        partitions.parse_share(text)
+        arguments.parse_share(text)
 
 
 @pytest.mark.slow
@@ -97,7 +99,7 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
     cluster.wait(lambda now: now.member("n3").state is State.PAUSED, 60, "the pause")
     assert (partitions.current_faults(cluster.run_dir).sentences(), is_paused(nodes["n2"].pid)) == ([], False)
 
-    partitions.throttle(cluster, "n1", "90%")
+    partitions.inject(cluster, SLOW_CPU, "n1", "90%")
     port, points = cluster.run_dir.load().node("n2").fault, {"fsync": {"kill_at": 7}}
     exchange(port, "PUT", "/faults/points", points, timeout_s=60)
     with cluster.operator.restoring():

@@ -1,0 +1,71 @@
+"""``Definition`` is the one record of a command or fault, which the command line, Locust, pytest and chaos all read.
+
+The records are in two lists: ``simple_faults.SIMPLE_FAULTS``, and ``verbs.commands.DEFINITIONS`` for all the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+
+from dkv_harness.cluster.definitions.arguments import SELECTOR, Quantity, Word
+from dkv_harness.interfaces import Ability
+
+Form = tuple[Word | Quantity, ...]
+"""One sequence of arguments that a command accepts."""
+
+
+class Interface(StrEnum):
+    """A way in which users inject faults."""
+
+    COMMAND = "command"
+    EVENT = "Locust event"
+    FIXTURE = "pytest"
+    CHAOS = "chaos"
+
+
+@dataclass(frozen=True, eq=False)
+class Definition:
+    """A command or fault. ``name`` is the same in every interface, with ``_`` for ``-`` in pytest.
+
+    ``example`` has the arguments of the example in ``--help``. ``needs`` is what the cluster must be able to do.
+    """
+
+    name: str
+    example: str
+    help: str
+    needs: Ability | None = None
+    arguments: tuple[Form, ...] = ((SELECTOR,),)
+    """The forms that its arguments may take, the shortest first."""
+    alias: str = ""
+    """An older name of the command and the event."""
+    ended_by: tuple[str, ...] = ()
+    """The commands that end the fault, the usual one first."""
+    deposes: bool = False
+    """Whether it may take a leader away at once, so that the command line reports the successor."""
+    waits: bool = False
+    """Whether it waits for nodes, and so may last longer than an election."""
+    clicks: tuple[int, ...] = ()
+    """The numbers of nodes with which the live page may run it."""
+    absent: Mapping[Interface, str] = field(default_factory=dict)
+    """The interfaces that lack it, each with the reason."""
+
+    @property
+    def verb(self) -> str:
+        """Its name in the record of acts, which keeps the older names."""
+        return self.alias or self.name
+
+    @property
+    def forms(self) -> tuple[Form, ...]:
+        return self.arguments
+
+    @property
+    def usage(self) -> str:
+        """The arguments as text, with those that the shortest form lacks in brackets: ``SELECTOR [SELECTOR] DELAY``."""
+        words = [argument.metavar for argument in self.forms[-1]]
+        required = len(self.forms[0])
+        if optional := len(words) - required:
+            first = min(1, required)
+            words[first : first + optional] = [f"[{' '.join(words[first : first + optional])}]"]
+        return " ".join(words)
