@@ -421,8 +421,8 @@ def client_command(
         ) -> None:
             is_default = click.get_current_context().get_parameter_source("addresses") is ParameterSource.DEFAULT
             local = find_local_cluster() if is_default else None
-            if local is not None and DEFAULT_NODES in local.addresses:
-                addresses = ",".join(dict.fromkeys((DEFAULT_NODES, *local.addresses)))
+            if local is not None and local.has_default_ports:
+                addresses = ",".join(local.addresses)
                 access_token = access_token or _read_token(local.token_file)
                 tls_ca = tls_ca or local.tls_ca
             try:
@@ -466,7 +466,7 @@ def _where_else(local: LocalCluster | None) -> str:
     """Return advice for a user who found nothing at the default address."""
     if local is None:
         return " A dkv serve without --rest is at --nodes 127.0.0.1:30000."
-    if DEFAULT_NODES in local.addresses:
+    if local.has_default_ports:
         return " `dkv-harness status` tells why."
     return f" The cluster in {local.run_dir} has other addresses: `{local.export}` selects it."
 

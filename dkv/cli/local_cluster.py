@@ -29,6 +29,8 @@ class LocalCluster:
     addresses: tuple[str, ...]
     token_file: str | None
     tls_ca: str | None
+    has_default_ports: bool
+    """Whether it was started without a port offset. Its first node, n1, may have left since."""
 
     @property
     def export(self) -> str:
@@ -54,6 +56,7 @@ def find_local_cluster() -> LocalCluster | None:
             tuple(parse_address(node["rest"]) for node in roster["nodes"]),
             token_file=str(run_dir / "cluster.secrets" / "root.token") if roster.get("tokens") else None,
             tls_ca=str(run_dir / "cluster.secrets" / "ca.pem") if roster.get("tls") else None,
+            has_default_ports=roster["offset"] == 0,
         )
     except (OSError, RuntimeError, ValueError, LookupError, TypeError, AttributeError):
         return None

@@ -198,7 +198,7 @@ def _next_steps(run_dir: RunDir, plan: PreparedCluster, survey: Survey, detach: 
     leader = survey.leader or survey.members[0]
     is_here = run_dir.path == rundir.find(None).path
     here = "" if is_here else f" --dir {shlex.quote(str(run_dir.path))}"
-    is_found = is_here and ports.DEFAULT_ADDRESS in (node.rest for node in roster.nodes)
+    is_found = is_here and not roster.offset
     reach = [] if is_found and not os.environ.get("DKV_NODES") else security.flags(run_dir, roster)
     yield "write", shlex.join(["dkv", "set", "greeting", "hello", *reach])
     yield "watch", f"dkv-harness ui{here}"

@@ -50,6 +50,11 @@ def test_the_cluster_beside_it_is_used_with_its_credentials(run_dir, tmp_path, m
     assert (reached(), reached(DKV_RUN_DIR=str(run_dir.path))) == (DEFAULT, found)
 
 
+def test_the_cluster_is_found_after_n1_has_left(run_dir):
+    run_dir.save(roster.without_node(run_dir.load(), "n1"))
+    assert reached() == (OWN[1:], run_dir.root_token.read_text().strip(), str(run_dir.authority))
+
+
 def test_given_nodes_get_no_credentials_and_given_credentials_win(run_dir, tmp_path):
     assert reached("-n", commands.DEFAULT_NODES) == DEFAULT
     assert reached(DKV_NODES="127.0.0.1:1") == (["127.0.0.1:1"], None, None)
@@ -66,9 +71,9 @@ def test_given_nodes_get_no_credentials_and_given_credentials_win(run_dir, tmp_p
         lambda run_dir, patch: patch.setattr(os, "geteuid", lambda: os.getuid() + 1),
         lambda run_dir, patch: (run_dir.path / "cluster.json").write_text('{"nodes": [7]}'),
         lambda run_dir, patch: run_dir.save(replace(run_dir.load(), system="etcd")),
-        lambda run_dir, patch: run_dir.save(roster.without_node(run_dir.load(), "n1")),
+        lambda run_dir, patch: run_dir.save(roster.new_roster(3, 100, ("dkv",))),
     ],
-    ids=["stopped", "open folder", "open file", "another user's", "damaged", "etcd", "without the default address"],
+    ids=["stopped", "open folder", "open file", "another user's", "damaged", "etcd", "on other ports"],
 )
 def test_any_other_directory_is_left_alone(run_dir, monkeypatch, spoil):
     spoil(run_dir, monkeypatch)
