@@ -18,20 +18,20 @@ def told_of(harness: Harness, name: str) -> str:
     return next(line for line in reversed(lines) if "told of" in line).partition("told of ")[2].partition(",")[0]
 
 
-def test_a_restarted_node_is_told_of_nobody_and_a_wiped_one_of_the_others(harness: Harness) -> None:
+def test_only_the_first_start_of_n1_is_without_join(harness: Harness) -> None:
     harness.up("3")
     assert told_of(harness, "n1") == "nobody"
     assert told_of(harness, "n2") != "nobody"
     assert told_of(harness, "n3") != "nobody"
     harness.run("restart", "all")
-    assert {told_of(harness, name) for name in ("n1", "n2", "n3")} == {"nobody"}
+    assert "nobody" not in {told_of(harness, name) for name in ("n1", "n2", "n3")}
     harness.run("stop", "n1")
     shutil.rmtree(RunDir(harness.directory).data("n1"))
     harness.run("start", "n1")
     assert told_of(harness, "n1") != "nobody"
     harness.run("down")
     harness.up()
-    assert {told_of(harness, name) for name in ("n1", "n2", "n3")} == {"nobody"}
+    assert "nobody" not in {told_of(harness, name) for name in ("n1", "n2", "n3")}
     harness.run("add")
     assert told_of(harness, "n4") != "nobody"
 

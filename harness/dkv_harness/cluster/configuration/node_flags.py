@@ -27,11 +27,10 @@ GOSSIP_PROFILE = "local"
 
 @dataclass(frozen=True, slots=True)
 class Home:
-    """The paths of a node's files. ``settled`` says that the node has joined the cluster and still has its data."""
+    """The paths of a node's files."""
 
     data_dir: str
     gossip_key: str = ""
-    settled: bool = False
     certificate: str = ""
     key: str = ""
     authority: str = ""
@@ -42,9 +41,8 @@ class Home:
 def command_line(roster: Roster, name: str, home: Home, cwd: Path = Path()) -> list[str]:
     """Return the command line that starts a dkv node. For other systems the roster has the command lines already.
 
-    A ``settled`` node gets no ``--join``: it finds the others by the gossip state in its data. Until the cluster is
-    ``founded``, the first node founds it and each other node joins through the one before it. After that, a node that
-    is not settled joins through any other, so that a wiped directory can never found a second cluster.
+    Until the cluster is ``founded``, the first node founds it and each other node joins through the one before it.
+    After that, each node gets all others as ``--join``, so that a wiped directory can never found a second cluster.
     """
     node = roster.node(name)
     replaced = DEFAULTS & _set_by(roster.command, cwd)
@@ -57,7 +55,7 @@ def command_line(roster: Roster, name: str, home: Home, cwd: Path = Path()) -> l
 
 def overridden(roster: Roster) -> list[str]:
     """Return the settings of the user's command that have no effect, as flags."""
-    ours = _flags(roster, roster.nodes[0], Home("", settled=True)).keys() - DEFAULTS
+    ours = _flags(roster, roster.nodes[0], Home("")).keys() - DEFAULTS
     return sorted(ours & _set_by(roster.command, Path()))
 
 
@@ -107,7 +105,7 @@ def _flags(roster: Roster, node: Node, home: Home) -> dict[str, str]:
         flags += ["--link-delay", str(roster.round_trip_s / 2)]
     if roster.flush_s:
         flags += ["--flush-delay", str(roster.flush_s)]
-    if contacts := () if home.settled else _contacts(roster, node):
+    if contacts := _contacts(roster, node):
         flags += ["--join", ",".join(contact.gossip for contact in contacts)]
     if node.fault:
         flags += ["--fault-port", node.fault.rpartition(":")[2]]

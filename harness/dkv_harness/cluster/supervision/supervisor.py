@@ -284,7 +284,6 @@ class Supervisor:
         home = Home(
             str(run_dir.data(name)),
             str(run_dir.gossip_key),
-            settled=run_dir.was_ready(name),
             certificate=str(run_dir.certificate(name)),
             key=str(run_dir.key(name)),
             authority=str(run_dir.authority),

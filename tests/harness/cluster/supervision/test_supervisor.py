@@ -19,7 +19,6 @@ from dkv_harness.cluster.supervision.supervisor import Supervisor
 
 THREE = roster.new_roster(3, 0, ("dkv", "serve"))
 NEW = Home("/data")
-SETTLED = Home("/data", settled=True)
 
 
 def told_of(of: roster.Roster, name: str, home: Home) -> list[str]:
@@ -29,20 +28,17 @@ def told_of(of: roster.Roster, name: str, home: Home) -> list[str]:
 
 
 @pytest.mark.parametrize(
-    ("founded", "name", "home", "expected"),
+    ("founded", "name", "expected"),
     [
-        (False, "n1", NEW, []),
-        (False, "n2", NEW, ["127.0.0.1:11001"]),
-        (False, "n3", NEW, ["127.0.0.1:11002"]),
-        (False, "n3", SETTLED, []),
-        (True, "n1", NEW, ["127.0.0.1:11002", "127.0.0.1:11003"]),
-        (True, "n3", NEW, ["127.0.0.1:11001", "127.0.0.1:11002"]),
-        (True, "n1", SETTLED, []),
-        (True, "n3", SETTLED, []),
+        (False, "n1", []),
+        (False, "n2", ["127.0.0.1:11001"]),
+        (False, "n3", ["127.0.0.1:11002"]),
+        (True, "n1", ["127.0.0.1:11002", "127.0.0.1:11003"]),
+        (True, "n3", ["127.0.0.1:11001", "127.0.0.1:11002"]),
     ],
 )
-def test_only_the_first_node_founds_and_only_once(founded: bool, name: str, home: Home, expected: list[str]) -> None:
-    assert told_of(replace(THREE, founded=founded), name, home) == expected
+def test_only_the_first_node_founds_and_only_once(founded: bool, name: str, expected: list[str]) -> None:
+    assert told_of(replace(THREE, founded=founded), name, NEW) == expected
 
 
 def test_dkv() -> None:
@@ -54,9 +50,9 @@ def test_dkv() -> None:
 
 
 def test_a_key_where_it_was_asked_for() -> None:
-    home = Home("/data", "/run/gossip.key", settled=True)
+    home = Home("/data", "/run/gossip.key")
     assert "--gossip-key" not in command_line(THREE, "n2", home)
-    assert command_line(replace(THREE, encrypted=True), "n2", home)[-2:] == ["--gossip-key", "/run/gossip.key"]
+    assert command_line(replace(THREE, encrypted=True), "n1", home)[-2:] == ["--gossip-key", "/run/gossip.key"]
 
 
 def test_a_fault_port_where_it_was_asked_for() -> None:
