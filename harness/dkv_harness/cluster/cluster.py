@@ -26,7 +26,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
-from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select
+from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select_together
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_runs
@@ -104,10 +104,13 @@ class Cluster:
 
         A role, such as ``any``, is filled only with members for which ``able`` returns True.
         """
+        return [survey.member(name) for name in self.choose_sides([selector], able, survey)[0]]
+
+    def choose_sides(self, selectors: Sequence[str], able: Callable[[Member], bool], survey: Survey) -> list[list[str]]:
+        """Like ``choose``, but return the names for each of several selectors. No role is given a node twice."""
         candidates = [member.name for member in survey.members if able(member)]
         leader = survey.leader.name if survey.leader else None
-        names = select(selector, survey.names, leader, self.rng, candidates, survey.group_leaders)
-        return [survey.member(name) for name in names]
+        return select_together(selectors, survey.names, leader, self.rng, candidates, survey.group_leaders)
 
     def kill(self, selector: str, number: int) -> list[str]:
         """Send signal ``number`` to the selected nodes."""

@@ -3,12 +3,15 @@
 A name must be a member's. A role is filled from ``candidates``, the members that the subcommand can act on, so that
 ``kill any`` never picks a dead node. The sizes of ``minority`` and ``majority`` are counted over all members, as a
 quorum is.
+
+All selectors of one command are resolved together. A role that is drawn at random gets nodes that no other term has,
+so ``follower,follower`` is two nodes. Names, leaders and ``all`` leave no choice, and may overlap.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from dkv.slots import HOME
@@ -17,8 +20,8 @@ from dkv_harness.errors import Refused, UsageError
 if TYPE_CHECKING:
     import random
 
-_Choice = Callable[[Sequence[str], Sequence[str], str | None, "random.Random"], list[str]]
-"""A function that fills one role: it takes (members, candidates, leader, rng) and returns the chosen names."""
+ROLES = ("leader", "follower", "any", "minority", "majority", "all")
+_BY_LEADER = ("leader", "follower")
 
 
 def asks_who_leads(selector: str, members: Sequence[str]) -> bool:
@@ -39,33 +42,66 @@ def select(
     candidates: Sequence[str] | None = None,
     group_leaders: Mapping[int, str | None] | None = None,
 ) -> list[str]:
-    """Return the nodes that a comma-separated list of names and roles selects, each once, in the members' order.
+    """Return the nodes that one selector selects. See ``select_together``."""
+    return select_together([selector], members, leader, rng, candidates, group_leaders)[0]
 
-    Raises UsageError for an unknown name, and Refused if no node has a role at the moment.
+
+def select_together(
+    selectors: Sequence[str],
+    members: Sequence[str],
+    leader: str | None,
+    rng: random.Random,
+    candidates: Sequence[str] | None = None,
+    group_leaders: Mapping[int, str | None] | None = None,
+) -> list[list[str]]:
+    """Return the nodes of each selector, a comma-separated list of names and roles, in the members' order.
+
+    Raises UsageError for an unknown name, and Refused if too few nodes have a role at the moment.
     """
     able = members if candidates is None else candidates
-    chosen: set[str] = set()
-    for term in _terms(selector):
-        if groups := groups_named(term):
-            chosen.update(_leader(members, able, _leader_of(groups[0], group_leaders or {HOME: leader}), rng))
+    terms = [(place, term) for place, selector in enumerate(selectors) for term in _terms(selector)]
+    chosen: list[set[str]] = [set() for _ in selectors]
+    taken: set[str] = set()
+    for place, term in sorted(terms, key=lambda each: _freedom(each[1], members)):
+        if term in members:  # A node may be called "any", and its name takes precedence over the role.
+            names = [term]
+        elif groups := groups_named(term):
+            names = [_able_leader(_leader_of(groups[0], group_leaders or {HOME: leader}), able)]
+        elif term == "leader":
+            names = [_able_leader(leader, able)]
         else:
-            chosen.update(_pick(term, members, able, leader, rng))
-    if not chosen:
-        raise Refused(f"{selector!r} selects no node (members: {_listed(members)})")
-    return [name for name in members if name in chosen]
+            free = [name for name in able if name not in taken or term == "all"]
+            names = _draw(term, members, free, leader, rng)
+        chosen[place].update(names)
+        taken.update(names)
+    for selector, its in zip(selectors, chosen, strict=True):
+        if not its:
+            raise Refused(f"{selector!r} selects no node (members: {_listed(members)})")
+    return [[name for name in members if name in its] for its in chosen]
 
 
 def _terms(selector: str) -> list[str]:
     return [term for part in selector.split(",") if (term := part.strip())]
 
 
-def _pick(term: str, members: Sequence[str], able: Sequence[str], leader: str | None, rng: random.Random) -> list[str]:
-    if term in members:  # A node may be called "any", and its name takes precedence over the role.
-        return [term]
-    if term not in _ROLES:
+def _freedom(term: str, members: Sequence[str]) -> int:
+    """Rank a term. Those with the least choice go first, so that no draw takes a node that a later term needs."""
+    if term in members:
+        return 0
+    return {"follower": 1, "any": 2, "minority": 2, "majority": 2, "all": 3}.get(term, 0)
+
+
+def _draw(role: str, members: Sequence[str], free: Sequence[str], leader: str | None, rng: random.Random) -> list[str]:
+    if role not in ROLES:
         roles = _listed((*ROLES, "leader:GROUP"))
-        raise UsageError(f"no node and no role is called {term!r}: nodes are {_listed(members)}, roles {roles}")
-    return _ROLES[term](members, able, leader, rng)
+        raise UsageError(f"no node and no role is called {role!r}: nodes are {_listed(members)}, roles {roles}")
+    pool = [name for name in free if name != leader or role != "follower"]
+    count = {"minority": (len(members) - 1) // 2, "majority": len(members) // 2 + 1, "all": len(pool)}.get(role, 1)
+    if not pool or count == 0:
+        raise Refused(f"{role!r} selects no node that this could be done to and that is not selected already")
+    if count > len(pool):
+        raise Refused(f"{role!r} takes {count} nodes, but this could be done only to {_listed(pool)}: nothing was done")
+    return rng.sample(pool, count)
 
 
 def _leader_of(group: int, leaders: Mapping[int, str | None]) -> str:
@@ -76,50 +112,12 @@ def _leader_of(group: int, leaders: Mapping[int, str | None]) -> str:
     return leader
 
 
-def _leader(_: Sequence[str], able: Sequence[str], leader: str | None, __: random.Random) -> list[str]:
+def _able_leader(leader: str | None, able: Sequence[str]) -> str:
     if leader is None:
         raise Refused("there is no leader; `dkv-harness status` tells why")
     if leader not in able:
         raise Refused(f"the leader, {leader}, is not in a state that allows this")
-    return [leader]
-
-
-def _follower(_: Sequence[str], able: Sequence[str], leader: str | None, rng: random.Random) -> list[str]:
-    return _some([name for name in able if name != leader], 1, rng, "follower")
-
-
-def _any(_: Sequence[str], able: Sequence[str], __: str | None, rng: random.Random) -> list[str]:
-    return _some(able, 1, rng, "any")
-
-
-def _minority(members: Sequence[str], able: Sequence[str], _: str | None, rng: random.Random) -> list[str]:
-    return _some(able, (len(members) - 1) // 2, rng, "minority")
-
-
-def _majority(members: Sequence[str], able: Sequence[str], _: str | None, rng: random.Random) -> list[str]:
-    return _some(able, len(members) // 2 + 1, rng, "majority")
-
-
-def _all(_: Sequence[str], able: Sequence[str], __: str | None, rng: random.Random) -> list[str]:
-    return _some(able, len(able), rng, "all")
-
-
-_ROLES: dict[str, _Choice] = {
-    "leader": _leader,
-    "follower": _follower,
-    "any": _any,
-    "minority": _minority,
-    "majority": _majority,
-    "all": _all,
-}
-ROLES = tuple(_ROLES)
-_BY_LEADER = ("leader", "follower")
-
-
-def _some(able: Sequence[str], count: int, rng: random.Random, role: str) -> list[str]:
-    if not able or count == 0:
-        raise Refused(f"{role!r} selects no node that this could be done to")
-    return rng.sample(list(able), min(count, len(able)))
+    return leader
 
 
 def _listed(names: Sequence[str]) -> str:

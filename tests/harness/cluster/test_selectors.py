@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 
 import pytest
-from dkv_harness.cluster.selectors import ROLES, asks_who_leads, select
+from dkv_harness.cluster.selectors import ROLES, asks_who_leads, select, select_together
 from dkv_harness.errors import Refused, UsageError
 from hypothesis import given
 from hypothesis import strategies as st
@@ -54,7 +54,7 @@ def test_a_follower_is_never_the_leader(seed: int, leader: str) -> None:
 @given(
     seed=st.integers(0, 2**32),
     role=st.sampled_from([role for role in ROLES if role != "leader"]),
-    able=st.sets(st.sampled_from(FIVE), min_size=2),
+    able=st.sets(st.sampled_from(FIVE), min_size=3),
 )
 def test_roles_are_drawn_from_those_that_are_able(seed: int, role: str, able: set[str]) -> None:
     chosen = select(role, FIVE, None, random.Random(seed), sorted(able))
@@ -105,6 +105,10 @@ def test_unknown_names_are_wrong_usage(selector: str) -> None:
         ("follower", ["n1"], "n1", ["n1"]),
         ("minority", ["n1", "n2"], "n1", ["n1", "n2"]),
         ("any", FIVE, "n1", []),
+        ("follower,follower,follower", FIVE[:3], "n1", FIVE[:3]),
+        ("majority,majority", FIVE, "n1", FIVE),
+        ("majority", FIVE, "n1", ["n1", "n2"]),
+        ("n2,any", FIVE, "n1", ["n2"]),
         (",", FIVE, "n1", FIVE),
     ],
 )
@@ -113,3 +117,28 @@ def test_roles_that_nobody_has_are_refused(
 ) -> None:
     with pytest.raises(Refused):
         select(selector, members, leader, random.Random(0), able)
+
+
+@pytest.mark.parametrize(
+    ("selectors", "members", "sizes"),
+    [
+        ("follower,follower", 3, [2]),
+        ("any,follower,follower", 3, [3]),
+        ("any,any,leader", 3, [3]),
+        ("follower,n2", 3, [2]),
+        ("minority/majority", 5, [2, 3]),
+        ("majority/minority", 4, [3, 1]),
+        ("majority/leader,follower", 5, [3, 2]),
+        ("any/n1/follower", 3, [1, 1, 1]),
+    ],
+)
+def test_roles_get_nodes_that_no_other_term_has(selectors: str, members: int, sizes: list[int]) -> None:
+    for seed in range(50):
+        sides = select_together(selectors.split("/"), FIVE[:members], "n1", random.Random(seed))
+        assert [len(side) for side in sides] == sizes
+        assert len({name for side in sides for name in side}) == sum(sizes)
+
+
+def test_all_is_every_node_beside_any_other_term() -> None:
+    assert select_together(["all", "leader"], FIVE, "n1", random.Random(0)) == [FIVE, ["n1"]]
+    assert select("all,follower", FIVE, "n1", random.Random(0)) == FIVE

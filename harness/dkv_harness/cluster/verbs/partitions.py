@@ -77,7 +77,7 @@ def inject(cluster: Cluster, fault: SimpleFault, *words: str) -> list[str]:
     warnings: list[str] = []
     if fault.part is Part.LINK:
         survey = cluster.survey_for(*ends)
-        sides = [[member.name for member in cluster.choose(end, lambda _: True, survey)] for end in ends]
+        sides = cluster.choose_sides(ends, lambda _: True, survey)
         hit = links.both_ways(*sides) if len(sides) == 2 else links.around(sides[0], survey.names)
         now = operator.links.current()
         wanted = Broken(now.cuts, {**now.shapes, **dict.fromkeys(hit, Shape(delay_s=value))})
@@ -106,7 +106,7 @@ def _running(cluster: Cluster, selector: str) -> list[str]:
 
 def _groups(cluster: Cluster, sides: str) -> list[list[str]]:
     survey = cluster.survey_for(*sides.split("/"))
-    groups = [[member.name for member in cluster.choose(side, lambda _: True, survey)] for side in sides.split("/")]
+    groups = cluster.choose_sides(sides.split("/"), lambda _: True, survey)
     if len(groups) == 1:
         groups.append([name for name in survey.names if name not in groups[0]])
     named = [name for group in groups for name in group]
@@ -117,8 +117,8 @@ def _groups(cluster: Cluster, sides: str) -> list[list[str]]:
 
 def _directed(cluster: Cluster, source: str, target: str) -> frozenset[Link]:
     survey = cluster.survey_for(source, target)
-    senders, receivers = (cluster.choose(end, lambda _: True, survey) for end in (source, target))
-    directed = frozenset((a.name, b.name) for a in senders for b in receivers if a != b)
+    senders, receivers = cluster.choose_sides((source, target), lambda _: True, survey)
+    directed = frozenset((a, b) for a in senders for b in receivers if a != b)
     if not directed:
         raise UsageError(f"{source} → {target} is not a link between two nodes")
     return directed
