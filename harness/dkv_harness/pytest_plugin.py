@@ -7,8 +7,8 @@
                 client.set("colour", "green")
         cluster.history.assert_linearizable()
 
-A test makes faults of its own by ``with cluster.kill("leader"):``, or ``cut``, ``slow``, ``pause``, ``fill_disk``,
-``power_off`` and ``corrupt``.
+A test makes faults of its own by ``with cluster.kill("leader"):``, or ``partition``, ``loss``, ``disk_full``
+and others. It changes the members by ``cluster.add()``, ``leave`` and ``remove``.
 
 The test may be a coroutine as well (``cluster.async_client()``). ``dkv_cluster_factory`` is the same for fixtures that
 outlive a test, as ``tmp_path_factory`` is for directories; its clusters are stopped when the session ends.

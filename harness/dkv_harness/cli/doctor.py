@@ -20,6 +20,7 @@ from typing import Any
 
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.configuration import ports
+from dkv_harness.cluster.definitions.simple_faults import Part
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.catalog import KINDS
@@ -28,6 +29,7 @@ from dkv_harness.faults.fault import ClusterShape, Family, Fault, Injection
 from dkv_harness.faults.injectors import faketime
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork, inside
 from dkv_harness.faults.kinds.shaping import Shaping
+from dkv_harness.faults.kinds.slow import FromDefinition
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import CLIENTS, Link, Shape
 from dkv_harness.runtime.awake_clock import AwakeClock
@@ -77,6 +79,14 @@ QUICK = {
 """Overrides of the randomly drawn parameters of a fault: the shortest times that still show an effect, and a crash
 point that every node reaches at once.
 """
+TRIED_AS = {
+    Part.LINK: "delay",
+    Part.DISK: "slow-fsync",
+    Part.CPU: "pause",
+    Part.MONOTONIC: "clock-jump",
+    Part.WALL: "wall-jump",
+}
+"""The kind by which the injector of each part is tried."""
 PARTS = {
     "partition-ring": ("partition-bridge",),
     "kill-follower": ("kill",),
@@ -97,9 +107,7 @@ PARTS = {
     "split-vote": ("kill", "some-messages"),
     "thin-majority": ("loss", "some-messages", "kill"),
     "lone-witness": ("loss", "kill"),
-    "slow-disk": ("slow-fsync",),
-    "slow-link": ("delay",),
-    "slow-cpu": ("pause",),
+    **{name: (TRIED_AS[kind.definition.part],) for name, kind in KINDS.items() if isinstance(kind, FromDefinition)},
     "slow-remove": ("delay", "remove"),
     **dict.fromkeys(("move-slots", "move-leader", "add-group"), ("transfer",)),
     "move-replica": ("add", "remove"),

@@ -35,7 +35,7 @@ TASKS = {
     "Run a local cluster": "up status ui top logs down clean",
     "Test under faults": "chaos check report scenario sweep doctor",
     "Stop and start nodes": _names(commands.PROCESSES),
-    "Break links, disks and CPUs": _names(commands.FAULTS),
+    "Break links, disks, CPUs and clocks": _names(commands.FAULTS),
     "Change the cluster": _names(commands.CHANGES),
     "Measure": "measure loadtests bench compare",
 }

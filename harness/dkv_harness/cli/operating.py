@@ -14,6 +14,7 @@ import click
 from dkv_harness.cli.verb import cluster_in, defined
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.arguments import Quantity
 from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.file_damage import corruption
 from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
@@ -36,7 +37,8 @@ def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]
 
 def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
     definition = commands.BY_NAME[name]
-    command = Command(" ".join([definition.verb, *map(str, words)]))
+    typed = click.get_current_context().info_name or name
+    command = Command(" ".join([typed, *map(str, words)]))
 
     def action(cluster: Cluster) -> list[str]:
         if not definition.deposes:
@@ -60,6 +62,9 @@ def _plain(definition: Definition) -> click.Command:
         _command(view, run_dir, definition.name, *words)
 
     command = defined(definition.name)(body)
+    if any(isinstance(argument, Quantity) and argument.is_signed for argument in definition.forms[-1]):
+        command.context_settings["ignore_unknown_options"] = True  # Otherwise click takes -30s for an option.
+        command.context_settings["help_option_names"] = ["--help"]  # And it would find -h in -1h.
     if definition.forms[1:]:
         command.params.append(click.Argument(["words"], nargs=-1, metavar=definition.usage))
     else:

@@ -11,12 +11,14 @@ from contextlib import suppress
 import msgspec
 
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.interfaces import Link
 
 
 class Act(msgspec.Struct, frozen=True):
     """One basic act on ``nodes``, such as ``kill`` or ``start``. It took effect between ``began_s`` and ``done_s``.
 
-    It is a step of ``command``, such as ``roll all``, which the process ``pid`` was given at ``given_s``.
+    It is a step of ``command``, such as ``roll all``, which the process ``pid`` was given at ``given_s``. ``typed`` is
+    the command's name if a user gave it, and ``links`` are the links that it has broken.
     """
 
     verb: str
@@ -26,6 +28,8 @@ class Act(msgspec.Struct, frozen=True):
     command: str
     given_s: float
     pid: int
+    typed: str = ""
+    links: tuple[Link, ...] = ()
 
 
 def append(run_dir: RunDir, act: Act) -> None:

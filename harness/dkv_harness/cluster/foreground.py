@@ -46,7 +46,7 @@ def watch(cluster: Cluster, supervisor: subprocess.Popen[bytes], survey: Survey,
 
 def _fault_changes(before: Broken, after: Broken) -> list[str]:
     """Describe the present faults of links, disks and processors, if they have changed."""
-    return [] if before == after else after.sentences() or ["every link is whole again"]
+    return [] if before == after else after.sentences() or [before.ended]
 
 
 def stop(cluster: Cluster, supervisor: subprocess.Popen[bytes], view: View) -> None:

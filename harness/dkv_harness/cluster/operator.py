@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from dkv_harness.cluster import acts
-from dkv_harness.cluster.access.fault_ports import FaultPorts
+from dkv_harness.cluster.access.fault_ports import FaultPorts, rates_of
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.access.observe import cpu_share, state_of
 from dkv_harness.cluster.acts import Act
@@ -37,6 +37,7 @@ STILL_S = 2.0
 POLL_S = 0.01
 """The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
 ON_LINKS = (Ability.CUT, Ability.SHAPE)
+ON_CLOCKS = (Ability.CLOCK, Ability.WALL_CLOCK)
 DISK_VERBS = {"full": "disk-full", "io_error": "io-error", "fsync_delay_s": "slow-disk", "volatile": "volatile-disk"}
 """The name of the act that gives a disk each of its faults."""
 
@@ -87,7 +88,7 @@ class Operator:
 
     def __init__(self, run_dir: RunDir) -> None:
         self._run_dir = run_dir
-        self.ports = FaultPorts(self._nodes, run_dir.links)
+        self.ports = FaultPorts(self._nodes, run_dir)
         self.links: LinkInjector = self.ports
         self.disks: Mapping[str, DiskInjector] = {}
         self.floods: list[Flood] = []
@@ -97,18 +98,23 @@ class Operator:
         """Whether this operator has the means for a command that needs this."""
         if needs in ON_LINKS:
             return self.links is not self.ports or self.ports.exist()
+        if needs in ON_CLOCKS:
+            return self.ports.exist()
         return needs is not Ability.DISK or bool(self.disks) or self.ports.exist()
 
     @contextmanager
-    def acting(self, verb: str, names: Iterable[str] = ()) -> Iterator[list[str]]:
+    def acting(self, verb: str, names: Iterable[str] = (), links: Iterable[Link] = ()) -> Iterator[list[str]]:
         """Record the block as an act, unless it raises. It yields the list of nodes, to which the block may add."""
         nodes = list(names)
-        command = current_command.get() or Command(f"{verb} {','.join(nodes)}".strip())
+        given = current_command.get()
+        command = given or Command(f"{verb} {','.join(nodes)}".strip())
         if (early_s := command.due_s - time.time()) > 0:
             time.sleep(early_s)
         began_s = time.time()
         yield nodes
-        act = Act(verb, tuple(nodes), began_s, time.time(), command.text, command.given_s, os.getpid())
+        typed = given.text.partition(" ")[0] if given else ""
+        hit = tuple(sorted(links))
+        act = Act(verb, tuple(nodes), began_s, time.time(), command.text, command.given_s, os.getpid(), typed, hit)
         command.acts.append(act)
         acts.append(self._run_dir, act)
 
@@ -140,9 +146,12 @@ class Operator:
         with self.acting("throttle", names):
             ask(self._run_dir, "throttle", names=list(names), share=share)
 
-    def set_links(self, verb: str, names: Iterable[str], wanted: Broken) -> list[str]:
-        """Give the links exactly the cuts and shapes of ``wanted``, as ``verb`` of these nodes. Return warnings."""
-        with self.acting(verb, names):
+    def set_links(self, verb: str, names: Iterable[str], wanted: Broken, hit: Iterable[Link] = ()) -> list[str]:
+        """Give the links exactly the cuts and shapes of ``wanted``. Return warnings.
+
+        It is recorded as ``verb`` of these nodes, which has broken the links in ``hit``.
+        """
+        with self.acting(verb, names, hit):
             return self.links.set_links(wanted)
 
     def set_disks(self, names: Sequence[str], faults: Mapping[str, Any], *, by_hook: bool = False) -> list[str]:
@@ -156,6 +165,24 @@ class Operator:
             for name in names:
                 self.disks[name].set_faults(faults)
             return []
+
+    def change_disks(self, verb: str, names: Sequence[str], setting: Mapping[str, Any]) -> list[str]:
+        """Set some fields of these nodes' disks, and keep their other faults. Return warnings."""
+        states = {} if self.disks else self.ports.states(names)
+        with self.acting(verb, names):
+            if self.disks:
+                self._set_own_disks({name: {**self.disks[name].faults, **setting} for name in names})
+                return []
+            return self.ports.put("disk", {name: {**states.get(name, {}).get("disk", {}), **setting} for name in names})
+
+    def change_clocks(self, verb: str, names: Sequence[str], which: str, setting: Mapping[str, Any]) -> list[str]:
+        """Set some fields of these nodes' monotonic or wall clocks, and keep the clocks' rates. Return warnings."""
+        states = self.ports.states(names)
+        bodies = {name: rates_of(states.get(name, {})) for name in names}
+        for body in bodies.values():
+            body.setdefault(which, {}).update(setting)
+        with self.acting(verb, names):
+            return self.ports.put("clock", bodies)
 
     def cut_power(self, seeds: Mapping[str, int | None], writeback_s: float) -> dict[str, Any]:
         """Cut the power of these nodes, each with its seed for torn writes. Return the ``Loss`` of each FUSE disk.

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 
 from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.errors import UsageError
-from dkv_harness.faults.catalog import EVERYTHING, KINDS, asked, possible
+from dkv_harness.faults.catalog import EVERYTHING, KINDS, UNLISTED, asked, possible
 from dkv_harness.faults.fault import Family
 from dkv_harness.faults.injectors import faketime, relay
 from dkv_harness.faults.kinds.process import Kill, KillFollower, KillLeader
@@ -65,6 +65,7 @@ class Means:
         kinds = replace(self, reasons={}).kinds(EVERYTHING, nodes, layout, seed)
         if Kill.name in kinds:
             kinds += possible((KillLeader.name, KillFollower.name), self.usual, nodes)
+        kinds += possible(UNLISTED, self.usual, nodes)
         if Ability.DAMAGE in self.usual:
             return kinds
         return tuple(kind for kind in kinds if KINDS[kind].family is not Family.CORRUPTION)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from dkv_harness.cluster.configuration.layout import ONE_GROUP, REPLICAS, Layout
-from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_DISK, SLOW_LINK
+from dkv_harness.cluster.definitions.simple_faults import SIMPLE_FAULTS, SLOW_CPU, SLOW_DISK, SLOW_LINK
 from dkv_harness.errors import UsageError
 from dkv_harness.faults.fault import Family, Kind
 from dkv_harness.faults.kinds import (
@@ -117,7 +117,9 @@ _KINDS: tuple[type[Kind], ...] = (
     shards.IsolateGroupLeader,
     shards.KillInMove,
 )
-KINDS: dict[str, Kind] = {kind.name: kind() for kind in _KINDS}
+UNLISTED = {fault.name: fault for fault in SIMPLE_FAULTS if all(kind.name != fault.name for kind in _KINDS)}
+"""The simple faults that have no kind above. Each gets one that must be named, so that no seed's plan changes."""
+KINDS: dict[str, Kind] = {kind.name: kind() for kind in (*_KINDS, *map(slow.kind_of, UNLISTED.values()))}
 ALL = "all"
 """The word of ``--faults`` that selects the faults that a system gets by default."""
 EVERYTHING = "everything"
@@ -131,7 +133,7 @@ ON_REQUEST = BEYOND_ALL | {Family.LINKS, Family.CLOCK, Family.DISK, Family.POWER
 """The only families that may use a system's on-request abilities, which are those that ``all`` does not use. All other
 families behave the same with and without these abilities.
 """
-BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name})
+BY_NAME_ONLY = frozenset({process.KillFollower.name, process.KillLeader.name, shards.AddGroup.name, *UNLISTED})
 """The kinds that no family, ``all`` or ``everything`` selects, so they must be named. Two are special cases of
 ``kill``, and ``add-group`` cannot be undone.
 """

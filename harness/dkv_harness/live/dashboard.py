@@ -60,13 +60,15 @@ class Wire(msgspec.Struct, frozen=True):
     rtt_s: float | None = None
     delay_s: float = 0.0
     loss: float = 0.0
+    shaped: bool = False
 
 
 class Dashboard(msgspec.Struct, frozen=True):
     """Everything that is shown at the time ``at_s``.
 
-    ``since_s`` is when the monitoring began. ``broken`` describes the cut and slowed links. ``reigns`` are the recent
-    leaderships, and ``gaps`` the times without a leader. ``happenings`` is the feed of events, oldest first.
+    ``since_s`` is when the monitoring began. ``broken`` describes the active faults, and ``fault_names`` has their
+    names. ``reigns`` are the recent leaderships, and ``gaps`` the times without a leader. ``happenings`` is the feed of
+    events, oldest first.
     """
 
     at_s: float
@@ -76,6 +78,7 @@ class Dashboard(msgspec.Struct, frozen=True):
     cards: tuple[Card, ...] = ()
     wires: tuple[Wire, ...] = ()
     broken: tuple[str, ...] = ()
+    fault_names: tuple[str, ...] = ()
     can_cut: bool = False
     traffic: Traffic = Traffic()
     reigns: tuple[Leadership, ...] = ()
@@ -163,6 +166,7 @@ def wires(poll: Poll) -> tuple[Wire, ...]:
                     rtt_s=peer.rtt_s if peer else None,
                     delay_s=shape.delay_s if shape else 0.0,
                     loss=shape.loss if shape else 0.0,
+                    shaped=shape is not None,
                 )
             )
     return tuple(found)

@@ -16,11 +16,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
-from dkv_harness.cluster.access import links, security
+from dkv_harness.cluster.access import security
 from dkv_harness.cluster.access.observe import process_of
 from dkv_harness.cluster.configuration.roster import NODES_MAX
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.supervision.control import ask
+from dkv_harness.cluster.verbs.partitions import faults_in
 from dkv_harness.errors import HarnessError
 from dkv_harness.live.dashboard import Dashboard
 from dkv_harness.live.poller import Poller
@@ -132,7 +133,8 @@ class Monitor:
         now_s = self._now_s()
         pollers = {name: self._pollers[name] for name in processes.running}
         answers = {name: poller.answers(now_s) for name, poller in pollers.items()}
-        broken = links.understood({name: poller.links for name, poller in pollers.items()})
+        states = {name: poller.faults for name, poller in pollers.items() if poller.faults}
+        broken = faults_in(self._run_dir, facts["nodes"], states)
         is_adapted = self._other is not None
         by_majority = self._other is not None and self._other.elects_by_majority
         survey = survey_of(

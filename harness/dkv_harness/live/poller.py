@@ -6,7 +6,7 @@ It asks in a thread, so a node that hangs holds up no other.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from concurrent.futures import Executor
 from contextlib import suppress
 from typing import Any
@@ -49,8 +49,8 @@ class Poller:
     """Polls one process of a node.
 
     ``node`` is the supervisor's description of the node. ``on_end`` is called when the process ends. A node of a system
-    other than dkv is asked only for its status, through ``ask_status``. The attribute ``links`` has the faults that are
-    injected into the node's links, and ``view`` the body of its ``/nodes``.
+    other than dkv is asked only for its status, through ``ask_status``. The attribute ``faults`` has the answer of the
+    node's fault port, and ``view`` the body of its ``/nodes``.
     """
 
     def __init__(
@@ -66,7 +66,7 @@ class Poller:
         self.table: shards.Table | None = None
         self.meters: Meters | None = None
         self.digest: Digest | None = None
-        self.links: dict[str, Any] = {}
+        self.faults: Mapping[str, Any] = {}
         self.usage: tuple[int, float] | None = None
         """The resident memory in bytes, and the processor use in per cent of one core."""
         self._status: NodeStatus | None = None
@@ -147,7 +147,7 @@ class Poller:
         elif path == "/nodes":
             self.view = reply.body
         else:
-            self.links = body_of(reply).get("links", {})
+            self.faults = body_of(reply)
 
     def _measure_usage(self) -> None:
         """Measure the process's memory, and its processor use since the last call."""

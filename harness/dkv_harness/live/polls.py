@@ -73,7 +73,7 @@ def happenings(before: Poll | None, after: Poll) -> list[FeedEntry]:
     if before.broken != after.broken:
         now_so = after.broken.sentences()
         was_so = before.broken.sentences()
-        news = [text for text in now_so if text not in was_so] or now_so or ["every link is whole again"]
+        news = [text for text in now_so if text not in was_so] or now_so or [before.broken.ended]
         entries += [FeedEntry(at_s, text, "links") for text in news]
     return entries
 

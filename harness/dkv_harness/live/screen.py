@@ -182,7 +182,10 @@ def frame(dashboard: Dashboard, width: int, height: int) -> list[Text]:
     lines = [Text(line, style) for line in folded(dashboard.headline, width)]
     broken = [line for sentence in dashboard.broken for line in wrap(sentence, width)]
     room = max(BROKEN_MIN, height // 8)
-    lines += [Text(line, LINKS) for line in (broken if len(broken) <= room else [*broken[: room - 1], "…"])]
+    if len(broken) > room:
+        names = wrap(f"… all faults: {', '.join(dashboard.fault_names)}", width)
+        broken = [*broken[: max(0, room - len(names))], *names]
+    lines += [Text(line, LINKS) for line in broken]
     lines.append(Text())
     if dashboard.cards:
         lines += table(dashboard, width, max(1, height - AROUND))

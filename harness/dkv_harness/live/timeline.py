@@ -117,6 +117,7 @@ class Timeline:
             cards=cards(poll),
             wires=wires(poll),
             broken=tuple(poll.broken.sentences()),
+            fault_names=tuple(dict.fromkeys(fault.name for fault in poll.broken.active())),
             can_cut=poll.can_cut,
             traffic=self._traffic,
             reigns=self._reigns,

@@ -9,7 +9,7 @@ import re
 import pytest
 from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.faults.catalog import KINDS, asked, chosen, possible
+from dkv_harness.faults.catalog import BY_NAME_ONLY, KINDS, asked, chosen, possible
 from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.schedules import lone_witness, overtaken, thin_majority
 from dkv_harness.faults.schedules.figure_eight import WRITES
@@ -242,7 +242,7 @@ def test_a_slow_processor_is_given_back() -> None:
 
 
 def test_words_become_kinds() -> None:
-    assert chosen(["all", "kill-leader", "kill-follower", "add-group", "clients", "resets", "slow"]) == tuple(KINDS)
+    assert chosen(["all", *BY_NAME_ONLY, "clients", "resets", "slow"]) == tuple(KINDS)
     assert not {"kill-leader", "kill-follower"} & set(chosen(["all", "kill"]))
     assert chosen(["kill"]) == ("kill", "stop", "restart-all", "kill-all", "slow-election", "leader-hunt")
     assert chosen(["pause", "delay"]) == ("pause", "pause-followers", "pause-blink", "delay")

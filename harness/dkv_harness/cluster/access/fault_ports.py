@@ -11,17 +11,18 @@ from __future__ import annotations
 import json
 import time
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from typing import Any
 
+from dkv_harness.cluster.access.active_faults import settings_of
 from dkv_harness.cluster.access.exchange import PARALLEL_MAX, Reply, Unanswered, exchange
 from dkv_harness.cluster.access.links import Broken, Document, documents, understood
 from dkv_harness.cluster.access.observe import state_of
+from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.errors import Refused
 from dkv_harness.interfaces import Link
 from dkv_harness.runtime.awake_clock import AwakeDeadline
@@ -40,14 +41,15 @@ class Unreached(Refused):
 class FaultPorts:
     """The fault ports of a cluster, which are also a ``LinkInjector``. ``nodes`` returns the supervisor's facts.
 
-    ``record`` is the file of the links' shapes, which all commands on this cluster share.
+    ``run_dir`` keeps what the nodes cannot tell: the links' shapes, and which jumps of clocks are not healed yet.
     """
 
     name = "hook"
 
-    def __init__(self, nodes: Callable[[], Sequence[dict[str, Any]]], record: Path | None = None) -> None:
+    def __init__(self, nodes: Callable[[], Sequence[dict[str, Any]]], run_dir: RunDir | None = None) -> None:
         self._nodes = nodes
-        self._record = record
+        self._run_dir = run_dir
+        self._record = run_dir.links if run_dir else None
         self.within: Callable[[str, Callable[[], Reply]], Reply] = lambda _, call: call()
         """Makes a call inside the network namespace of the named node, because the port is on that node's loopback."""
 
@@ -59,11 +61,16 @@ class FaultPorts:
 
         Return a warning for each running node that did not accept it. Raises Unreached if none did.
         """
-        return self._ask("PUT", f"/faults/{part}", bodies)[1]
+        accepted, warnings = self._ask("PUT", f"/faults/{part}", bodies)
+        if part == "clock":
+            self._note_jumps([name for name in accepted if bodies[name].get("monotonic", {}).get("jump_s")], True)
+            self._note_jumps([name for name in accepted if not bodies[name]], False)
+        return warnings
 
     def heal(self, names: Sequence[str] = ()) -> list[str]:
         """Remove all faults of these nodes, or of every node. It warns and raises as ``put`` does."""
         healed = names or self._names()
+        self._note_jumps(healed, False)
         self._keep({name: links for name, links in self._recorded().items() if name not in healed})
         if self._are_all_down():
             return []
@@ -74,7 +81,7 @@ class FaultPorts:
         return dict(self._ask("GET", "/faults", {name: None})[0][name])
 
     def current(self) -> Broken:
-        return self._with_recorded(self._states())
+        return self.faults_in(self.states())
 
     def set_links(self, wanted: Broken) -> list[str]:
         by_node = documents(self._names(), wanted.cuts, wanted.shapes)
@@ -108,11 +115,24 @@ class FaultPorts:
         wanted = {name: recorded.get(name, {}) for name in running}
         return {name: links for name, links in wanted.items() if links != sent[name]}
 
-    def _with_recorded(self, states: Mapping[str, Any]) -> Broken:
+    def faults_in(self, states: Mapping[str, Any]) -> Broken:
         """Return the faults of the nodes that have answered, and the recorded link faults of the other nodes."""
         recorded = self._recorded()
         members = recorded.keys() & self._names() if recorded else ()
-        return _broken({name: {"links": recorded[name]} for name in members} | dict(states))
+        by_node = {name: recorded[name] for name in members} | _documents(states)
+        return replace(understood(by_node), settings=settings_of(states, self._jumped(states)))
+
+    def _jumped(self, names: Iterable[str]) -> list[str]:
+        return [name for name in names if self._run_dir and self._run_dir.clock_jump(name).exists()]
+
+    def _note_jumps(self, names: Iterable[str], has_jumped: bool) -> None:
+        if self._run_dir is None:
+            return
+        for path in map(self._run_dir.clock_jump, names):
+            if has_jumped:
+                path.touch()
+            else:
+                path.unlink(missing_ok=True)
 
     def _recorded(self) -> dict[str, Document]:
         with suppress(FileNotFoundError):
@@ -132,23 +152,25 @@ class FaultPorts:
         draft.replace(self._record)
 
     def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
-        states = self._states()
-        cuts = _broken(states).cuts
+        states = self.states()
+        cuts = understood(_documents(states)).cuts
         return {link: link not in cuts if states.keys() & link else None for link in links}
 
     def save(self) -> Callable[[], None]:
         """Return a function that brings back exactly the present faults."""
-        states = self._states()
-        return partial(self._restore, states, self._with_recorded(states))
+        states = self.states()
+        return partial(self._restore, states, self.faults_in(states), self._jumped(states))
 
-    def _restore(self, before: Mapping[str, Any], links: Broken) -> None:
+    def _restore(self, before: Mapping[str, Any], links: Broken, jumped: Sequence[str]) -> None:
         # A node whose disk is very slow may not answer, but it takes a request later. So all are told, unasked.
         with suppress(Unreached):
             self.put("disk", {name: before.get(name, {}).get("disk", {}) for name in self._names()})
         self.set_links(links)
-        now = self._states()
+        now = self.states()
         if both := sorted(before.keys() & now.keys()):
             self.put("clock", {name: _clocks(before[name], now[name]) for name in both})
+            self._note_jumps(both, False)
+            self._note_jumps(jumped, True)
         # A point counts its hits from when it is armed, so those that are still armed are left alone.
         if disarmed := [name for name in both if before[name]["points"] != now[name]["points"]]:
             self.put("points", {name: before[name]["points"] for name in disarmed})
@@ -160,10 +182,11 @@ class FaultPorts:
     def _names(self) -> list[str]:
         return [node["name"] for node in self._nodes()]
 
-    def _states(self) -> dict[str, Any]:
+    def states(self, names: Sequence[str] = ()) -> dict[str, Any]:
+        """Return the state of each of these nodes, or of all nodes, that answers."""
         awake = [node["name"] for node in self._nodes() if node["fault"] and state_of(node) is State.RUNNING]
         with suppress(Unreached):
-            return self._ask("GET", "/faults", dict.fromkeys(awake))[0]
+            return self._ask("GET", "/faults", dict.fromkeys(name for name in awake if name in names or not names))[0]
         return {}
 
     def _ask(self, method: str, path: str, bodies: Mapping[str, Any]) -> tuple[dict[str, Any], list[str]]:
@@ -190,17 +213,23 @@ class FaultPorts:
         return answers, [f"WARNING: {failure}" for failure in failures]
 
 
-def _broken(states: Mapping[str, Any]) -> Broken:
-    delays_s = {name: state.get("disk", {}).get("fsync_delay_s") for name, state in states.items()}
-    return replace(
-        understood({name: state["links"] for name, state in states.items()}),
-        flush_delays_s={name: delay_s for name, delay_s in delays_s.items() if delay_s},
-    )
+def _documents(states: Mapping[str, Any]) -> dict[str, Document]:
+    return {name: state.get("links", {}) for name, state in states.items()}
+
+
+def rates_of(state: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the request that gives a node's clocks the rates that they have in ``state``."""
+    return {which: {"rate": clock.get("rate", 1.0)} for which, clock in state.get("clock", {}).items()}
 
 
 def _clocks(before: Mapping[str, Any], now: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the request that gives a node's clocks their earlier rates, and a healed wall clock its earlier offset."""
-    wanted = {which: {"rate": clock["rate"]} for which, clock in before["clock"].items()}
-    if "wall" in wanted and not now["clock"]["wall"]["offset_s"]:
-        wanted["wall"]["jump_s"] = before["clock"]["wall"]["offset_s"]
+    """Return the request that gives a node's clocks their earlier rates, and its wall clock its earlier offset.
+
+    A wall clock that has run at a wrong rate all along keeps the offset that it has gained.
+    """
+    wanted = rates_of(before)
+    if "wall" in wanted:
+        offset_s = now["clock"]["wall"]["offset_s"]
+        if wanted["wall"]["rate"] == 1 or not offset_s:
+            wanted["wall"]["jump_s"] = before["clock"]["wall"]["offset_s"] - offset_s
     return wanted

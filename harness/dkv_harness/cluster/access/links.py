@@ -14,11 +14,10 @@ from typing import Any
 
 import msgspec
 
+from dkv_harness.cluster.access.active_faults import ActiveFault, Names, Settings, of_links, of_nodes
+from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_DISK
 from dkv_harness.interfaces import Link, Shape
-from dkv_harness.runtime.node_names import sides
 
-SPELLED_LINKS_MAX = 20
-"""The most directed links that are named one by one: all those of five nodes."""
 SHORT_DELAY_S = 0.005
 """A shorter delay is applied by the receiver, and every other shape by the sender. A leader flushes right after it has
 sent an entry, and would hold a delayed message back until that flush ends.
@@ -29,22 +28,33 @@ Document = dict[str, dict[str, dict[str, Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """The active faults of a cluster: cut and shaped links, slow disks, and throttled nodes."""
+    """The active faults of a cluster: cut and shaped links, and the faults of nodes' disks, clocks and CPUs."""
 
     cuts: frozenset[Link] = frozenset()
     shapes: Mapping[Link, Shape] = field(default_factory=dict)
-    flush_delays_s: Mapping[str, float] = field(default_factory=dict)
-    cpu_shares: Mapping[str, float] = field(default_factory=dict)
+    settings: Settings = field(default_factory=dict)
+    names: Names = field(default_factory=dict, compare=False)
+
+    @property
+    def flush_delays_s(self) -> Mapping[str, float]:
+        return self.settings.get(SLOW_DISK.key, {})
+
+    @property
+    def cpu_shares(self) -> Mapping[str, float]:
+        return self.settings.get(SLOW_CPU.key, {})
+
+    @property
+    def ended(self) -> str:
+        """The sentence that says that these faults are over."""
+        return "every fault has ended" if self.settings else "every link is whole again"
+
+    def active(self) -> list[ActiveFault]:
+        """Return the faults, those of links first."""
+        return [*of_links(self.cuts, self.shapes, self.names), *of_nodes(self.settings, self.names)]
 
     def sentences(self) -> list[str]:
         """Describe the faults for the user. The list is empty if there are none."""
-        lines = [f"cut: {', '.join(_drawn(self.cuts, '↮', '↛'))}"] if self.cuts else []
-        for delay_s in sorted({shape.delay_s for shape in self.shapes.values()}):
-            slow = {link for link, shape in self.shapes.items() if shape.delay_s == delay_s}
-            how = f"slower by {delay_s * 1000:g} ms" if delay_s else "shaped"
-            lines.append(f"{how}: {', '.join(_drawn(slow, '↔', '→'))}")
-        lines += [f"{name}'s disk is slower by {s * 1000:g} ms" for name, s in self.flush_delays_s.items()]
-        return lines + [f"{name} runs {share * 100:g}% of the time" for name, share in self.cpu_shares.items()]
+        return [fault.sentence for fault in self.active()]
 
     def document(self) -> dict[str, Any]:
         """Return the faults as JSON, with only those fields of a shape that differ from the default."""
@@ -114,11 +124,3 @@ def _fields(shape: Shape) -> dict[str, Any]:
     if shape.messages:
         changed["messages"] = {str(say): _fields(own) for say, own in shape.messages.items()}
     return changed
-
-
-def _drawn(of: Collection[Link], both: str, one: str) -> list[str]:
-    """Format links with the symbol ``both`` where both directions are given (``n1 ↮ n2``), and else with ``one``."""
-    if len(of) > SPELLED_LINKS_MAX:
-        return sides(of, both, one)
-    pairs = [f"{a} {both} {b}" for a, b in sorted(of) if a < b and (b, a) in of]
-    return pairs + [f"{a} {one} {b}" for a, b in sorted(of) if (b, a) not in of]

@@ -129,6 +129,10 @@ class RunDir:
         """The node's standard error: its log."""
         return self.path / "nodes" / name / "stderr.log"
 
+    def clock_jump(self, name: str) -> Path:
+        """An empty file that exists from a jump of the node's monotonic clock until the node is healed."""
+        return self.path / "nodes" / name / "clock-jump"
+
     def out(self, name: str) -> Path:
         """The node's standard output, which has its events such as ``ready``."""
         return self.path / "nodes" / name / "stdout.log"

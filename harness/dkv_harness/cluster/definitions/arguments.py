@@ -13,6 +13,11 @@ from dkv_harness.errors import UsageError
 
 DELAY_S_MAX = 60.0
 """The longest delay that can be injected. It exceeds every timeout in dkv, so a slower link would act as a cut one."""
+JUMP_S_MAX = 86_400.0
+WALL_JUMP_S_MAX = 1e9
+RATE_BYTES_S_MAX = 1e12
+"""The greatest jumps of the two clocks, and the greatest bandwidth, that a node's fault port accepts."""
+_PREFIXES = {"": 1, "k": 10**3, "m": 10**6, "g": 10**9, "ki": 2**10, "mi": 2**20, "gi": 2**30}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +43,7 @@ class Quantity:
     show: Callable[[float], str]
     allows: Callable[[float], bool]
     allowed: str
+    is_signed: bool = False
 
     def fits(self, text: str) -> bool:
         """Return True, or raise a UsageError that says how the quantity is written."""
@@ -62,6 +68,45 @@ def parse_share(text: str) -> float:
     return int(text[:-1]) / 100
 
 
+def parse_probability(text: str) -> float:
+    """Parse ``0.5%`` into 0.005, or raise UsageError."""
+    if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,6})?%", text) or float(text[:-1]) > 100:
+        raise UsageError(f"{quoted(text)} is not a share of the messages: write 0% to 100%")
+    return float(text[:-1]) / 100
+
+
+def parse_rate(text: str) -> float:
+    """Parse ``100kB/s`` or ``8Mbit/s`` into bytes per second, and ``unlimited`` into 0. Raises UsageError."""
+    if text == "unlimited":
+        return 0.0
+    # A small b is refused, because it means bytes to tc and bits to most people.
+    if found := re.fullmatch(r"([0-9]{1,13}(?:\.[0-9]{1,6})?)((?i:[kmg]i?)?)(B|bit)(?:/s)?", text):
+        rate_bytes_s = float(found[1]) * _PREFIXES[found[2].lower()] / (8 if found[3] == "bit" else 1)
+        if RATE.allows(rate_bytes_s):
+            return rate_bytes_s
+    raise UsageError(f"{quoted(text)} is not a bandwidth from 1B/s to 1000GB/s: write 100kB/s, 8Mbit/s or unlimited")
+
+
+def parse_jump(text: str) -> float:
+    """Parse a jump of the monotonic clock, such as ``5s``, into seconds. Raises UsageError."""
+    if not JUMP.allows(jump_s := _signed_seconds(text)):
+        raise UsageError(f"{quoted(text)} is not a jump forwards of up to 24h, such as 5s; `wall-jump` can go back")
+    return jump_s
+
+
+def parse_wall_jump(text: str) -> float:
+    """Parse a jump of the wall clock, such as ``1h`` or ``-30s``, into seconds. Raises UsageError."""
+    if not WALL_JUMP.allows(jump_s := _signed_seconds(text)):
+        raise UsageError(f"{quoted(text)} is not a jump of up to 30 years, such as 1h or -30s")
+    return jump_s
+
+
+def _signed_seconds(text: str) -> float:
+    if text.startswith("-"):
+        return -seconds_in(text[1:], needs_unit=True)
+    return seconds_in(text.removeprefix("+"), needs_unit=True)
+
+
 def _per_cent(share: float) -> str:
     return f"{share * 100:g}%"
 
@@ -80,3 +125,26 @@ DELAY = Quantity(
     allowed=f"in seconds, above 0 and up to {DELAY_S_MAX:g}",
 )
 SHARE = Quantity("SHARE", parse_share, _per_cent, lambda it: 0.01 <= it <= 1, "a fraction of the time from 0.01 to 1")
+PROBABILITY = Quantity("SHARE", parse_probability, _per_cent, lambda it: 0 < it <= 1, "a fraction above 0 and up to 1")
+RATE = Quantity(
+    "RATE",
+    parse_rate,
+    show=lambda rate_bytes_s: f"{rate_bytes_s / 1000:g} kB/s" if rate_bytes_s else "unlimited",
+    allows=lambda rate_bytes_s: 1 <= rate_bytes_s <= RATE_BYTES_S_MAX,
+    allowed=f"in bytes per second, from 1 to {RATE_BYTES_S_MAX:g}",
+)
+JUMP = Quantity(
+    "TIME",
+    parse_jump,
+    show=lambda jump_s: f"{jump_s:g} s",
+    allows=lambda jump_s: 0 < jump_s <= JUMP_S_MAX,
+    allowed=f"in seconds, above 0 and up to {JUMP_S_MAX:g}",
+)
+WALL_JUMP = Quantity(
+    "TIME",
+    parse_wall_jump,
+    show=lambda jump_s: f"{abs(jump_s):.10g} s {'ahead' if jump_s > 0 else 'behind'}",
+    allows=lambda jump_s: 0 < abs(jump_s) <= WALL_JUMP_S_MAX,
+    allowed=f"in seconds, other than 0 and up to {WALL_JUMP_S_MAX:g} either way",
+    is_signed=True,
+)

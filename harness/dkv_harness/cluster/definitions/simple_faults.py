@@ -4,6 +4,7 @@ its method in ``fixtures/cluster.py``.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any
@@ -21,11 +22,13 @@ class Part(StrEnum):
     LINK = "link"
     DISK = "disk"
     CPU = "cpu"
+    MONOTONIC = "monotonic"
+    WALL = "wall"
 
 
 @dataclass(frozen=True, eq=False, kw_only=True)
 class SimpleFault(Definition):
-    """A fault that sets ``field`` of ``part`` to a ``quantity``. ``heal`` ends it.
+    """A fault that sets ``field`` of ``part`` to a ``quantity``, or to True if that is None. ``heal`` ends it.
 
     A link's fields are those of ``interfaces.Shape``, and the others those of the fault port. ``done`` is what the
     command prints, and ``label`` what ``status`` shows. Both are templates with ``{where}`` and ``{value}``.
@@ -33,23 +36,34 @@ class SimpleFault(Definition):
 
     part: Part
     field: str
-    quantity: Quantity
+    quantity: Quantity | None
     done: str
     label: str
     ended_by: tuple[str, ...] = ("heal",)
 
     @property
     def forms(self) -> tuple[Form, ...]:
-        one: Form = (SELECTOR, self.quantity)
+        one: Form = (SELECTOR, self.quantity) if self.quantity else (SELECTOR,)
         return (one, (SELECTOR, *one)) if self.part is Part.LINK else (one,)
 
     @property
     def example_value(self) -> float:
         """The value in ``example``, which chaos injects unless the fault has a kind that draws one."""
-        return self.quantity.parse(self.example.split()[-1])
+        return self.read(self.example.split())[1]
+
+    @property
+    def key(self) -> str:
+        """The part and the field, such as ``disk.full``."""
+        return f"{self.part}.{self.field}"
+
+    def read(self, words: Sequence[str]) -> tuple[Sequence[str], float]:
+        """Split a command's arguments into the selectors and the value. Raises UsageError."""
+        return (words[:-1], self.quantity.parse(words[-1])) if self.quantity else (words, True)
 
     def setting(self, **given: float) -> dict[str, Any]:
         """Return the field with the value that a test has given by keyword. Raises UsageError if it is out of range."""
+        if self.quantity is None:
+            return {self.field: True}
         ((keyword, value),) = given.items()
         if not self.quantity.allows(value):
             raise UsageError(f"{keyword} is {self.quantity.allowed}, not {value:g}")
@@ -57,7 +71,7 @@ class SimpleFault(Definition):
 
     def text(self, template: str, where: str, value: float) -> str:
         """Fill in ``done`` or ``label``."""
-        return template.format(where=where, value=self.quantity.show(value))
+        return template.format(where=where, value=self.quantity.show(value) if self.quantity else "")
 
 
 SLOW_LINK = SimpleFault(
@@ -97,4 +111,62 @@ SLOW_CPU = SimpleFault(
     done="{where}: running {value} of the time",
     label="{where} runs {value} of the time",
 )
-SIMPLE_FAULTS = (SLOW_LINK, SLOW_DISK, SLOW_CPU)
+LOSS = SimpleFault(
+    "loss",
+    "leader 20%",
+    "Drop a share of the messages between two nodes. With one SELECTOR, on all links of those nodes.\n\n"
+    "The SHARE is lost in each direction. 0% or `heal` ends it.",
+    Ability.SHAPE,
+    part=Part.LINK,
+    field="loss",
+    quantity=arguments.PROBABILITY,
+    done="{where}: losing {value} of the messages each way",
+    label="{value} of the messages are lost: {where}",
+)
+BANDWIDTH = SimpleFault(
+    "bandwidth",
+    "leader 100kB/s",
+    "Limit the bandwidth between two nodes. With one SELECTOR, on all links of those nodes.\n\n"
+    "Each direction of each link gets the RATE, such as 100kB/s, 1MiB/s or 8Mbit/s. `unlimited` or `heal` ends it.",
+    Ability.SHAPE,
+    part=Part.LINK,
+    field="rate_bytes_s",
+    quantity=arguments.RATE,
+    done="{where}: {value} each way",
+    label="limited to {value}: {where}",
+)
+DISK_FULL = SimpleFault(
+    "disk-full",
+    "follower",
+    "Make the writes of the selected nodes fail as on a full disk. Your disk is not filled. `heal` ends it.",
+    Ability.DISK,
+    part=Part.DISK,
+    field="full",
+    quantity=None,
+    done="{where}: the disk is full",
+    label="{where}'s disk is full",
+)
+CLOCK_JUMP = SimpleFault(
+    "clock-jump",
+    "leader 5s",
+    "Move the monotonic clock of the selected nodes forwards, so that their timers fire early.\n\n"
+    "That clock never goes back, so `heal` only stops listing the jump. For the date and time, use `wall-jump`.",
+    Ability.CLOCK,
+    part=Part.MONOTONIC,
+    field="jump_s",
+    quantity=arguments.JUMP,
+    done="{where}: the monotonic clock has jumped by {value}",
+    label="{where}'s monotonic clock is {value} ahead",
+)
+WALL_JUMP = SimpleFault(
+    "wall-jump",
+    "follower -1h",
+    "Move the wall clock of the selected nodes forwards, or backwards with a minus. Jumps add up; `heal` undoes them.",
+    Ability.WALL_CLOCK,
+    part=Part.WALL,
+    field="jump_s",
+    quantity=arguments.WALL_JUMP,
+    done="{where}: the wall clock was set {value}",
+    label="{where}'s wall clock is {value}",
+)
+SIMPLE_FAULTS = (SLOW_LINK, LOSS, BANDWIDTH, SLOW_DISK, DISK_FULL, SLOW_CPU, CLOCK_JUMP, WALL_JUMP)

@@ -1,18 +1,25 @@
-"""The subcommands that cut or slow the links, disks and processors of a running cluster."""
+"""The subcommands that break the links, disks, CPUs and clocks of a running cluster, and the list of such faults."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
+from typing import Any
 
+from dkv_harness.cluster import acts
 from dkv_harness.cluster.access import links
+from dkv_harness.cluster.access.active_faults import typed_names
 from dkv_harness.cluster.access.exchange import KeptConnections
+from dkv_harness.cluster.access.fault_ports import FaultPorts
 from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.access.observe import cpu_share
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.conditions import inexact
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.definitions.simple_faults import Part, SimpleFault
+from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_DISK, SLOW_LINK, Part, SimpleFault
 from dkv_harness.cluster.operator import Operator
+from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.interfaces import Ability, Link, Shape
 from dkv_harness.survey.survey import State, Survey
@@ -20,8 +27,16 @@ from dkv_harness.survey.survey import State, Survey
 
 def current_faults(run_dir: RunDir) -> Broken:
     """Return the active faults, as the running nodes' fault ports and the supervisor report them."""
-    operator = Operator(run_dir)
-    return replace(operator.ports.current(), cpu_shares=operator.throttled())
+    nodes = ask(run_dir, "state")["nodes"]
+    return faults_in(run_dir, nodes, FaultPorts(lambda: nodes).states())
+
+
+def faults_in(run_dir: RunDir, nodes: Sequence[dict[str, Any]], states: Mapping[str, Any]) -> Broken:
+    """Return the active faults, given the supervisor's facts about the nodes and their fault ports' answers."""
+    broken = FaultPorts(lambda: nodes, run_dir).faults_in(states)
+    if shares := {node["name"]: cpu_share(node) for node in nodes if cpu_share(node) < 1}:
+        broken = replace(broken, settings={**broken.settings, SLOW_CPU.key: shares})
+    return broken if broken == Broken() else replace(broken, names=typed_names(acts.read(run_dir, 0)))
 
 
 def survey_with_faults(
@@ -40,7 +55,7 @@ def partition(cluster: Cluster, sides: str) -> list[str]:
     """
     groups = _groups(cluster, sides)
     wanted = Broken(links.between(groups), cluster.operator.links.current().shapes)
-    return [" | ".join(map(",".join, groups)), *cluster.operator.set_links("partition", groups[0], wanted)]
+    return [" | ".join(map(",".join, groups)), *cluster.operator.set_links("partition", groups[0], wanted, wanted.cuts)]
 
 
 def isolate(cluster: Cluster, selector: str) -> list[str]:
@@ -48,15 +63,17 @@ def isolate(cluster: Cluster, selector: str) -> list[str]:
     survey = cluster.survey_for(selector)
     names = [member.name for member in cluster.choose(selector, lambda member: member.pid is not None, survey)]
     now = cluster.operator.links.current()
-    wanted = Broken(now.cuts | links.around(names, survey.names), now.shapes)
-    return [f"isolated {','.join(names)}", *cluster.operator.set_links("isolate", names, wanted)]
+    hit = links.around(names, survey.names)
+    wanted = Broken(now.cuts | hit, now.shapes)
+    return [f"isolated {','.join(names)}", *cluster.operator.set_links("isolate", names, wanted, hit)]
 
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
     directed = _directed(cluster, source, target)
     now = cluster.operator.links.current()
-    warnings = cluster.operator.set_links("cut", sorted({*chain(*directed)}), Broken(now.cuts | directed, now.shapes))
+    wanted = Broken(now.cuts | directed, now.shapes)
+    warnings = cluster.operator.set_links("cut", sorted({*chain(*directed)}), wanted, directed)
     return [f"cut {source} → {target}", *warnings]
 
 
@@ -71,24 +88,36 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
 
 def inject(cluster: Cluster, fault: SimpleFault, *words: str) -> list[str]:
     """Inject a simple fault. ``words`` are the command's arguments: one selector or two, and the value."""
-    *ends, text = words
-    value = fault.quantity.parse(text)
-    operator = cluster.operator
-    warnings: list[str] = []
+    ends, value = fault.read(words)
     if fault.part is Part.LINK:
         survey = cluster.survey_for(*ends)
         sides = cluster.choose_sides(ends, lambda _: True, survey)
-        hit = links.both_ways(*sides) if len(sides) == 2 else links.around(sides[0], survey.names)
-        now = operator.links.current()
-        wanted = Broken(now.cuts, {**now.shapes, **dict.fromkeys(hit, Shape(delay_s=value))})
-        warnings = [*operator.set_links(fault.verb, chain(*sides), wanted), *inexact(link_s=value)]
+        warnings = _shape(cluster.operator, fault, sides, survey.names, value)
     else:
         sides = [_running(cluster, ends[0])]
-        if fault.part is Part.DISK:
-            warnings = [*operator.set_disks(sides[0], {fault.field: value}), *inexact(flush_s=value)]
-        else:
-            operator.throttle(sides[0], value)
+        warnings = _set_on_nodes(cluster.operator, fault, sides[0], value)
+    warnings += inexact(link_s=value if fault is SLOW_LINK else None, flush_s=value if fault is SLOW_DISK else None)
     return [fault.text(fault.done, " ↔ ".join(map(",".join, sides)), value), *warnings]
+
+
+def _shape(
+    operator: Operator, fault: SimpleFault, sides: list[list[str]], nodes: Sequence[str], value: float
+) -> list[str]:
+    """Set the fault's field on the links between two sides, or on all links of one. 0 resets the field."""
+    hit = links.both_ways(*sides) if len(sides) == 2 else links.around(sides[0], nodes)
+    setting: dict[str, Any] = {fault.field: value or getattr(Shape(), fault.field)}
+    now = operator.links.current()
+    changed = {link: replace(now.shapes.get(link, Shape()), **setting) for link in hit}
+    return operator.set_links(fault.verb, chain(*sides), Broken(now.cuts, {**now.shapes, **changed}), hit)
+
+
+def _set_on_nodes(operator: Operator, fault: SimpleFault, names: Sequence[str], value: float) -> list[str]:
+    if fault.part is Part.CPU:
+        operator.throttle(names, value)
+        return []
+    if fault.part is Part.DISK:
+        return operator.change_disks(fault.verb if value else "heal", names, {fault.field: value})
+    return operator.change_clocks(fault.verb, names, fault.part, {fault.field: value})
 
 
 def heal(cluster: Cluster) -> list[str]:

@@ -144,7 +144,7 @@ def print_fitting(console: Any, tables: Iterable[Any]) -> None:
 
 
 def _state(survey: Survey, broken: Broken | None) -> dict[str, Any]:
-    links = {"links": broken.document()} if broken is not None else {}
+    links = {"links": broken.document(), "faults": msgspec.to_builtins(broken.active())} if broken is not None else {}
     return {**document(survey), "shards": msgspec.to_builtins(placement(survey)), **links}
 
 

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
+from dkv_harness.cluster.definitions.simple_faults import CLOCK_JUMP, WALL_JUMP
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability, Shape
@@ -88,9 +89,9 @@ class ClockKind(Kind):
 class ClockJump(ClockKind):
     """Moves the monotonic clock forwards, so that timers fire at once and leases expire."""
 
-    name = "clock-jump"
-    which = "monotonic"
-    setting = "jump_s"
+    name = CLOCK_JUMP.name
+    which = CLOCK_JUMP.part.value
+    setting = CLOCK_JUMP.field
 
     def value(self, rng: random.Random) -> float:
         return rng.uniform(0.3, 10.0)
@@ -146,8 +147,8 @@ class HastyLeader(ClockRate):
 class WallJump(ClockJump):
     """Sets the wall clock forwards or backwards by up to an hour. Healing sets it back."""
 
-    name = "wall-jump"
-    which = "wall"
+    name = WALL_JUMP.name
+    which = WALL_JUMP.part.value
     needs = frozenset({Ability.WALL_CLOCK})
 
     def value(self, rng: random.Random) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from dkv_harness.cluster.definitions.simple_faults import DISK_FULL
 from dkv_harness.errors import Refused
 from dkv_harness.faults.fault import UNTIL_SERVED, ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
@@ -81,10 +82,10 @@ class DiskKind(Kind):
 class DiskFull(DiskKind):
     """Fails writes for lack of space. The node must report that it has written nothing."""
 
-    name = "disk-full"
+    name = DISK_FULL.name
 
     def parameters(self, rng: random.Random) -> Mapping[str, Any]:
-        return {"full": True}
+        return DISK_FULL.setting()
 
     def needs_restart(self, world: World) -> bool:
         return world.hooks is None  # Only dkv has fault hooks, and it promises to recover without a restart.

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 import msgspec
 
+from dkv_harness.cluster.definitions.simple_faults import BANDWIDTH, LOSS
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability, Link, MessageKind, Shape
@@ -82,8 +83,8 @@ class Jitter(Shaping):
 class Loss(Shaping):
     """Drops a share of the messages."""
 
-    name = "loss"
-    bounds: ClassVar = {"loss": (0.02, 0.4)}
+    name = LOSS.name
+    bounds: ClassVar = {LOSS.field: (0.02, 0.4)}
 
 
 class Duplicate(Shaping):
@@ -103,8 +104,8 @@ class Reorder(Shaping):
 class Bandwidth(Shaping):
     """Limits the bandwidth, so that appends queue up and heartbeats wait behind them."""
 
-    name = "bandwidth"
-    bounds: ClassVar = {"rate_bytes_s": (20_000, 400_000)}
+    name = BANDWIDTH.name
+    bounds: ClassVar = {BANDWIDTH.field: (20_000, 400_000)}
 
 
 class SomeMessages(Shaping):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.definitions.simple_faults import Part, SimpleFault
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
+from dkv_harness.faults.kinds.clocks import ClockJump, WallJump
 from dkv_harness.faults.kinds.disks import SlowFsync
 from dkv_harness.faults.kinds.shaping import Shaping
 from dkv_harness.faults.world import World
@@ -46,7 +47,13 @@ class Throttling(Kind):
         await world.system.throttle(injection.nodes, 1.0)
 
 
-_INJECTED_BY: dict[Part, type] = {Part.LINK: Shaping, Part.DISK: SlowFsync, Part.CPU: Throttling}
+_INJECTED_BY: dict[Part, type] = {
+    Part.LINK: Shaping,
+    Part.DISK: SlowFsync,
+    Part.CPU: Throttling,
+    Part.MONOTONIC: ClockJump,
+    Part.WALL: WallJump,
+}
 
 
 def kind_of(fault: SimpleFault) -> type[Kind]:

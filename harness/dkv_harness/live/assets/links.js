@@ -26,7 +26,7 @@ function cell(source, target) {
 }
 
 function updateLink(button, wire, dashboard) {
-  const shaped = wire.delay_s > 0 || wire.loss > 0;
+  const shaped = wire.shaped;
   button.className = wire.cut ? 'cut' : !wire.up ? 'down' : shaped ? 'shaped' : '';
   button.disabled = !dashboard.can_cut;
   const lost = wire.loss > 0 ? ` −${(100 * wire.loss).toFixed(0)} %` : '';

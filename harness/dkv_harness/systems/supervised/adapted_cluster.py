@@ -22,7 +22,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import NODES_DEFAULT, ClusterSpec
 from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
-from dkv_harness.cluster.operator import ON_LINKS
+from dkv_harness.cluster.operator import ON_CLOCKS, ON_LINKS
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.interfaces import Ability
@@ -86,6 +86,8 @@ class AdaptedCluster(Cluster):
             return f"the adapter of {name} cannot change members or leaders"
         if command.needs in ON_LINKS:
             return "" if can and Ability.CUT in abilities else f"{name}'s links cannot be reached here"
+        if command.needs in ON_CLOCKS:
+            return f"only `dkv-harness chaos` can set {name}'s clocks"
         if command.name == "flood":
             return "" if name in flood.SYSTEMS else f"floods speak to dkv and etcd, not to {name}"
         if command.needs is Ability.DISK:
