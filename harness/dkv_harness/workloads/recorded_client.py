@@ -39,6 +39,8 @@ class RecordedClient:
         self._processes = recorder.processes
         self._values: dict[tuple[str, int], str] = {}
         self._lock = threading.Lock()
+        self.members: tuple[str, ...] = ()
+        """The members' addresses after the test's last change of them."""
 
     def client(
         self, addresses: list[str], timeout_s: float, token: str | None = None, ca: Path | None = None
@@ -49,6 +51,7 @@ class RecordedClient:
         def hear(event: users.Event) -> None:
             if event.type is users.EventType.INVOKE:
                 check_clock()
+                self._tell_members(made)
             self.hear(event)
             if event.type is users.EventType.INFO:
                 made.process = next(self._processes)
@@ -74,6 +77,7 @@ class RecordedClient:
         def hear(event: users.Event) -> None:
             if event.type is users.EventType.INVOKE:
                 check_loop_clock()
+                self._tell_members(made)
                 made.process = next(self._processes)
             self.hear(event)
 
@@ -88,6 +92,11 @@ class RecordedClient:
             spread_reads=True,
         )
         return made
+
+    def _tell_members(self, client: Client | AsyncClient) -> None:
+        """A client learns members from replies, so an idle one would be lost if all the nodes it knows are replaced."""
+        for address in self.members:
+            client._session.nodes.admit(address)
 
     def hear(self, event: users.Event) -> None:
         """Record a client's event, from any thread. Raises UsageError for an operation that no model can check."""
