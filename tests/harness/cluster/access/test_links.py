@@ -103,8 +103,8 @@ def test_defaults_that_a_node_spells_out_are_no_shape() -> None:
     [
         (Broken(), []),
         (Broken(frozenset({("n1", "n2"), ("n2", "n1"), ("n3", "n1")})), ["cut: n1 ↮ n2, n3 ↛ n1"]),
-        (Broken(shapes={("n2", "n1"): Shape(delay_s=0.05)}), ["slower by 50 ms: n2 → n1"]),
-        (Broken(shapes=dict.fromkeys(links.both_ways(["n1"], ["n2"]), Shape(loss=0.1))), ["shaped: n1 ↔ n2"]),
+        (Broken(shapes={("n2", "n1"): Shape(delay_s=0.05)}), ["slower by 50 ms: n2 → n1 (slow-link)"]),
+        (Broken(shapes=dict.fromkeys(links.both_ways(["n1"], ["n2"]), Shape(reorder=0.1))), ["shaped: n1 ↔ n2"]),
     ],
 )
 def test_as_a_person_reads_it(broken: Broken, expected: list[str]) -> None:

@@ -85,7 +85,7 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
     harness.run("slow-disk", "n2", "200ms")
     told = harness.run("-o", "json", "throttle", "n2,n3", "50%").last["links"]
     assert told["cpu_shares"] == {"n2": 0.5, "n3": 0.5}
-    assert partitions.current_faults(cluster.run_dir).sentences()[0] == "n2's disk is slower by 200 ms"
+    assert partitions.current_faults(cluster.run_dir).sentences()[0] == "n2's disk is slower by 200 ms (slow-disk)"
     deadline_s = time.monotonic() + 60
     for stands in (True, False, True):
         while is_paused(nodes["n3"].pid) is not stands:
@@ -108,7 +108,7 @@ def test_slow_disks_and_throttling_last_until_heal_or_a_signal(harness: Harness)
         partitions.isolate(cluster, "n2")
         cluster.pause("n1")
     assert exchange(port, "GET", "/faults", timeout_s=60).body["points"] == points
-    assert partitions.current_faults(cluster.run_dir).sentences() == ["n1 runs 90% of the time"]
+    assert partitions.current_faults(cluster.run_dir).sentences() == ["n1 runs 90% of the time (slow-cpu)"]
     assert [member.state for member in cluster.survey().members] == [State.RUNNING, State.RUNNING, State.PAUSED]
 
     cluster.resume("n3")
@@ -146,3 +146,13 @@ def test_ended_link_faults_do_not_return(harness: Harness, commands: str) -> Non
     for command in ("slow-link n2 20ms", *commands.split(";")):
         assert harness.run(*command.split()).code == 0
     assert harness.status()["links"] == {"cut": [], "shaped": []}
+
+
+@pytest.mark.slow
+def test_the_roles_of_one_command_get_distinct_nodes(harness: Harness) -> None:
+    harness.up("5")
+    sides = harness.run("-o", "json", "partition", "minority/majority").last["done"][0].split(" | ")
+    assert [len(side.split(",")) for side in sides] == [2, 3]
+    harness.run("heal")
+    assert harness.run("pause", ",".join(["follower"] * 5)).code == VerbExit.REFUSED
+    assert harness.run("pause", "follower,follower").out.count("paused n") == 2

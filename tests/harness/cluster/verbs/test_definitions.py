@@ -1,0 +1,142 @@
+"""Every interface has every definition, and the definitions keep what version 0.13 did."""
+
+from __future__ import annotations
+
+import random
+import re
+import shlex
+from dataclasses import replace
+
+import pytest
+from dkv_harness.cli.main import verbs
+from dkv_harness.cluster.access.active_faults import settings_of
+from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.definitions import arguments
+from dkv_harness.cluster.definitions.definition import Definition, Interface
+from dkv_harness.cluster.definitions.simple_faults import LOSS, SIMPLE_FAULTS, Part, SimpleFault
+from dkv_harness.cluster.verbs.commands import BY_NAME, DEFINITIONS, offered
+from dkv_harness.errors import UsageError
+from dkv_harness.experiment.event_list import parse_events
+from dkv_harness.faults import catalog
+from dkv_harness.faults.fault import ClusterShape
+from dkv_harness.faults.kinds.slow import kind_of
+from dkv_harness.fixtures.cluster import PytestCluster
+from dkv_harness.interfaces import Shape
+
+from tests.paths import ROOT
+
+
+def has(interface: Interface, definition: Definition) -> bool:
+    """Whether the interface accepts the definition's name, with its example where it takes arguments."""
+    name = definition.name
+    try:
+        match interface:
+            case Interface.COMMAND:
+                return bool(verbs.commands[name].make_context(name, shlex.split(definition.example)))
+            case Interface.EVENT:
+                return parse_events(f"{name} {definition.example}")[0].definition is definition
+            case Interface.FIXTURE:
+                is_of_whole_cluster = name in ("start", "stop")
+                return not is_of_whole_cluster and hasattr(PytestCluster, name.replace("-", "_"))
+            case Interface.CHAOS:
+                return bool(catalog.chosen([name]))
+    except (KeyError, ValueError, UsageError):
+        return False
+
+
+@pytest.mark.parametrize("definition", DEFINITIONS, ids=lambda definition: definition.name)
+def test_an_interface_has_a_definition_unless_it_states_why_not(definition: Definition) -> None:
+    lacking = {interface for interface in Interface if not has(interface, definition)}
+    assert lacking == {interface for interface, reason in definition.absent.items() if reason}
+
+
+@pytest.mark.parametrize("definition", DEFINITIONS, ids=lambda definition: definition.name)
+def test_the_manual_has_a_row_for_each_definition(definition: Definition) -> None:
+    manual = (ROOT / "harness/docs/testbed.md").read_text()
+    rows = [row for row in manual.splitlines() if row.startswith("|")]
+    (row,) = [row for row in rows if re.search(rf"`{definition.name}[ `]", row.split("|")[1])]
+    if Interface.FIXTURE not in definition.absent and definition.name != "move":
+        assert f"`{definition.name.replace('-', '_')}(" in row
+
+
+@pytest.mark.parametrize("fault", SIMPLE_FAULTS, ids=lambda fault: fault.name)
+def test_each_simple_fault_is_shown_under_its_name(fault: SimpleFault) -> None:
+    if fault.part is Part.LINK:
+        broken = Broken(shapes={("n1", "n2"): Shape(**{fault.field: fault.example_value})})
+    else:
+        broken = Broken(settings={fault.key: {"n1": fault.example_value}})
+    (sentence,) = broken.sentences()
+    assert sentence.endswith(f" ({fault.name})")
+    assert "n1" in sentence
+
+
+def test_a_fault_without_a_definition_is_shown_too() -> None:
+    states = {"n1": {"disk": {"io_error": True, "full": False}, "clock": {"wall": {"rate": 2.0, "offset_s": 7.0}}}}
+    assert Broken(settings=settings_of(states, ())).sentences() == [
+        "n1 has disk.io_error = True",
+        "n1 has wall.rate = 2.0",
+    ]
+
+
+def test_a_new_simple_fault_gets_a_kind_for_chaos() -> None:
+    kind = kind_of(replace(LOSS, name="lossy-link"))()
+    assert (kind.name, kind.needs) == ("lossy-link", {LOSS.needs})
+    assert kind.draw(random.Random(1), ClusterShape(3)).parameters == {"shape": {"loss": 0.2}}
+
+
+@pytest.mark.parametrize(
+    ("name", "parameters"),
+    [("slow-link", {"shape": {"delay_s": 0.1}}), ("slow-disk", {"fsync_delay_s": 0.2}), ("slow-cpu", {"share": 0.1})],
+)
+def test_the_slow_kinds_draw_what_they_were_released_with(name: str, parameters: dict[str, object]) -> None:
+    draft = catalog.KINDS[name].draw(random.Random(1), ClusterShape(3))
+    assert (draft.duration_s, draft.targets, draft.parameters) == (3.672, ("leader",), parameters)
+
+
+def test_older_names_keep_their_meanings() -> None:
+    for alias, name in {"cut": "one-way", "slow": "slow-link", "throttle": "slow-cpu"}.items():
+        assert verbs.commands[alias] is verbs.commands[name]
+        assert BY_NAME[alias] is BY_NAME[name]
+        assert BY_NAME[name].verb == alias
+
+
+def test_which_commands_report_a_successor_and_which_can_be_clicked() -> None:
+    commands = offered(Interface.COMMAND)
+    deposing = {"kill", "pause", "isolate", "partition", "cut", "stop", "restart", "roll", "leave", "remove"}
+    assert {each.verb for each in commands if each.deposes} == deposing
+    on_one_node = dict.fromkeys(("kill", "stop", "start", "pause", "resume", "isolate", "transfer"), (1,))
+    assert {each.verb: each.clicks for each in commands if each.clicks} == on_one_node | {"cut": (2,), "heal": (0, 2)}
+
+
+@pytest.mark.parametrize(
+    ("quantity", "text", "value"),
+    [
+        (arguments.PROBABILITY, "0%", 0),
+        (arguments.PROBABILITY, "0.5%", 0.005),
+        (arguments.PROBABILITY, "100%", 1),
+        (arguments.RATE, "100kB/s", 100_000),
+        (arguments.RATE, "1.5MiB", 1.5 * 2**20),
+        (arguments.RATE, "8mbit", 1_000_000),
+        (arguments.RATE, "unlimited", 0),
+        (arguments.JUMP, "500ms", 0.5),
+        (arguments.WALL_JUMP, "+30s", 30),
+        (arguments.WALL_JUMP, "-1h30m", -5400),
+    ],
+)
+def test_quantities(quantity: arguments.Quantity, text: str, value: float) -> None:
+    assert quantity.parse(text) == pytest.approx(value)
+
+
+@pytest.mark.parametrize(
+    ("quantity", "texts"),
+    [
+        (arguments.PROBABILITY, ["", "20", "0.2", "101%", "-1%", "nan%"]),
+        (arguments.RATE, ["", "100", "1Mb/s", "0kB/s", "1bit", "1001GB/s", "-1kB/s"]),
+        (arguments.JUMP, ["", "5", "0s", "-5s", "25h"]),
+        (arguments.WALL_JUMP, ["", "-", "5", "0s", "--5s", "300000h"]),
+    ],
+)
+def test_texts_that_are_no_quantity(quantity: arguments.Quantity, texts: list[str]) -> None:
+    for text in texts:
+        with pytest.raises(UsageError, match="is not a"):
+            quantity.parse(text)

@@ -1,0 +1,53 @@
+"""The simple faults on real nodes: they combine, are shown under the names that were typed, and end."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from dkv_harness.cluster.operator import Command
+from dkv_harness.cluster.verbs import commands, partitions
+
+from tests.system.testbed import Testbed
+
+pytestmark = pytest.mark.slow
+
+SHOWN = {
+    "slow n1 n2 5ms": "slower by 5 ms: n1 ↔ n2 (slow)",
+    "loss n1 n2 1%": "1% of the messages are lost: n1 ↔ n2 (loss)",
+    "bandwidth n1 n2 8Mbit/s": "limited to 1000 kB/s: n1 ↔ n2 (bandwidth)",
+    "slow-disk n3 37ms": "n3's disk is slower by 37 ms (slow-disk)",
+    "disk-full n3": "n3's disk is full (disk-full)",
+    "slow-cpu n3 83%": "n3 runs 83% of the time (slow-cpu)",
+    "clock-jump n2 50ms": "n2's monotonic clock is 0.05 s ahead (clock-jump)",
+    "wall-jump n2 -1h": "n2's wall clock is 3600 s behind (wall-jump)",
+}
+
+
+def test_faults_are_shown_until_they_end(testbed: Testbed, monkeypatch: pytest.MonkeyPatch) -> None:
+    def listed() -> set[str]:
+        return set(partitions.current_faults(testbed.run_dir).sentences())
+
+    def inject(command: str) -> None:
+        commands.carry_out(testbed.cluster, Command(command), *command.split())
+
+    monkeypatch.setenv("COLUMNS", "140")
+    monkeypatch.setenv("LINES", "80")
+    testbed.verb("up", "3", "-d")
+    with testbed.cluster.operator.restoring():  # As at the end of a load test.
+        for command in SHOWN:
+            inject(command)
+        assert listed() == {*SHOWN.values()}
+    assert listed() == set()
+
+    for command in SHOWN:
+        told = testbed.verb(*command.split())
+    top = testbed.verb("top", "--once")
+    assert [sentence for sentence in SHOWN.values() if sentence not in told or sentence not in top] == []
+    inject("loss n1 n2 0%")
+    inject("bandwidth n1 n2 unlimited")
+    inject("slow-disk n3 0ms")
+    faults = json.loads(testbed.verb("-o", "json", "slow-cpu", "n3", "100%"))["faults"]
+    assert {fault["name"] for fault in faults} == {"slow", "disk-full", "clock-jump", "wall-jump"}
+    testbed.verb("heal")
+    assert listed() == set()
