@@ -24,15 +24,16 @@ SHOWN = {
 }
 
 
-def test_faults_are_shown_until_they_end(testbed: Testbed, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_faults_are_shown_until_they_end(testbed: Testbed) -> None:
     def listed() -> set[str]:
         return set(partitions.current_faults(testbed.run_dir).sentences())
 
     def inject(command: str) -> None:
         commands.carry_out(testbed.cluster, Command(command), *command.split())
 
-    monkeypatch.setenv("COLUMNS", "140")
-    monkeypatch.setenv("LINES", "80")
+    def top(lines: int) -> str:
+        return Testbed(testbed.run_dir.path, environ={"COLUMNS": "140", "LINES": str(lines)}).verb("top", "--once")
+
     testbed.verb("up", "3", "-d")
     with testbed.cluster.operator.restoring():  # As at the end of a load test.
         for command in SHOWN:
@@ -42,8 +43,10 @@ def test_faults_are_shown_until_they_end(testbed: Testbed, monkeypatch: pytest.M
 
     for command in SHOWN:
         told = testbed.verb(*command.split())
-    top = testbed.verb("top", "--once")
-    assert [sentence for sentence in SHOWN.values() if sentence not in told or sentence not in top] == []
+    tall = top(80)
+    assert [sentence for sentence in SHOWN.values() if sentence not in told or sentence not in tall] == []
+    named = top(24).partition("all faults: ")[2].splitlines()[0]  # A small window has no room for the sentences.
+    assert {*named.strip().split(", ")} == {command.split()[0] for command in SHOWN}
     inject("loss n1 n2 0%")
     inject("bandwidth n1 n2 unlimited")
     inject("slow-disk n3 0ms")
