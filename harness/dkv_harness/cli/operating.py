@@ -6,15 +6,16 @@ Most of them print the cluster's state afterwards.
 from __future__ import annotations
 
 import random
+import re
 import signal
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 
 import click
 
 from dkv_harness.cli.verb import cluster_in, defined
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.definitions.arguments import Quantity
 from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.file_damage import corruption
 from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
@@ -52,6 +53,16 @@ def _command(view: View, run_dir: RunDir, name: str, *words: object) -> None:
     _act(view, run_dir, action)
 
 
+class _TakesNegatives(click.Command):
+    """A command whose last argument may be negative, such as ``-1h``, which click would take for options."""
+
+    def parse_args(self, context: click.Context, args: list[str]) -> list[str]:
+        for place, (before, word) in enumerate(pairwise(["", *args])):
+            if re.match(r"-[0-9.]", word) and not before.startswith("-") and "--" not in args:
+                return super().parse_args(context, [*args[:place], *args[place + 1 :], "--", word])
+        return super().parse_args(context, args)
+
+
 def _plain(definition: Definition) -> click.Command:
     """Make the command of a definition that has no options. click counts the arguments if they have only one form."""
 
@@ -61,10 +72,7 @@ def _plain(definition: Definition) -> click.Command:
             raise UsageError(f"{definition.name} takes {definition.usage}")
         _command(view, run_dir, definition.name, *words)
 
-    command = defined(definition.name)(body)
-    if any(isinstance(argument, Quantity) and argument.is_signed for argument in definition.forms[-1]):
-        command.context_settings["ignore_unknown_options"] = True  # Otherwise click takes -30s for an option.
-        command.context_settings["help_option_names"] = ["--help"]  # And it would find -h in -1h.
+    command = defined(definition.name, _TakesNegatives)(body)
     if definition.forms[1:]:
         command.params.append(click.Argument(["words"], nargs=-1, metavar=definition.usage))
     else:

@@ -51,12 +51,12 @@ def _help(name: str, body: Body, example: str) -> str:
     return "\n\n".join([*filter(None, paragraphs), f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
 
 
-def defined(name: str) -> Callable[[Body], click.Command]:
+def defined(name: str, cls: type[click.Command] = click.Command) -> Callable[[Body], click.Command]:
     """Like ``verb``, for a verb whose help is in its definition. The function's docstring is added to that help."""
-    return verb(name, commands.BY_NAME[name].example)
+    return verb(name, commands.BY_NAME[name].example, cls)
 
 
-def verb(name: str, example: str = "") -> Callable[[Body], click.Command]:
+def verb(name: str, example: str = "", cls: type[click.Command] = click.Command) -> Callable[[Body], click.Command]:
     """Make a function into the verb ``name``. ``example`` has the arguments of the example in its help.
 
     The function gets ``view`` and ``run_dir`` before its own arguments, and may raise HarnessError.
@@ -79,7 +79,7 @@ def verb(name: str, example: str = "") -> Callable[[Body], click.Command]:
                 view.failed(error)
                 sys.exit(error.exit_code)
 
-        return click.command(name, help=_help(name, body, example), epilog=exit_codes("dkv-harness"))(run)
+        return click.command(name, cls, help=_help(name, body, example), epilog=exit_codes("dkv-harness"))(run)
 
     return decorate
 

@@ -43,7 +43,6 @@ class Quantity:
     show: Callable[[float], str]
     allows: Callable[[float], bool]
     allowed: str
-    is_signed: bool = False
 
     def fits(self, text: str) -> bool:
         """Return True, or raise a UsageError that says how the quantity is written."""
@@ -146,5 +145,4 @@ WALL_JUMP = Quantity(
     show=lambda jump_s: f"{abs(jump_s):.10g} s {'ahead' if jump_s > 0 else 'behind'}",
     allows=lambda jump_s: 0 < abs(jump_s) <= WALL_JUMP_S_MAX,
     allowed=f"in seconds, other than 0 and up to {WALL_JUMP_S_MAX:g} either way",
-    is_signed=True,
 )

@@ -140,3 +140,9 @@ def test_texts_that_are_no_quantity(quantity: arguments.Quantity, texts: list[st
     for text in texts:
         with pytest.raises(UsageError, match="is not a"):
             quantity.parse(text)
+
+
+@pytest.mark.parametrize("words", ["n1 -1h -o json", "-o json n1 -1h", "n1 -o json -- -1h"])
+def test_a_negative_jump_is_no_option(words: str) -> None:
+    given = verbs.commands["wall-jump"].make_context("wall-jump", words.split()).params
+    assert {"n1", "-1h", "json"} <= {*given.values()}
