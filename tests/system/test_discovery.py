@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
 import signal
 import subprocess
+import sys
 from collections.abc import Callable
+from pathlib import Path
 
 import psutil
 import pytest
@@ -38,10 +41,23 @@ def is_told_to_join(testbed: Testbed, name: str) -> bool:
     return "--join" in psutil.Process(pid).cmdline()
 
 
-def test_they_find_each_other_and_find_back(testbed: Testbed) -> None:
+WITHOUT_JOIN = """
+import os, sys
+flag_file, *words = sys.argv[1:]
+if os.path.exists(flag_file):
+    del words[words.index("--join") : words.index("--join") + 2]
+os.execv(sys.executable, [sys.executable, "-m", "dkv", "serve", *words])
+"""
+"""Starts a node, but without the testbed's ``--join`` once the file exists."""
+
+
+def test_they_find_each_other_and_find_back(testbed: Testbed, tmp_path: Path) -> None:
     names = ("n1", "n2", "n3", "n4", "n5")
-    testbed.up(5)
+    script, flag_file = tmp_path / "node.py", tmp_path / "without-join"
+    script.write_text(WITHOUT_JOIN)
+    testbed.verb("up", "5", "-d", "--node-command", shlex.join([sys.executable, str(script), str(flag_file)]))
     all_alive(testbed, *names)
+    flag_file.touch()
     testbed.kill(["n2"])
     until(testbed, lambda survey: seen(survey)["n2"] == "failed", "n2 to be seen as failed")
     testbed.cluster.start_named(["n2"])

@@ -58,10 +58,10 @@ def typed_names(acts: Iterable[Act]) -> Names:
     return names
 
 
-def settings_of(states: Mapping[str, Any], jumped: Collection[str]) -> Settings:
+def settings_of(states: Mapping[str, Any], jumps_s: Mapping[str, float]) -> Settings:
     """Return the faults of disks and clocks in these answers of fault ports.
 
-    A monotonic clock keeps its offset when it is healed. So that offset is a fault only at the nodes in ``jumped``.
+    A monotonic clock keeps its offset when it is healed. So only ``jumps_s`` of it count: each node's jumps since then.
     """
     settings: dict[str, dict[str, float]] = {}
     for node, state in states.items():
@@ -69,8 +69,11 @@ def settings_of(states: Mapping[str, Any], jumped: Collection[str]) -> Settings:
         for which, clock in state.get("clock", {}).items():
             if clock.get("rate", 1) != 1:
                 found[f"{which}.rate"] = clock["rate"]
-            elif which == Part.WALL or node in jumped:
-                found[f"{which}.jump_s"] = round(clock.get("offset_s", 0), 3)
+                continue
+            offset_s = clock.get("offset_s", 0)
+            if which == Part.MONOTONIC:
+                offset_s = min(offset_s, jumps_s.get(node, 0))  # A restart has reset the offset.
+            found[f"{which}.jump_s"] = round(offset_s, 3)
         for key, value in found.items():
             if value:
                 settings.setdefault(key, {})[node] = value

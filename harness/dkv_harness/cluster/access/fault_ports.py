@@ -63,14 +63,15 @@ class FaultPorts:
         """
         accepted, warnings = self._ask("PUT", f"/faults/{part}", bodies)
         if part == "clock":
-            self._note_jumps([name for name in accepted if bodies[name].get("monotonic", {}).get("jump_s")], True)
-            self._note_jumps([name for name in accepted if not bodies[name]], False)
+            for name, before_s in self._jumps_s(accepted).items():
+                jump_s = bodies[name].get("monotonic", {}).get("jump_s", 0)
+                self._keep_jumps({name: before_s + jump_s if bodies[name] else 0})  # An empty body ends a fault.
         return warnings
 
     def heal(self, names: Sequence[str] = ()) -> list[str]:
         """Remove all faults of these nodes, or of every node. It warns and raises as ``put`` does."""
         healed = names or self._names()
-        self._note_jumps(healed, False)
+        self._keep_jumps(dict.fromkeys(healed, 0))
         self._keep({name: links for name, links in self._recorded().items() if name not in healed})
         if self._are_all_down():
             return []
@@ -120,19 +121,25 @@ class FaultPorts:
         recorded = self._recorded()
         members = recorded.keys() & self._names() if recorded else ()
         by_node = {name: recorded[name] for name in members} | _documents(states)
-        return replace(understood(by_node), settings=settings_of(states, self._jumped(states)))
+        return replace(understood(by_node), settings=settings_of(states, self._jumps_s(states)))
 
-    def _jumped(self, names: Iterable[str]) -> list[str]:
-        return [name for name in names if self._run_dir and self._run_dir.clock_jump(name).exists()]
+    def _jumps_s(self, names: Iterable[str]) -> dict[str, float]:
+        """Return by how much each node's monotonic clock has jumped since it was last healed."""
+        jumps_s = dict.fromkeys(names, 0.0)
+        for name in jumps_s:
+            with suppress(FileNotFoundError, ValueError):  # It has not jumped, or the file is being written.
+                if self._run_dir is not None:
+                    jumps_s[name] = float(self._run_dir.clock_jump(name).read_text())
+        return jumps_s
 
-    def _note_jumps(self, names: Iterable[str], has_jumped: bool) -> None:
+    def _keep_jumps(self, jumps_s: Mapping[str, float]) -> None:
         if self._run_dir is None:
             return
-        for path in map(self._run_dir.clock_jump, names):
-            if has_jumped:
-                path.touch()
+        for name, jump_s in jumps_s.items():
+            if jump_s:
+                self._run_dir.clock_jump(name).write_text(str(jump_s))
             else:
-                path.unlink(missing_ok=True)
+                self._run_dir.clock_jump(name).unlink(missing_ok=True)
 
     def _recorded(self) -> dict[str, Document]:
         with suppress(FileNotFoundError):
@@ -159,9 +166,9 @@ class FaultPorts:
     def save(self) -> Callable[[], None]:
         """Return a function that brings back exactly the present faults."""
         states = self.states()
-        return partial(self._restore, states, self.faults_in(states), self._jumped(states))
+        return partial(self._restore, states, self.faults_in(states), self._jumps_s(states))
 
-    def _restore(self, before: Mapping[str, Any], links: Broken, jumped: Sequence[str]) -> None:
+    def _restore(self, before: Mapping[str, Any], links: Broken, jumps_s: Mapping[str, float]) -> None:
         # A node whose disk is very slow may not answer, but it takes a request later. So all are told, unasked.
         with suppress(Unreached):
             self.put("disk", {name: before.get(name, {}).get("disk", {}) for name in self._names()})
@@ -169,8 +176,7 @@ class FaultPorts:
         now = self.states()
         if both := sorted(before.keys() & now.keys()):
             self.put("clock", {name: _clocks(before[name], now[name]) for name in both})
-            self._note_jumps(both, False)
-            self._note_jumps(jumped, True)
+            self._keep_jumps(jumps_s)
         # A point counts its hits from when it is armed, so those that are still armed are left alone.
         if disarmed := [name for name in both if before[name]["points"] != now[name]["points"]]:
             self.put("points", {name: before[name]["points"] for name in disarmed})

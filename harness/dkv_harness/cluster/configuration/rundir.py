@@ -130,7 +130,7 @@ class RunDir:
         return self.path / "nodes" / name / "stderr.log"
 
     def clock_jump(self, name: str) -> Path:
-        """An empty file that exists from a jump of the node's monotonic clock until the node is healed."""
+        """The seconds by which the node's monotonic clock has jumped since it was last healed, if it has."""
         return self.path / "nodes" / name / "clock-jump"
 
     def out(self, name: str) -> Path:

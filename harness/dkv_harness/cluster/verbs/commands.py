@@ -149,7 +149,7 @@ FAULTS = (
         absent={
             Interface.COMMAND: "a flood ends with the process that began it",
             Interface.FIXTURE: "a test makes its own load",
-            Interface.CHAOS: "it is the option `--flood`",
+            Interface.CHAOS: "it is `dkv-harness chaos --flood`",
         },
     ),
 )

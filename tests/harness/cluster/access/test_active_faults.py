@@ -53,4 +53,6 @@ def test_each_fault_of_one_link_has_its_own_line() -> None:
 
 def test_the_offset_of_a_healed_monotonic_clock_is_no_fault() -> None:
     state = {"clock": {"monotonic": {"rate": 1.0, "offset_s": 5.000001}, "wall": {"rate": 1.0, "offset_s": 1e-6}}}
-    assert settings_of({"n1": state, "n2": state}, jumped=["n2"]) == {"monotonic.jump_s": {"n2": 5.0}}
+    restarted = {"clock": {"monotonic": {"rate": 1.0, "offset_s": 0.0}}}
+    states = {"n1": state, "n2": state, "n3": restarted}
+    assert settings_of(states, jumps_s={"n2": 2.0, "n3": 2.0}) == {"monotonic.jump_s": {"n2": 2.0}}
