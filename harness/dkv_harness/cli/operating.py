@@ -16,6 +16,7 @@ import click
 from dkv_harness.cli.verb import cluster_in, defined
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.arguments import FROM, SIDES, TO
 from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.file_damage import corruption
 from dkv_harness.cluster.file_damage.damage import Aim, DamageKind
@@ -26,6 +27,8 @@ from dkv_harness.errors import UsageError
 from dkv_harness.survey import shards
 
 SEEDS = 2**31
+_NAMES = {FROM.metavar: "source", TO.metavar: "target", SIDES.metavar: "sides"}
+"""The names of those arguments that are not named after their metavars."""
 
 
 def _act(view: View, run_dir: RunDir, action: Callable[[Cluster], Sequence[str]]) -> None:
@@ -64,21 +67,32 @@ class _TakesNegatives(click.Command):
 
 
 def _plain(definition: Definition) -> click.Command:
-    """Make the command of a definition that has no options. click counts the arguments if they have only one form."""
+    """Make the command of a definition that has no options."""
+    parameters = _parameters(definition)
 
-    def body(view: View, run_dir: RunDir, words: Sequence[str] = (), **single: str) -> None:
-        words = words or [single[name] for name in sorted(single)]
+    def body(view: View, run_dir: RunDir, **given: str | tuple[str, ...]) -> None:
+        words: list[str] = []
+        for parameter in parameters:
+            value = given[str(parameter.name)]
+            words += [value] if isinstance(value, str) else value
         if all(len(form) != len(words) for form in definition.forms):
             raise UsageError(f"{definition.name} takes {definition.usage}")
         _command(view, run_dir, definition.name, *words)
 
     command = defined(definition.name, _TakesNegatives)(body)
-    if definition.forms[1:]:
-        command.params.append(click.Argument(["words"], nargs=-1, metavar=definition.usage))
-    else:
-        for place, argument in enumerate(definition.forms[0]):
-            command.params.append(click.Argument([f"word{place}"], metavar=argument.metavar))
+    command.params += parameters
     return command
+
+
+def _parameters(definition: Definition) -> list[click.Argument]:
+    """Return click's arguments. Where there are several forms, they differ in how many ends of a link they name."""
+    shortest = definition.forms[0]
+    if not definition.forms[1:]:
+        return [click.Argument([_NAMES.get(it.metavar, it.metavar.lower())], metavar=it.metavar) for it in shortest]
+    if not shortest:
+        return [click.Argument(["ends"], nargs=-1, metavar=definition.usage)]
+    ends, _, value = definition.usage.rpartition(" ")
+    return [click.Argument(["ends"], nargs=-1, required=True, metavar=ends), click.Argument([value.lower()])]
 
 
 @defined("kill")
