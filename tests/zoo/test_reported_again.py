@@ -21,7 +21,7 @@ from tests.sim.stage import OPTIONS, STEP_S, A, Ask, B, C, D, E, Stage, with_che
 from tests.sim.truth import Violation
 from tests.zoo import effects
 from tests.zoo.reported_again import REPORTED_AGAIN
-from tests.zoo.test_reported import PATIENCE_S, UncheckedDisk, leader_has, led_by_a, takes_writes, written
+from tests.zoo.staging import PATIENCE_S, UncheckedDisk, leader_has, led_by_a, takes_writes, written
 
 pytestmark = pytest.mark.plain
 
