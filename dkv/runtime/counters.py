@@ -11,6 +11,7 @@ BUCKETS_S: Final = tuple(_LEAST_S * 2**i for i in range(14))
 """The histogram buckets' upper bounds, from 0.5 ms to 4.1 s. The defaults of prometheus_client begin at 5 ms, far above
 the time of a local write.
 """
+_BOUNDS: Final = (*map(repr, BUCKETS_S), "+Inf")
 
 METHODS: Final = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE"})
 OTHER_METHOD: Final = "OTHER"
@@ -33,8 +34,7 @@ class Distribution:
 
     def buckets(self) -> list[tuple[str, float]]:
         """Return each bucket's upper bound and cumulative count, as Prometheus expects them."""
-        bounds = [*map(repr, BUCKETS_S), "+Inf"]
-        return list(zip(bounds, accumulate(self._counts), strict=True))
+        return list(zip(_BOUNDS, accumulate(self._counts), strict=True))
 
     @property
     def sum_s(self) -> float:

@@ -1,8 +1,8 @@
-"""Defines every metric of a node, with its name, help and labels. Only this module imports prometheus_client.
+"""Defines every metric of a node, with its name, help and labels.
 
-Events are counted in plain numbers, at 0.5 µs per observation; the library's histogram and counter take locks, and cost
+Events are counted in plain numbers, at 0.5 µs per observation; those of prometheus_client take locks, and cost
 3 µs per request. Current values, such as the term, are fetched together as one ``Figures`` object. Both are converted
-to the library's metric families only during a scrape.
+to metric families only during a scrape, and ``exposition`` writes those.
 
 Invariant: each ``Distribution`` (histogram) is updated by only one thread. They are kept to about 20, since each adds
 17 lines to a scrape.
@@ -11,23 +11,15 @@ Invariant: each ``Distribution`` (histogram) is updated by only one thread. They
 from __future__ import annotations
 
 import platform
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol
 
 import msgspec
-from prometheus_client import CollectorRegistry, ProcessCollector, disable_created_metrics
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    InfoMetricFamily,
-    Metric,
-)
-from prometheus_client.exposition import choose_encoder
-from prometheus_client.registry import Collector
 
+from dkv.runtime import exposition
 from dkv.runtime.connection_errors import ConnectionErrors
 from dkv.runtime.counters import Distribution, QueueMeter, RouteMeter
+from dkv.runtime.exposition import Family, Kind
 
 
 class GossipFigures(Protocol):
@@ -158,6 +150,25 @@ _COUNTERS: Final = (
     ),
 )
 
+_LABELLED_GAUGES: Final = (
+    (
+        "dkv_raft_peer_match_index",
+        "Highest log index known to be on a peer (leader only).",
+        "peer",
+        "peer_match_index",
+    ),
+    (
+        "dkv_network_peer_link_down",
+        "1 while a voter is running, and the link with it is down in either direction.",
+        "peer",
+        "peer_link_down",
+    ),
+    ("dkv_server_trouble", "1 while /status reports this problem.", "code", "troubles"),
+    ("dkv_server_slow", "1 while this node is much slower than a peer.", "cause", "slow"),
+    ("dkv_server_memory_bytes", "Estimated memory of all groups.", "part", "memory_parts_bytes"),
+)
+"""Each row has the label before the attribute, which maps the label's values to numbers."""
+
 _GROUP_GAUGES: Final = (
     ("dkv_group_slots", "Slots that the table gives the group, of 256.", "slots"),
     ("dkv_group_voters", "Nodes that vote in the group.", "voters"),
@@ -213,10 +224,9 @@ _GOSSIP_COUNTERS: Final = (
 
 
 class Metrics:
-    """One node's metrics, in a registry of its own."""
+    """One node's metrics."""
 
     def __init__(self, version: str) -> None:
-        disable_created_metrics()  # type: ignore[no-untyped-call]
         self.commit_duration = Distribution()
         self.fsync_duration = Distribution()
         self.eventloop_lag = Distribution()
@@ -229,15 +239,13 @@ class Metrics:
         self.anonymous_requests = 0
         self.plain_requests = 0
         self.bundled_writes = 0
-        self._build = {"version": version, "python": platform.python_version()}
+        self._build = (version, platform.python_version())
         self._round_trips: dict[str, Distribution] = {}
         self._routes: dict[str, RouteMeter] = {}
         self._in_flight: Callable[[], int] = int
         self._watchers: Callable[[], int] = int
         self._figures: Callable[[], Figures] = Figures
-        self._registry = CollectorRegistry()
-        ProcessCollector(registry=self._registry)
-        self._registry.register(_Scrape(self._families))
+        self._process = exposition.ProcessMetrics()
 
     def peer_round_trip(self, peer: str) -> Distribution:
         """Return a peer's histogram of round trips. The caller may keep it."""
@@ -263,15 +271,22 @@ class Metrics:
         """Set the function that gives the node's figures, at each scrape."""
         self._figures = source
 
-    def expose(self, accept: str) -> tuple[bytes, str]:
-        """Return the body and content type of a scrape, in the format that the ``Accept`` header asks for."""
-        encode, content_type = choose_encoder(accept)
-        return encode(self._registry), content_type
+    def expose(self, accept: str, names: Collection[str] = ()) -> tuple[bytes, str]:
+        """Return the body and content type of a scrape, in the format that the ``Accept`` header asks for.
 
-    def _families(self) -> Iterator[Metric]:
-        yield InfoMetricFamily("dkv_build", "What runs here.", value=self._build)
-        yield from self._figure_families()
+        With ``names``, it has only the metrics that have one of these names, or a sample of such a name.
+        """
+        return exposition.encode(_named(self._families(), names) if names else self._families(), accept)
+
+    def _families(self) -> Iterator[Family]:
+        """Yield the cheapest first, since a scrape of some names ends when it has found them."""
+        yield Family("info", "dkv_build", "What runs here.", {self._build: 1}, ("version", "python"))
+        yield from self._delay_families()
         yield from self._http_families()
+        yield from self._process.families()
+        yield from _figure_families(self._figures())
+
+    def _delay_families(self) -> Iterator[Family]:
         for name, text, distribution in (
             (
                 "dkv_raft_commit_duration_seconds",
@@ -282,124 +297,94 @@ class Metrics:
             ("dkv_eventloop_lag_seconds", "How late the event loop wakes a timer.", self.eventloop_lag),
             ("dkv_http_queue_wait_seconds", "A large request's wait for memory or for its turn.", self.queue.waits),
         ):
-            yield _histogram(name, text, "", [("", distribution)])
-        yield _histogram(
+            yield _single("histogram", name, text, distribution)
+        yield _labelled(
+            "histogram",
             "dkv_network_peer_round_trip_time_seconds",
             "A message to a peer and its answer.",
             "peer",
-            self._round_trips.items(),
+            self._round_trips,
         )
 
-    def _figure_families(self) -> Iterator[Metric]:
-        figures = self._figures()
-        yield from _of(figures, _GAUGES, _COUNTERS)
-        yield from _group_families(figures.groups)
-        if figures.gossip is not None:
-            yield from _gossip_families(figures.gossip)
-        matches = GaugeMetricFamily(
-            "dkv_raft_peer_match_index",
-            "Highest log index known to be on a peer (leader only).",
-            labels=["peer"],
-        )
-        for peer, index in figures.peer_match_index.items():
-            matches.add_metric([peer], index)
-        yield matches
-        links = GaugeMetricFamily(
-            "dkv_network_peer_link_down",
-            "1 while a voter is running, and the link with it is down in either direction.",
-            labels=["peer"],
-        )
-        for peer, is_down in figures.peer_link_down.items():
-            links.add_metric([peer], is_down)
-        yield links
-        troubles = GaugeMetricFamily("dkv_server_trouble", "1 while /status reports this problem.", labels=["code"])
-        for code, is_present in figures.troubles.items():
-            troubles.add_metric([code], is_present)
-        yield troubles
-        slow = GaugeMetricFamily("dkv_server_slow", "1 while this node is much slower than a peer.", labels=["cause"])
-        for cause, is_present in figures.slow.items():
-            slow.add_metric([cause], is_present)
-        yield slow
-        memory = GaugeMetricFamily("dkv_server_memory_bytes", "Estimated memory of all groups.", labels=["part"])
-        for part, size_bytes in figures.memory_parts_bytes.items():
-            memory.add_metric([part], size_bytes)
-        yield memory
-
-    def _http_families(self) -> Iterator[Metric]:
-        requests = CounterMetricFamily(
-            "dkv_http_requests", "HTTP requests answered.", labels=["route", "method", "code"]
-        )
+    def _http_families(self) -> Iterator[Family]:
         used = [meter for meter in self._routes.values() if meter.counts]
+        requests: dict[tuple[str, ...], float] = {}
         for meter in used:
             for (method, status), count in meter.counts.items():
-                requests.add_metric([meter.template, method, str(status)], count)
-        yield requests
-        yield GaugeMetricFamily("dkv_http_queue_waiting", "Large requests that wait.", self.queue.waiting)
-        yield CounterMetricFamily("dkv_http_queue_refused", "Large requests refused as BUSY.", self.queue.refused)
-        yield CounterMetricFamily(
+                requests[meter.template, method, str(status)] = count
+        yield Family("counter", "dkv_http_requests", "HTTP requests answered.", requests, ("route", "method", "code"))
+        yield _single("gauge", "dkv_http_queue_waiting", "Large requests that wait.", self.queue.waiting)
+        yield _single("counter", "dkv_http_queue_refused", "Large requests refused as BUSY.", self.queue.refused)
+        yield _single(
+            "counter",
             "dkv_http_connections_refused",
             "Clients turned away because the node had as many connections as it can hold.",
-            value=self.refused_connections,
+            self.refused_connections,
         )
-        yield CounterMetricFamily(
+        yield _single(
+            "counter",
             "dkv_connection_errors",
             "Unexpected exceptions that ended a connection, on any port. Each is a bug.",
-            value=self.connection_errors.count,
+            self.connection_errors.count,
         )
         yield from _of(self, (), _REQUEST_COUNTERS)
-        yield GaugeMetricFamily(
-            "dkv_http_requests_in_flight", "HTTP requests that are being served.", value=self._in_flight()
-        )
-        yield GaugeMetricFamily("dkv_http_watchers", "Clients that watch keys.", value=self._watchers())
-        yield _histogram(
+        yield _single("gauge", "dkv_http_requests_in_flight", "HTTP requests that are being served.", self._in_flight())
+        yield _single("gauge", "dkv_http_watchers", "Clients that watch keys.", self._watchers())
+        yield _labelled(
+            "histogram",
             "dkv_http_request_duration_seconds",
             "HTTP requests, from their header to their reply.",
             "route",
-            [(meter.template, meter.durations) for meter in used],
+            {meter.template: meter.durations for meter in used},
         )
 
 
-class _Scrape(Collector):
-    """Adapts a function to prometheus_client's ``Collector``."""
-
-    def __init__(self, families: Callable[[], Iterable[Metric]]) -> None:
-        self._families = families
-
-    def collect(self) -> Iterable[Metric]:
-        return self._families()
-
-
-def _of(figures: object, gauges: Iterable[_Row], counters: Iterable[_Row]) -> Iterator[Metric]:
-    for family, rows in ((GaugeMetricFamily, gauges), (CounterMetricFamily, counters)):
-        for name, text, attribute in rows:
-            if (value := getattr(figures, attribute)) is not None:
-                yield family(name, text, value=value)
+def _named(families: Iterable[Family], names: Collection[str]) -> Iterator[Family]:
+    missing = set(names)
+    for family in families:
+        if found := missing & family.names:
+            yield family
+            missing -= found
+        if not missing:
+            return
 
 
-def _group_families(groups: Sequence[GroupFigures]) -> Iterator[Metric]:
-    for kind, rows in ((GaugeMetricFamily, _GROUP_GAUGES), (CounterMetricFamily, _GROUP_COUNTERS)):
-        for name, text, attribute in rows:
-            family = kind(name, text, labels=["group"])
-            for group in groups:
-                if (value := getattr(group, attribute)) is not None:
-                    family.add_metric([str(group.id)], value)
-            if family.samples:
-                yield family
+def _single(kind: Kind, name: str, text: str, value: float | Distribution) -> Family:
+    return Family(kind, name, text, {(): value})
 
 
-def _gossip_families(figures: GossipFigures) -> Iterator[Metric]:
+def _labelled(kind: Kind, name: str, text: str, label: str, values: Mapping[str, float | Distribution]) -> Family:
+    return Family(kind, name, text, {(key,): value for key, value in values.items()}, (label,))
+
+
+def _with_kinds(gauges: Iterable[_Row], counters: Iterable[_Row]) -> Iterator[tuple[Kind, _Row]]:
+    yield from (("gauge", row) for row in gauges)
+    yield from (("counter", row) for row in counters)
+
+
+def _of(figures: object, gauges: Iterable[_Row], counters: Iterable[_Row]) -> Iterator[Family]:
+    for kind, (name, text, attribute) in _with_kinds(gauges, counters):
+        if (value := getattr(figures, attribute)) is not None:
+            yield _single(kind, name, text, value)
+
+
+def _figure_families(figures: Figures) -> Iterator[Family]:
+    yield from _of(figures, _GAUGES, _COUNTERS)
+    yield from _group_families(figures.groups)
+    if figures.gossip is not None:
+        yield from _gossip_families(figures.gossip)
+    for name, text, label, attribute in _LABELLED_GAUGES:
+        yield _labelled("gauge", name, text, label, getattr(figures, attribute))
+
+
+def _group_families(groups: Sequence[GroupFigures]) -> Iterator[Family]:
+    for kind, (name, text, attribute) in _with_kinds(_GROUP_GAUGES, _GROUP_COUNTERS):
+        values = {str(group.id): getattr(group, attribute) for group in groups}
+        if known := {group: value for group, value in values.items() if value is not None}:
+            yield _labelled(kind, name, text, "group", known)
+
+
+def _gossip_families(figures: GossipFigures) -> Iterator[Family]:
     yield from _of(figures, _GOSSIP_GAUGES, _GOSSIP_COUNTERS)
-    members = GaugeMetricFamily("dkv_gossip_members", "Members by status, this one included.", labels=["status"])
-    for status, count in figures.members.items():
-        members.add_metric([status], count)
-    refused = CounterMetricFamily("dkv_gossip_refused", "Rejected traffic, by reason.", labels=["reason"])
-    for reason, count in figures.refused.items():
-        refused.add_metric([reason], count)
-    yield from (members, refused)
-
-
-def _histogram(name: str, text: str, label: str, children: Iterable[tuple[str, Distribution]]) -> Metric:
-    family = HistogramMetricFamily(name, text, labels=[label] if label else [])
-    for value, distribution in children:
-        family.add_metric([value] if label else [], distribution.buckets(), distribution.sum_s)
-    return family
+    yield _labelled("gauge", "dkv_gossip_members", "Members by status, this one included.", "status", figures.members)
+    yield _labelled("counter", "dkv_gossip_refused", "Rejected traffic, by reason.", "reason", figures.refused)

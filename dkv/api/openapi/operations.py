@@ -480,7 +480,11 @@ NODE: Final[Mapping[str, OperationDoc]] = {
         errors=(NoSpace,),
     ),
     "GET /metrics": OperationDoc(
-        id="getMetrics", tag="Node", summary="Metrics for Prometheus", answer_types=("text/plain; version=0.0.4",)
+        id="getMetrics",
+        tag="Node",
+        summary="Metrics for Prometheus",
+        detail="To get only some metrics, name each in the query: `?name[]=dkv_raft_term&name[]=dkv_kv_keys`.",
+        answer_types=("text/plain; version=0.0.4",),
     ),
     "GET /openapi.json": OperationDoc(id="getDocument", tag="Node", summary="This document"),
     "GET /docs": OperationDoc(

@@ -11,6 +11,7 @@ import shlex
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
+from urllib.parse import parse_qs
 
 import msgspec
 
@@ -223,8 +224,9 @@ class AdminRoutes:
         return self._envelope.json(exchange, {"node": name, "removed": True})
 
     async def metrics(self, exchange: Exchange) -> Response:
-        """``GET /metrics``."""
-        body, content_type = self._metrics.expose(exchange.header("Accept") or "")
+        """``GET /metrics``. ``name[]`` selects metrics, as in Prometheus's clients. Other parameters are ignored."""
+        names = parse_qs(exchange.query).get("name[]", ())
+        body, content_type = self._metrics.expose(exchange.header("Accept") or "", names)
         return self._envelope.reply(exchange, body, content_type=content_type)
 
 

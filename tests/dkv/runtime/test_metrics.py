@@ -34,7 +34,7 @@ GOSSIP = GossipFigures(
     refutations=18,
     probe_failures=19,
 )
-FULL = Figures(True, True, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, {"n2": 12}, GOSSIP)
+FULL = Figures(True, True, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, {"n2": 12}, gossip=GOSSIP)
 
 
 @pytest.mark.parametrize(
@@ -151,3 +151,26 @@ def test_what_a_node_does_not_know_is_left_out_and_a_zero_is_told() -> None:
     assert "dkv_disk_free_bytes 0.0" in lines
     assert {'dkv_server_trouble{code="disk_full"} 1.0', 'dkv_server_trouble{code="no_vote"} 0.0'} <= set(lines)
     assert not [line for line in lines if "dkv_tls" in line]
+
+
+@pytest.mark.parametrize(
+    ("names", "found"),
+    [
+        (["dkv_raft_term", "no_such_metric"], ["dkv_raft_term"]),
+        (
+            ["dkv_http_requests_total", "dkv_eventloop_lag_seconds"],
+            ["dkv_eventloop_lag_seconds", "dkv_http_requests_total"],
+        ),
+        (["dkv_eventloop_lag_seconds_sum", "dkv_eventloop_lag_seconds_count"], ["dkv_eventloop_lag_seconds"]),
+        (["no_such_metric"], []),
+    ],
+)
+def test_a_scrape_of_some_names(names: list[str], found: list[str]) -> None:
+    lines = Metrics("1").expose("", names)[0].decode().splitlines()
+    assert [line.split()[2] for line in lines if line.startswith("# TYPE")] == found
+
+
+def test_a_scrape_of_histograms_does_not_collect_the_nodes_status() -> None:
+    metrics = Metrics("1")
+    metrics.watch(lambda: pytest.fail("the status was collected"))
+    assert b"dkv_disk_fsync_duration_seconds_sum 0.0" in metrics.expose("", ["dkv_disk_fsync_duration_seconds"])[0]

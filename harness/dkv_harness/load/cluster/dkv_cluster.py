@@ -209,8 +209,9 @@ class DkvCluster(UnderLoad):
         self._poller = None
 
     def scrape(self, address: str) -> usage.Used:
+        path = usage.metrics_path(*usage.HISTOGRAMS, *(() if self.run_dir else usage.PROCESS_METRICS))
         try:
-            body = self.access.read(address, "/metrics", conditions.STATUS_S, self._kept)
+            body = self.access.read(address, path, conditions.STATUS_S, self._kept)
         except Unanswered:
             return usage.Used()
         if self.run_dir is None:
@@ -220,9 +221,10 @@ class DkvCluster(UnderLoad):
 
     def served(self) -> dict[str, int]:
         counts = {}
+        path = usage.metrics_path(traffic.METRIC)
         for address in self.polled:
             with suppress(Unanswered):
-                counts[address] = traffic.served_in(self.access.read(address, "/metrics", conditions.STATUS_S))
+                counts[address] = traffic.served_in(self.access.read(address, path, conditions.STATUS_S))
         return {address: count for address, count in counts.items() if count is not None}
 
     def version(self) -> str:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+METRIC = "dkv_http_requests_total"
 _COUNTER = re.compile(rb"^dkv_http_requests_total\{(.*)\} (\S+)$", re.MULTILINE)
 _FOR_DATA = re.compile(rb'route="(/|/v1/(?!shards|tokens)[^"]*)"')
 
