@@ -125,7 +125,7 @@ LINUX_ONLY = re.compile(
 """Names and texts that macOS lacks, or where they mean less, as ``fsync``."""
 BESIDE_THE_DOOR = {
     "dkv/cli/lock_watchdog.py": {"CLOCK_BOOTTIME", "ctypes", "prctl"},  # It runs by its path, without dkv.
-    "harness/dkv_harness/cluster/processes/control_groups.py": {"/proc/self/cgroup", "/proc/self/mountinfo"},
+    "harness/dkv_harness/cluster/processes/control_groups.py": {"/proc/self/mountinfo"},
     "harness/dkv_harness/faults/disk/namespace.py": {"/proc/", "ctypes"},  # There is no substitute, as for networks.
     "harness/dkv_harness/faults/disk/operations.py": {"O_PATH", "/proc/self/fd/"},
     "harness/dkv_harness/faults/injectors/slow_flushes.py": {"ctypes", "prctl", "fsync", "fdatasync"},  # For `bench`.

@@ -1,26 +1,35 @@
-"""``--cpu`` on real nodes and real cgroups."""
+"""``--cpu`` on real processes, without privileges."""
 
 import json
 import os
 import signal
+import sys
 import time
+from contextlib import suppress
 
+import psutil
 import pytest
-from dkv_harness.cluster.processes import control_groups
-from dkv_harness.cluster.processes.control_groups import quota_of
+from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.runtime.awake_clock import AwakeDeadline
+from dkv_harness.survey.survey import State
 
 from tests.system.testbed import PATIENCE_S, Testbed
 
-pytestmark = [pytest.mark.slow, pytest.mark.root, pytest.mark.real_starts]
+pytestmark = [pytest.mark.slow, pytest.mark.real_starts]
+
+BUSY_NODE = """
+import hashlib, runpy, sys, threading
+def work():
+    while True:
+        hashlib.sha256(bytes(1 << 20))
+threading.Thread(target=work, daemon=True).start()
+sys.argv[0] = "dkv"
+runpy.run_module("dkv", run_name="__main__")
+"""
 
 
 @pytest.fixture
 def testbed(tmp_path):
-    try:
-        control_groups.find_parent(0.3)
-    except control_groups.NoControlGroups as refusal:
-        pytest.skip(str(refusal))
     testbed = Testbed(tmp_path / "cluster")
     yield testbed
     testbed.down()
@@ -30,49 +39,82 @@ def wait_until(condition):
     deadline = AwakeDeadline(PATIENCE_S)
     while not condition():
         assert not deadline.is_over
-        time.sleep(0.02)
+        time.sleep(0.01)
 
 
-def wait_limited(pid, share):
-    """Wait until the process has this quota, and return its cgroup."""
-    wait_until(lambda: (quota := quota_of(pid)) and quota.share == share)
-    memberships = (control_groups.PROCESSES / str(pid) / "cgroup").read_text()
-    return control_groups.parents(control_groups.MOUNTS.read_text(), memberships)[0].path
+def facts(testbed, field):
+    return [node[field] for node in ask(testbed.run_dir, "state")["nodes"]]
 
 
-def groups_of(cluster, share):
-    return {wait_limited(member.pid, share) for member in cluster.survey().members}
+def up_busy(testbed, share):
+    """Start one node that wants a whole core, and return its process once it is limited."""
+    script = testbed.run_dir.path.with_name("busy_node.py")
+    script.write_text(BUSY_NODE)
+    testbed.verb("up", "1", "-d", "--cpu", str(share), "--node-command", f"'{sys.executable}' '{script}' serve")
+    wait_until(lambda: facts(testbed, "cpu_limit") == [share])
+    return psutil.Process(*facts(testbed, "pid"))
 
 
-def test_nodes_that_join_or_restart_get_a_quota_each(testbed):
+def cpu_s(process):
+    return sum(process.cpu_times()[:2])
+
+
+def assert_limited(process, share):
+    """A busy machine can only lengthen the time that the process needs."""
+    began_s = time.monotonic()
+    goal_s = cpu_s(process) + 3 * share
+    wait_until(lambda: cpu_s(process) >= goal_s)
+    assert time.monotonic() - began_s > 1.5
+
+
+def state(testbed):
+    return testbed.cluster.survey().members[0].state
+
+
+def test_a_busy_node_is_throttled_and_never_shown_as_paused_or_faulty(testbed):
+    process = up_busy(testbed, 0.2)
+    assert_limited(process, 0.2)
+    assert facts(testbed, "throttled_s")[0] > 0
+    assert {state(testbed) for _ in range(10)} == {State.RUNNING}
+    assert testbed.cluster.operator.throttled() == {}
+    testbed.cluster.operator.throttle(["n1"], 0.5)
+    assert_limited(process, 0.1)
+    assert testbed.cluster.operator.throttled() == {"n1": 0.5}
+
+
+def test_a_pause_lasts_and_the_limit_holds_after_it(testbed):
+    process = up_busy(testbed, 0.2)
+    for _ in range(3):
+        testbed.cluster.operator.pause(["n1"])
+        time.sleep(0.3)  # The limiter would have resumed it by now.
+        assert state(testbed) is State.PAUSED
+        testbed.signal("n1", signal.SIGCONT)
+    testbed.cluster.operator.pause(["n1"])
+    process.resume()
+    assert_limited(process, 0.2)
+
+
+def test_a_killed_supervisor_leaves_no_stopped_node(testbed):
+    process = up_busy(testbed, 0.1)
+    wait_until(lambda: process.status() == psutil.STATUS_STOPPED)
+    os.kill(testbed.run_dir.supervisor_pid(), signal.SIGKILL)
+    with suppress(psutil.NoSuchProcess):
+        wait_until(lambda: process.status() == psutil.STATUS_ZOMBIE)
+    wait_until(lambda: testbed.run_dir.supervisor_pid() is None)
+
+
+def test_nodes_that_join_or_restart_are_limited(testbed):
     testbed.verb("up", "2", "-d", "--production", "--cpu", "0.3")
     testbed.verb("add")
     testbed.verb("restart", "n2")
-    assert len(groups_of(testbed.cluster, 0.3)) == 3
+    wait_until(lambda: facts(testbed, "cpu_limit") == [0.3] * 3)
 
 
 def test_a_stopped_cluster_keeps_its_limit_until_cpu_0(testbed):
     testbed.verb("up", "1", "-d", "--cpu", "80m")
     testbed.down()
     assert "CPU limit 0.08" in testbed.verb("up", "-d")
-    assert groups_of(testbed.cluster, 0.08)
+    wait_until(lambda: facts(testbed, "cpu_limit") == [0.08])
     testbed.down()
     assert "CPU limit" not in testbed.verb("up", "-d", "--cpu", "0")
     assert "cpu" not in json.loads((testbed.run_dir.path / "cluster.json").read_text())
-
-
-def test_down_removes_only_its_own_cgroups(testbed, dkv_cluster):
-    other = dkv_cluster(n=1, cpu=0.25).cluster
-    testbed.verb("up", "1", "-d", "--cpu", "0.3")
-    (group,) = groups_of(testbed.cluster, 0.3)
-    others = groups_of(other, 0.25)
-    testbed.down()
-    assert not group.exists()
-    assert groups_of(other, 0.25) == others
-
-
-def test_a_killed_supervisor_leaves_no_cgroup(testbed):
-    testbed.verb("up", "1", "-d", "--cpu", "0.3")
-    (group,) = groups_of(testbed.cluster, 0.3)
-    os.kill(testbed.run_dir.supervisor_pid(), signal.SIGKILL)
-    wait_until(lambda: not group.exists())

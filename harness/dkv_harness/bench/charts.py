@@ -14,7 +14,7 @@ import msgspec
 
 from dkv.notation import counted
 from dkv_harness.bench.events import tables
-from dkv_harness.cluster.processes import control_groups
+from dkv_harness.bench.matrix import SHARE
 from dkv_harness.results import statistics, wording
 from dkv_harness.results.measurements import Cell, Figure, Loop, Sample
 from dkv_harness.results.plots import Chart, Curves, Forest, Line, Point, RatioRow, Strip
@@ -255,7 +255,7 @@ def _sharding(recording: Recording) -> Iterator[Chart]:
             "growth",
             "Write throughput by cluster size, with equal CPU per node",
             f"With {most} nodes: {', '.join(medians)}",
-            f"nodes   ({control_groups.SHARE:.0%} of a core and 64 clients for each; all sizes in turn)",
+            f"nodes   ({SHARE:.0%} of a core and 64 clients for each; all sizes in turn)",
             "sets per second",
             tuple((nodes, str(nodes)) for nodes in of),
             _lines(of, _value),

@@ -35,6 +35,8 @@ PAGE = 100
 TXN_KEYS = 2
 OFFERED_PER_S = (500, 2_000, 4_000)
 """The rates of open loops. Every compared system serves them on two cores, so no queue distorts the latencies."""
+SHARE = 0.16
+"""A node's share of a core where growth is measured. On two cores, nine such nodes leave room for a light generator."""
 READS_PER_CENT = {"mixed-95": 95, "mixed-50": 50}
 """The percentage of reads in each mixed load. These loads cycle through the keys, without a skew."""
 MIXES = (*READS_PER_CENT, *ycsb.WORKLOADS)
@@ -113,6 +115,11 @@ def full() -> tuple[Cell, ...]:
         cells += [_set(BUSY, nodes=nodes), _get("leader", BUSY, nodes=nodes), _get("follower", BUSY, NONE, nodes=nodes)]
     cells += [_set(BUSY, keys=MANY_KEYS), _get("leader", BUSY, keys=MANY_KEYS)]
     return tuple(cells)
+
+
+def builds() -> tuple[Cell, ...]:
+    """Return the cells in which builds are compared: a write's latency, and the throughput of the three main paths."""
+    return _set(1), _set(BUSY), _get("leader", BUSY), _set(BUSY, "follower")
 
 
 MATRICES: dict[str, Callable[[], tuple[Cell, ...]]] = {

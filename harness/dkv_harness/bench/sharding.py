@@ -11,22 +11,24 @@ import random
 import time
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager, closing
+from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from statistics import fmean
 
 from dkv.client import Client
 from dkv.slots import SLOTS
 from dkv_harness.bench import fairness, routed_work
+from dkv_harness.bench.matrix import SHARE
 from dkv_harness.bench.run import BUSY_GENERATOR, Unreliable
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.systems.sharded_nodes import RoutedBlock, ShardedNodes, moved_slots, moves, unevenness
 from dkv_harness.bench.traffic import Values
 from dkv_harness.cluster.configuration import layout
-from dkv_harness.cluster.processes.control_groups import SHARE, ControlGroups, NoControlGroups
+from dkv_harness.cluster.supervision.cpu_limits import LIMITER
 from dkv_harness.errors import HarnessError
 from dkv_harness.generators.routed_load import RoutedLoad, Work
 from dkv_harness.report.statistics import percentile
+from dkv_harness.results.measurements import CPU_LIMITER
 from dkv_harness.results.wording import BEFORE, ONE_GROUP, PER_NODE, SIX_OF_3, SIX_OF_5
 
 SHAPES = {SIX_OF_3: (6, 3), SIX_OF_5: (6, 5)}
@@ -195,26 +197,21 @@ class ShardingBenchmark:
 
     async def growth(self) -> None:
         """Measure sets per second against the number of nodes, with each node limited to the same share of a core."""
-        try:
-            groups = ControlGroups()
-        except NoControlGroups as refusal:
-            self._runner.remark(f"growth is left out: {refusal}")
-            return
+        self._runner.files.note(CPU_LIMITER, LIMITER)
         shapes = [(system, size) for size in SIZES for system in (ONE_GROUP, PER_NODE)]
         shapes += [(BEFORE, SIZES[-1])] if BEFORE in self._systems else []
-        with closing(groups):
-            async with self._all_up(shapes, "growth") as clusters:
-                for number in self._rounds:
-                    for nodes in in_turn(clusters, number):
-                        await nodes.resume_all()
-                        await self._limited_round(nodes, groups, number)
-                        await nodes.pause_all()
+        async with self._all_up(shapes, "growth") as clusters:
+            for number in self._rounds:
+                for nodes in in_turn(clusters, number):
+                    await nodes.resume_all()
+                    await self._limited_round(nodes, number)
+                    await nodes.pause_all()
 
-    async def _limited_round(self, nodes: ShardedNodes, groups: ControlGroups, number: int) -> None:
+    async def _limited_round(self, nodes: ShardedNodes, number: int) -> None:
         size = len(nodes.system.nodes)
 
         async def limited(load: RoutedLoad) -> RoutedBlock:
-            with groups.limited(nodes.pids().values()):
+            async with nodes.limited(SHARE):
                 await asyncio.sleep(LIMITED_WARM_S)
                 return await nodes.measure(load, asyncio.sleep(self._block_s), ends=False)
 

@@ -31,7 +31,7 @@ from dkv_harness.exits import ended, wants_json
 )
 @click.option("--round-trip", metavar="TIME", help="Added to every round trip between two nodes, such as 1ms.")
 @click.option("--flush", metavar="TIME", help="Added to every flush of a disk, such as 2ms.")
-@click.option("--cpu", metavar="SHARE", help="Limits each node to this share of a core, such as 0.15. Needs cgroups.")
+@click.option("--cpu", metavar="SHARE", help="Limits each node to this share of a core, such as 0.15.")
 @click.option("--rate", metavar="N", help="An open loop with this many requests per second. No limit is searched for.")
 @click.option("--users", metavar="N", help="A closed loop with this many users. No limit is searched for.")
 @production_option

@@ -262,7 +262,8 @@ class Operator:
 
     def throttled(self) -> dict[str, float]:
         """Return the share of the time for which each throttled node runs."""
-        return {node["name"]: cpu_share(node) for node in self._nodes() if cpu_share(node) < 1}
+        shares = {node["name"]: node.get("slow_cpu_share", cpu_share(node)) for node in self._nodes()}
+        return {name: share for name, share in shares.items() if share < 1}
 
     def _nodes(self) -> list[dict[str, Any]]:
         return list(ask(self._run_dir, "state")["nodes"])

@@ -25,7 +25,6 @@ from dkv_harness.cluster.configuration.roster import Places, Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import DKV, ClusterSpec
 from dkv_harness.cluster.file_damage import damage_log
-from dkv_harness.cluster.processes import control_groups
 from dkv_harness.cluster.processes.process import module_command
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs import moves
@@ -118,7 +117,6 @@ def prepare(run_dir: RunDir, spec: ClusterSpec, places: Places = lambda _: roste
         made = _startable(roster.with_command(made, command, NODE_COMMAND))
         made = replace(made, layout=made.layout.changed_by(spec.layout), **spec.switched_on())
         made = replace(made, cpu=made.cpu or None)  # Without the field, older versions can open the directory.
-        _check_cpu_limit(made)
         if spec.encrypted and known is None:
             run_dir.make_gossip_key()
         security.prepare(run_dir, made)
@@ -139,15 +137,6 @@ def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bo
             f"{run_dir.path} holds a cluster that gossips without a key, which --gossip-key and --production give "
             "only to a new one: `dkv-harness up` starts it again as it was, `clean` deletes it"
         )
-
-
-def _check_cpu_limit(cluster: Roster) -> None:
-    """Raise Refused if the cluster has a CPU limit that cannot be applied here."""
-    try:
-        if cluster.cpu:
-            control_groups.find_parent(cluster.cpu)
-    except control_groups.NoControlGroups as refusal:
-        raise Refused(f"{refusal}; no node was started, and `--cpu 0` starts them without a limit") from refusal
 
 
 def check_room(count: int) -> None:

@@ -49,8 +49,6 @@ def measure(
     if out.exists() and any(out.iterdir()):
         raise UsageError(f"{out} is not empty, and two curves would be mixed: choose another --out")
     specs = [variant.spec for variant in variants]
-    if cpu := max(spec.cpu or 0 for spec in specs):
-        control_groups.find_parent(cpu)  # It refuses now, where every run would fail.
     locust = LocustWords(words, runs.settings(words), variants)
     out.mkdir(parents=True, exist_ok=True)
     facts = _facts(curve, fixed, locust.keys)

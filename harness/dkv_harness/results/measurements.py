@@ -19,6 +19,9 @@ HIGHEST_RATE = "highest-rate"
 """The name of the figure that ``--dkv-find-limit`` records. It has a ``note`` if the search was cut short."""
 LIMITED_BY = "limited_by"
 """The field of a load test's manifest that says what limited its search; "" if that is unknown."""
+CPU_LIMITER = "cpu_limiter"
+"""The field of a manifest that names how a CPU limit was applied. A run without it has used a cgroup's quota."""
+CGROUP = "cgroup"
 DEFINITIONS = "definitions"
 """The field of a manifest or an event's row that numbers the definitions of its figures; one that is not named has the
 number 1. Raise a figure's number when its meaning changes, since ``compare`` judges only figures of equal numbers.
@@ -118,6 +121,13 @@ class Figure(msgspec.Struct, frozen=True, kw_only=True):
     keys: int = 0
     note: str = ""
     part: int = 1
+
+
+class Source(msgspec.Struct, frozen=True):
+    """The sample from which the figures of a ``load`` were taken. It is kept for the caveats, and is in no table."""
+
+    load: str
+    sample: Sample
 
 
 class EventList(msgspec.Struct, frozen=True):

@@ -12,8 +12,9 @@ import signal
 import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from dkv.runtime.linux import boot_time, call_libc, create_timer, libc_function, read_text, set_timer
 
@@ -116,6 +117,58 @@ def has_ended(child_pid: int) -> bool:
         return bool(psutil.Process(child_pid).status() == psutil.STATUS_ZOMBIE)
     except psutil.NoSuchProcess:
         return True
+
+
+def process_cpu_s(pid: int) -> float:
+    """Return the CPU time of all threads of a process; 0 if it is gone.
+
+    Linux has a clock for it (see clock_getcpuclockid(3)), which is exact. psutil's answer moves in steps of 10 ms.
+    """
+    if _has_process_clocks():
+        with suppress(OSError):
+            return time.clock_gettime(_process_clock(pid))
+        return 0.0
+    import psutil
+
+    with suppress(psutil.Error):
+        times = psutil.Process(pid).cpu_times()
+        return float(times.user + times.system)
+    return 0.0
+
+
+def _process_clock(pid: int) -> int:
+    return (~pid << 3) | 2  # MAKE_PROCESS_CPUCLOCK(pid, CPUCLOCK_SCHED)
+
+
+@functools.cache
+def _has_process_clocks() -> bool:
+    try:
+        time.clock_gettime(_process_clock(os.getppid() or os.getpid()))
+    except OSError:
+        return False
+    return True
+
+
+class StopState(NamedTuple):
+    """Whether a process is stopped, and whether it has a SIGSTOP that it has not acted on.
+
+    A SIGSTOP that is sent to a stopped process stays pending until the next SIGCONT. Only Linux tells that.
+    """
+
+    is_stopped: bool = False
+    is_stop_pending: bool = False
+
+
+def stop_state(pid: int) -> StopState:
+    status = read_text(Path(f"/proc/{pid}/status"))
+    if pending := status.partition("\nShdPnd:")[2].split(maxsplit=1):
+        is_pending = int(pending[0], 16) >> (signal.SIGSTOP - 1) & 1
+        return StopState("\nState:\tT" in status, bool(is_pending))
+    import psutil
+
+    with suppress(psutil.Error):
+        return StopState(psutil.Process(pid).status() == psutil.STATUS_STOPPED)
+    return StopState()
 
 
 def process_began() -> float:

@@ -4,14 +4,11 @@ import math
 
 import pytest
 import yaml
-from dkv_harness.cluster import startup
 from dkv_harness.cluster.access import links
 from dkv_harness.cluster.configuration import conditions, roster
 from dkv_harness.cluster.configuration.node_flags import Home, command_line
-from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
-from dkv_harness.cluster.processes import control_groups
-from dkv_harness.errors import Refused, UsageError
+from dkv_harness.errors import UsageError
 from dkv_harness.interfaces import Shape
 
 from dkv.config import STATE_SHARE
@@ -86,10 +83,3 @@ def test_an_impossible_cpu_flag_is_refused(text):
 def test_an_impossible_cpu_keyword_is_refused(share):
     with pytest.raises(UsageError, match="cpu takes a share of a core"):
         ClusterSpec(cpu=share)
-
-
-def test_a_cpu_limit_without_cgroups_is_refused_before_any_file_is_written(tmp_path, monkeypatch):
-    monkeypatch.setattr(control_groups, "MOUNTS", tmp_path / "missing")
-    with pytest.raises(Refused, match=r"Run as root .* no node was started"):
-        startup.prepare(RunDir(tmp_path), ClusterSpec(cpu=0.15, production=True))
-    assert list(tmp_path.iterdir()) == []

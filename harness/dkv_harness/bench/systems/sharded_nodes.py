@@ -19,6 +19,7 @@ from dkv.slots import HOME, SLOTS
 from dkv_harness.bench import machine
 from dkv_harness.bench.systems.dkv_nodes import DkvNodes
 from dkv_harness.cluster.configuration.layout import ONE_GROUP
+from dkv_harness.cluster.supervision import control
 from dkv_harness.errors import HarnessError, Undecided
 from dkv_harness.generators.routed_load import Counts, RoutedLoad, Work
 
@@ -91,6 +92,15 @@ class ShardedNodes(DkvNodes):
         raise Undecided(
             f"{self.name} has not settled within {SETTLE_S:g} s; its logs are in {self.system.run_dir.path}"
         )
+
+    @asynccontextmanager
+    async def limited(self, share: float) -> AsyncIterator[None]:
+        """Limit each node to this share of a core during the ``with`` block, as ``--cpu`` does."""
+        await asyncio.to_thread(control.ask, self.system.run_dir, "limit", share=share)
+        try:
+            yield
+        finally:
+            await asyncio.to_thread(control.ask, self.system.run_dir, "limit", share=0)
 
     @asynccontextmanager
     async def loaded(self, work: Work, clients: int) -> AsyncIterator[RoutedLoad]:

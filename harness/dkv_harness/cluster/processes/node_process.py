@@ -9,8 +9,10 @@ import asyncio
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from enum import Enum, auto
 from pathlib import Path
 
 from dkv_harness.cluster.processes.process import die_with_parent, without_settings
@@ -77,6 +79,13 @@ def _signal_trees(leaders: Sequence[int], number: int) -> None:
                 descendant.send_signal(number)
 
 
+class Hold(Enum):
+    """A reason for which the supervisor stops a process for a moment. Unlike a pause, it ends by itself."""
+
+    SLOW_CPU = auto()
+    CPU_LIMIT = auto()
+
+
 class Child:
     """A node's process, across all its restarts under this supervisor.
 
@@ -97,6 +106,9 @@ class Child:
         """The byte offset in the standard output from which the latest process wrote."""
         self.cpu_share = 1.0
         """The share of the time for which ``throttle`` lets the process run."""
+        self.holds: set[Hold] = set()
+        """The process is stopped while it has any of these."""
+        self._held_s = self._held_since_s = 0.0
         self._throttling: asyncio.TimerHandle | None = None
         self._log = log
         self._out = out
@@ -115,6 +127,21 @@ class Child:
     def pid(self) -> int | None:
         """The id of the running process, or None."""
         return self._process.pid if self._process is not None and self.running else None
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether the process is stopped by more than a hold. A hold sends one SIGSTOP, so a second is another's."""
+        if self.pid is None:
+            return False
+        state = linux.stop_state(self.pid)
+        if not self.holds:
+            return state.is_stopped
+        return state.is_stopped and state.is_stop_pending and not self._together  # Those get SIGSTOP twice.
+
+    @property
+    def held_s(self) -> float:
+        """The total time for which holds have stopped the node."""
+        return self._held_s + (time.monotonic() - self._held_since_s if self.holds else 0)
 
     def start(self, command: Sequence[str], on_end: Callable[[Child], None]) -> None:
         """Start the process, which must not be running. ``reap`` calls ``on_end`` once it has ended."""
@@ -182,14 +209,33 @@ class Child:
             self.log_end = self._log.stat().st_size
         self.ended.set()
         self.throttle(1)
+        self._end_holds()
         self._on_end(self)
 
     def signal(self, number: int) -> None:
-        """Send a signal to the process. Do nothing if it has ended."""
+        """Send a signal to the process. Do nothing if it has ended. SIGSTOP and SIGCONT replace its holds."""
+        if number in (signal.SIGSTOP, signal.SIGCONT):
+            self._end_holds()
         if self._together:
             _signal_trees([process.pid for process in self._together], number)
         if self._process is not None and self.running and not self._together:
             self._process.send_signal(number)
+
+    def hold(self, reason: Hold) -> None:
+        """Stop the process until ``release`` has ended this hold and all others."""
+        if not self.holds:
+            self.signal(signal.SIGSTOP)
+            self._held_since_s = time.monotonic()
+        self.holds.add(reason)
+
+    def release(self, reason: Hold) -> None:
+        if self.holds <= {reason}:
+            self.signal(signal.SIGCONT)
+        self.holds.discard(reason)
+
+    def _end_holds(self) -> None:
+        self._held_s = self.held_s
+        self.holds.clear()
 
     def throttle(self, share: float) -> None:
         """Let the process run for only the fraction ``share`` of the time, by alternating SIGSTOP and SIGCONT.
@@ -199,13 +245,17 @@ class Child:
         if self._throttling is not None:
             self._throttling.cancel()
             self._throttling = None
-            self.signal(signal.SIGCONT)
+            self.release(Hold.SLOW_CPU)
         self.cpu_share = share if self.running else 1.0
         if self.cpu_share < 1:
+            self.signal(signal.SIGCONT)  # Throttling replaces a pause.
             self._alternate(runs=False)
 
     def _alternate(self, runs: bool) -> None:
-        self.signal(signal.SIGCONT if runs else signal.SIGSTOP)
+        if runs:
+            self.release(Hold.SLOW_CPU)
+        else:
+            self.hold(Hold.SLOW_CPU)
         for_s = THROTTLE_PERIOD_S * (self.cpu_share if runs else 1 - self.cpu_share)
         self._throttling = asyncio.get_running_loop().call_later(for_s, self._alternate, not runs)
 

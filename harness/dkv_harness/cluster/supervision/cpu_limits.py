@@ -1,56 +1,133 @@
-"""Applies a cluster's CPU limit to each node as soon as the node is ready.
+"""Limits each node to a share of one core, by stopping its process while it has used more than its share.
 
-A start takes about a second of CPU time, which a small quota would stretch beyond the timeouts of joining.
+When nodes share cores freely, the throughput reflects only their total CPU cost. With an equal share each, the busiest
+node sets the throughput, as it does when every node has its own machine.
+
+The limiter sends SIGSTOP and SIGCONT, so it needs no privileges. It runs in the supervisor, with which the nodes die,
+so killing it leaves no stopped node behind. It never resumes a node that somebody else has paused.
 """
 
 from __future__ import annotations
 
 import asyncio
 import signal
-from contextlib import suppress
+import time
+from dataclasses import dataclass
 
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.cluster.processes.control_groups import ControlGroups, NoControlGroups
-from dkv_harness.cluster.processes.node_process import Child
+from dkv_harness.cluster.processes.node_process import Child, Hold
+from dkv_harness.runtime import linux
 
+LIMITER = "signals"
+"""The name under which runs record this mechanism. Up to 0.13 it was a cgroup's quota, which gave other latencies."""
+TICK_S = 0.005
+"""The interval between two checks, and so about how long a busy node runs at a time. The checks take 2 % of a core."""
+SAVED_S = 0.1
+"""A node can save up its share of this much time for a burst. It is the default period of a container's quota."""
 POLL_S = 0.02
 """The interval at which a starting node's output is read, and so about how long a ready node runs without a limit."""
 
 
+@dataclass(slots=True)
+class Budget:
+    """A token bucket of CPU time. ``cpu_s`` is the process's total CPU time at ``at_s``. Pure.
+
+    A debt is carried over in full, so the mean use stays exact when a check comes late.
+    """
+
+    at_s: float
+    cpu_s: float
+    left_s: float = 0.0
+
+    def update(self, share: float, now_s: float, cpu_s: float) -> None:
+        earned_s = share * (now_s - self.at_s)
+        spent_s = cpu_s - self.cpu_s
+        self.left_s = min(share * SAVED_S, self.left_s + earned_s - spent_s)
+        self.at_s = now_s
+        self.cpu_s = cpu_s
+
+
 class CpuLimits:
-    """One cgroup for each node, which it keeps across restarts. The constructor raises NoControlGroups."""
+    """Gives each node ``share`` of a core, or no limit if that is 0.
+
+    A node is limited only once it is ready. A start takes about a second of CPU time, which a small share would stretch
+    beyond the timeouts of joining.
+    """
 
     def __init__(self, run_dir: RunDir, share: float) -> None:
         self._run_dir = run_dir
-        self._groups = ControlGroups(share)
-        self._waits: dict[str, asyncio.Task[None]] = {}
+        self._share = share
+        self._waits: dict[Child, asyncio.Task[None]] = {}
+        self._budgets: dict[Child, Budget] = {}
+        self._timer: asyncio.TimerHandle | None = None
+
+    def share_of(self, child: Child) -> float | None:
+        """Return the limit that applies to a node now, if any."""
+        return self._share if child in self._budgets else None
 
     def apply_when_ready(self, child: Child) -> None:
-        """Limit the process that ``child`` has just started, once it is ready."""
-        if child.name in self._waits:
-            self._waits[child.name].cancel()
-        self._waits[child.name] = asyncio.create_task(self._apply(child))
+        """Limit the current process of ``child``, once it is ready."""
+        self._release(child)
+        if self._share:
+            self._waits[child] = asyncio.create_task(self._apply(child))
 
-    def lift(self) -> None:
-        """End all limits, so that the cluster stops within its grace period."""
-        for name, wait in self._waits.items():
-            wait.cancel()
-            with suppress(NoControlGroups):
-                self._groups.lift(name)
+    def change(self, share: float, children: list[Child]) -> None:
+        """Give all nodes another share."""
+        self._share = share
+        for child in children:
+            self.apply_when_ready(child)
 
-    def close(self) -> None:
-        """Remove the cgroups. The nodes must have ended."""
-        self._groups.close()
+    def forgive(self, child: Child) -> None:
+        """Cancel the debt of a node that is being paused. Otherwise the end of that debt could end the pause."""
+        if child in self._budgets and child.pid is not None:
+            self._budgets[child] = Budget(time.monotonic(), linux.process_cpu_s(child.pid), self._share * SAVED_S)
+
+    def _release(self, child: Child) -> None:
+        if child in self._waits:
+            self._waits.pop(child).cancel()
+        if self._budgets.pop(child, None):
+            _let_run(child)
 
     async def _apply(self, child: Child) -> None:
         while child.running and not self._run_dir.was_ready(child.name, child.out_start):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
-        if child.pid is None:
-            return
-        try:
-            self._groups.limit(child.name, child.pid)
-        except NoControlGroups as refusal:
-            # A node that ran on without its limit would falsify every measurement.
-            child.signal(signal.SIGKILL)
-            with self._run_dir.log(child.name).open("a") as log:
-                print(f"the testbed killed this node, because {refusal}", file=log)
+        if child.pid is not None:
+            self._budgets[child] = Budget(time.monotonic(), linux.process_cpu_s(child.pid))
+            if self._timer is None:
+                self._tick()
+
+    def _tick(self) -> None:
+        self._budgets = {child: budget for child, budget in self._budgets.items() if child.running}
+        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self._budgets else None
+        for child, budget in self._budgets.items():
+            self._check(child, budget)
+
+    def _check(self, child: Child, budget: Budget) -> None:
+        assert child.pid is not None, f"{child.name} has a budget, but no process"
+        cpu_s = linux.process_cpu_s(child.pid)
+        has_run = cpu_s > budget.cpu_s
+        budget.update(self._share * child.cpu_share, time.monotonic(), cpu_s)  # `slow-cpu` slows a limited node too.
+        if budget.left_s >= 0:
+            _let_run(child)
+        elif has_run or Hold.CPU_LIMIT not in child.holds:
+            _stop(child, child.pid)
+
+
+def _stop(child: Child, pid: int) -> None:
+    state = linux.stop_state(pid)
+    if state.is_stopped or state.is_stop_pending:
+        if child.holds:
+            child.hold(Hold.CPU_LIMIT)
+        return
+    if child.holds:  # Somebody else has resumed it.
+        child.signal(signal.SIGCONT)
+    child.hold(Hold.CPU_LIMIT)
+
+
+def _let_run(child: Child) -> None:
+    if Hold.CPU_LIMIT not in child.holds:
+        return
+    if child.is_paused:
+        child.signal(signal.SIGSTOP)  # This ends the hold without resuming the process.
+    else:
+        child.release(Hold.CPU_LIMIT)

@@ -27,7 +27,7 @@ from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir, find
 from dkv_harness.cluster.processes.node_process import Child
 from dkv_harness.cluster.supervision.control import LINE_BYTES_MAX
-from dkv_harness.cluster.supervision.cpu_limits import CpuLimits
+from dkv_harness.cluster.supervision.cpu_limits import LIMITER, CpuLimits
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
 from dkv_harness.runtime import linux
 
@@ -77,7 +77,7 @@ class Supervisor:
         self._children = {name: self._child(name) for name in cluster.names}
         self._held: dict[str, ports.Held] = {}
         """The port reservations of added nodes. Those of the initial nodes are inherited descriptors, and stay open."""
-        self._cpu_limits = CpuLimits(run_dir, cluster.cpu) if cluster.cpu else None
+        self._cpu_limits = CpuLimits(run_dir, cluster.cpu or 0)
         self._done = asyncio.Event()
         self._is_going_down = False
         self._verbs: dict[str, Verb] = {
@@ -85,6 +85,7 @@ class Supervisor:
             "start": self._start,
             "signal": self._signal,
             "throttle": self._throttle,
+            "limit": self._limit,
             "stop": self._stop,
             "add": self._add,
             "drop": self._drop,
@@ -111,8 +112,6 @@ class Supervisor:
         finally:
             await self._down({"grace_s": GRACE_S})
             polling.cancel()
-            if self._cpu_limits:
-                self._cpu_limits.close()
             if self._run_dir.has_lock(self._lock):  # Otherwise the path may belong to a new cluster by now.
                 self._run_dir.control.unlink(missing_ok=True)
             server.close()
@@ -167,6 +166,7 @@ class Supervisor:
             "pid": os.getpid(),
             "founded": self._roster.founded,
             "conditions": self._roster.conditions,
+            "cpu_limiter": LIMITER,
             "nodes": [self._facts(name) for name in self._roster.names],
         }
 
@@ -213,6 +213,8 @@ class Supervisor:
             child.is_ending |= child.running and number == signal.SIGKILL
             child.throttle(1)  # The throttle's SIGCONT would undo a pause.
             child.signal(number)
+            if number == signal.SIGSTOP:
+                self._cpu_limits.forgive(child)
         if number == signal.SIGKILL and request.get("wait", True):
             waits = (asyncio.wait_for(child.ended.wait(), KILL_WAIT_S) for child in children)
             await asyncio.gather(*waits, return_exceptions=True)
@@ -222,6 +224,11 @@ class Supervisor:
         """Let ``names`` run for only a ``share`` of the time; 1 ends that."""
         for child in map(self._known, request["names"]):
             child.throttle(float(request["share"]))
+        return {}
+
+    async def _limit(self, request: Request) -> Request:
+        """Limit each node to a ``share`` of a core until the cluster ends; 0 ends that."""
+        self._cpu_limits.change(float(request["share"]), [*self._children.values()])
         return {}
 
     async def _stop(self, request: Request) -> Request:
@@ -263,8 +270,7 @@ class Supervisor:
 
     async def _down(self, request: Request) -> Request:
         self._is_going_down = True
-        if self._cpu_limits:
-            self._cpu_limits.lift()
+        await self._limit({"share": 0})  # The nodes must stop within their grace period.
         return await self._stop({"names": list(self._children), "grace_s": request["grace_s"]})
 
     def _known(self, name: str) -> Child:
@@ -295,8 +301,7 @@ class Supervisor:
             child.start_together([[*node.entry, *command] for command in node.commands], _log_ended)
         else:
             child.start(command_line(self._roster, name, home, Path(self._origin)), _log_ended)
-        if self._cpu_limits:
-            self._cpu_limits.apply_when_ready(child)
+        self._cpu_limits.apply_when_ready(child)
         _log("started", node=child.name, pid=child.pid)
 
     def _save(self, changed: Roster) -> None:
@@ -319,9 +324,19 @@ class Supervisor:
             "pid": child.pid,
             "exit_code": child.exit_code,
             "asked": child.asked,
-            "cpu_share": child.cpu_share,
+            "cpu_share": self._least_run_share(child),
+            "slow_cpu_share": child.cpu_share,
+            "cpu_limit": self._cpu_limits.share_of(child),
+            "throttled_s": child.held_s,
             "log_start": child.log_start,
         }
+
+    def _least_run_share(self, child: Child) -> float:
+        """Return the least share of the time for which a node may run. Only at 1 is a stopped process a paused one."""
+        limit = self._cpu_limits.share_of(child)
+        if limit is None or child.is_paused:
+            return child.cpu_share
+        return child.cpu_share * min(1, limit / (os.cpu_count() or 1))
 
 
 _HARMLESS = (signal.SIGSTOP, signal.SIGCONT)

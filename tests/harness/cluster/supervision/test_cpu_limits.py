@@ -1,0 +1,54 @@
+"""The CPU limiter's budget, and how its holds combine with a pause."""
+
+import asyncio
+import os
+import signal
+import sys
+import time
+
+import pytest
+from dkv_harness.cluster.processes.node_process import Child, Hold
+from dkv_harness.cluster.supervision.cpu_limits import SAVED_S, TICK_S, Budget
+from dkv_harness.runtime import linux
+
+
+@pytest.mark.parametrize("share", [0.05, 0.15, 0.9])
+@pytest.mark.parametrize("tick_s", [TICK_S, 8 * TICK_S], ids=["punctual checks", "late checks"])
+def test_a_busy_process_gets_its_share(share, tick_s):
+    budget = Budget(0, 0)
+    for number in range(1, round(100 / tick_s)):
+        budget.update(share, number * tick_s, budget.cpu_s + (tick_s if budget.left_s >= 0 else 0))
+    assert budget.cpu_s == pytest.approx(100 * share, rel=0.01)
+
+
+def test_an_idle_process_saves_only_a_short_burst():
+    budget = Budget(0, 0)
+    budget.update(0.2, 3600, 0)
+    assert budget.left_s == 0.2 * SAVED_S
+
+
+async def wait_until(condition):
+    deadline_s = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < deadline_s
+        await asyncio.sleep(0.01)
+
+
+@pytest.mark.asyncio
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells of a second SIGSTOP")
+async def test_a_process_runs_after_its_last_hold_and_another_sigstop_is_a_pause(tmp_path):
+    child = Child("n1", tmp_path / "log", tmp_path / "out", str(tmp_path), {})
+    child.start(["sleep", "60"], lambda _: None)
+    try:
+        for reason in Hold:
+            child.hold(reason)
+        await wait_until(lambda: linux.stop_state(child.pid).is_stopped)
+        child.release(Hold.SLOW_CPU)
+        assert (linux.stop_state(child.pid).is_stopped, child.is_paused) == (True, False)
+        os.kill(child.pid, signal.SIGSTOP)
+        assert child.is_paused
+        child.release(Hold.CPU_LIMIT)
+        assert not linux.stop_state(child.pid).is_stopped
+    finally:
+        child.signal(signal.SIGKILL)
+        await wait_until(lambda: child.reap() or not child.running)
