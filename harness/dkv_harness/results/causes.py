@@ -1,6 +1,7 @@
 """Where a load test's time went: the measured ``Profile``, and the rule that names a cause from it. Pure.
 
-The rule compares means. It does not break single requests down, so "unclear" is a normal answer.
+The rule explains ``SlowRequests``: those that missed the requirement, or else those with most of the waiting time. It
+compares their latency with means, and does not break single requests down, so "unclear" is a normal answer.
 
 A process that waits for a core also measures longer fsyncs and round trips: beside six busy loops, an fsync of 0.6 ms
 took 8 ms. So the CPU is judged before the disk and the network.
@@ -8,12 +9,14 @@ took 8 ms. So the CPU is judged before the disk and the network.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
 from enum import StrEnum
 from statistics import median_high
 
 import msgspec
 
+from dkv.notation import counted
 from dkv_harness.results import wording
 
 GENERATOR_SHARE_MAX = 0.8
@@ -31,6 +34,17 @@ THROTTLED_SHARE_MIN = 1 / 3
 """A node that is throttled for this share of the time is short of CPU too. Its mean use can be well below its limit,
 as when it leads for only a part of the test.
 """
+TAIL_THROTTLED_SHARE_MIN = 0.02
+TAIL_THROTTLED_MS_MAX = 300.0
+"""Less throttling can explain a tail that is about as rare as it, and no longer than three periods of a quota."""
+QUOTA_THROTTLED_SHARE_MIN = 0.1
+QUOTA_USED_SHARE_MIN = 0.6
+"""A container's quota is the cause if it stopped the test's processes for the first share of the time, and if they used
+the second share of it. Otherwise other programs in the container may have used it up.
+"""
+REQUEST_CPU_MS_MIN = 5.0
+WORKING_SHARE_MIN = 0.15
+"""A node's CPU time per request counts from this length, and from this share of a core, far above an idle node's."""
 BLOCKED_SHARE_MAX = 0.1
 """The share of the time by which the timers of Locust's event loop may be late. An idle one has about 0.01."""
 LATENCY_SHARE_MIN = 1 / 3
@@ -38,6 +52,8 @@ DELAY_MS_MIN = 1.0
 """A delay is the cause from this share of the latency, and from this length. The share is below a half because a write
 often waits twice: for the running fsync and its own, or for the way to the leader and for the replication.
 """
+DELAY_LAGS_MIN = 2
+"""A delay must also be so many times the lag of the event loops. A node that is short of CPU inflates both alike."""
 LONG_DELAY_MS = 50.0
 LONG_DELAY_LAGS = 10
 """Waiting for a core cannot explain a delay that is this long, and so many times the lag of the event loops."""
@@ -59,6 +75,13 @@ class Diagnosis(msgspec.Struct, frozen=True):
 
     cause: Limiter = Limiter.UNCLEAR
     sentence: str = "no measured quantity stands out"
+    requests: str = ""
+    """The requests that it is about: "reads", "writes", or a name of the requirement."""
+    measure: str = ""
+    """What they missed, such as "p99"; "" if they are those with most of the waiting time."""
+    node: str = ""
+    event: str = ""
+    """The node and the event in which the slow requests are concentrated, if there is one."""
 
 
 class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
@@ -68,6 +91,10 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
     cpu_limit: float | None = None
     core_wait: float | None = None
     throttled: float | None = None
+    """By ``--cpu`` or ``slow-cpu``."""
+    quota: float | None = None
+    quota_throttled: float | None = None
+    """The CPU quota of the node's container, which other processes may share, and how often it was used up."""
     fsync_ms: float | None = None
     commit_ms: float | None = None
     """Only a leader has commits."""
@@ -84,12 +111,17 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
         return (self.cpu or 0) / self.cpu_available
 
 
+Nodes = Mapping[str, NodeProfile]
+
+
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The means of the nodes, of Locust's busiest process and of Locust's machine, over one period of a test."""
 
     nodes: dict[str, NodeProfile] = {}
     locust_cpu: float = 0.0
     locust_core_wait: float = 0.0
+    locust_quota: float | None = None
+    locust_quota_throttled: float | None = None
     locust_blocked: float = 0.0
     locust_late_ms: float | None = None
     """How long after its scheduled time a request was sent. A closed loop has no schedule."""
@@ -97,14 +129,17 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     other_programs: float | None = None
     stolen: float | None = None
     """The last three are shares of all cores. ``stolen`` is what a hypervisor gave to other virtual machines."""
+    node_cores: int | None = None
+    node_cores_busy: float | None = None
+    """The number of cores on which the nodes may run, and the share of the time for which those were busy."""
     unseen: tuple[str, ...] = ()
     """What could not be measured, and why."""
 
     @property
     def core_wait(self) -> float:
         """The greatest share of the time that a process waited for a core. Some kernels count throttling as that."""
-        waits = [(node.core_wait or 0) - (node.throttled or 0) for node in self.nodes.values()]
-        return max([self.locust_core_wait, *waits])
+        waits = [(node.core_wait or 0) - (node.quota_throttled or 0) for node in self.nodes.values()]
+        return max([0, self.locust_core_wait - (self.locust_quota_throttled or 0), *waits])
 
     @property
     def has_waited(self) -> bool:
@@ -114,6 +149,40 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def machine_used(self) -> float:
         return self.machine_busy - (self.stolen or 0)
+
+
+@dataclass(frozen=True, slots=True)
+class Concentration:
+    """A node or an event that has ``share`` of the slow requests, which is far more than its share of all."""
+
+    name: str
+    share: float
+    nodes: tuple[str, ...] = ()
+    profile: Profile | None = None
+    """An event has the nodes that it acted on, and the profile of its window."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class SlowRequests:
+    """The requests to explain. ``requests`` and ``measure`` are as in ``Diagnosis``."""
+
+    requests: str
+    measure: str = ""
+    latency_ms: float
+    share: float = 1.0
+    """Their share of all requests of their type."""
+    waits_for: frozenset[Limiter] = frozenset()
+    """Which of the disk and the network they are known to wait for."""
+    answered_by: frozenset[str] = frozenset()
+    """The nodes that answered many of them; empty if that is unknown."""
+    node: Concentration | None = None
+    event: Concentration | None = None
+
+    @property
+    def subject(self) -> str:
+        if self.measure.startswith("p"):
+            return f"{self.requests} at {self.measure}"
+        return self.requests if self.share > 1 / 2 else f"the slowest {self.requests}"
 
 
 def distortion(profile: Profile) -> str:
@@ -141,26 +210,88 @@ def steal(profile: Profile) -> str:
     return ""
 
 
-def diagnose(profile: Profile, *, read_ms: float | None, write_ms: float | None, mean_ms: float | None) -> Diagnosis:
-    """Name the cause. ``read_ms`` and ``write_ms`` are median latencies, and ``mean_ms`` is that of all requests."""
+def diagnose(profile: Profile, slow: SlowRequests | None, *, mean_ms: float | None, rate_per_s: float = 0) -> Diagnosis:
+    """Name the cause, and where and when. ``mean_ms`` and ``rate_per_s`` are those of all requests."""
+    if slow is None:  # No request has a latency, but the CPU may still tell why.
+        return _in_whole_test(profile, SlowRequests(requests="", latency_ms=0), None, 0) or Diagnosis()
+    found = _in_event(slow, slow.event) if slow.event else _in_whole_test(profile, slow, mean_ms, rate_per_s)
+    if found is None:
+        took = f"{slow.subject} took {wording.duration(slow.latency_ms)}"
+        found = Diagnosis(sentence=took if slow.event or slow.node else f"{took}, and no measured quantity stands out")
+    found = msgspec.structs.replace(found, requests=slow.requests, measure=slow.measure)
+    if event := slow.event:
+        sentence = f"{found.sentence}; {event.share:.0%} of the slow {slow.requests} came with the event {event.name}"
+        node = event.nodes[0] if len(event.nodes) == 1 else ""
+        return msgspec.structs.replace(found, sentence=sentence, node=node, event=event.name)
+    if slow.node:
+        sentence = f"{found.sentence}; {slow.node.name} answered {slow.node.share:.0%} of the slow {slow.requests}"
+        return msgspec.structs.replace(found, sentence=sentence, node=slow.node.name)
+    return found
+
+
+def _in_event(slow: SlowRequests, event: Concentration) -> Diagnosis | None:
+    """Look only at what an event does directly. A failover fills the machine too, but that is its effect."""
+    if event.profile is None:
+        return None
+    harmed = {name: node for name, node in event.profile.nodes.items() if name in event.nodes}
+    return _throttled_node(harmed, THROTTLED_SHARE_MIN) or _delay(event.profile, slow, DELAY_MS_MIN)
+
+
+def _in_whole_test(profile: Profile, slow: SlowRequests, mean_ms: float | None, rate_per_s: float) -> Diagnosis | None:
     lag_ms = max((node.loop_lag_ms or 0 for node in profile.nodes.values()), default=0)
     long_ms = max(LONG_DELAY_MS, LONG_DELAY_LAGS * lag_ms)
+    needed = _needed_nodes(profile, slow)
     return (
-        _delay(profile, read_ms, write_ms, long_ms)
-        or _other_programs(profile)
+        _delay(profile, slow, long_ms)
+        or _quota(profile, QUOTA_THROTTLED_SHARE_MIN)
+        or _other_programs(profile, needed)
         or _load_generator(profile, mean_ms)
-        or _saturated_node(profile)
-        or _throttled_node(profile)
+        or _saturated_node(needed)
+        or _throttled_node(needed, THROTTLED_SHARE_MIN)
         or _full_machine(profile)
-        or _delay(profile, read_ms, write_ms, DELAY_MS_MIN)
+        or _shared_cores(profile)
+        or _delay(profile, slow, DELAY_MS_MIN)
+        or _throttled_tail(profile, needed, slow)
+        or _costly_requests(needed, slow, rate_per_s)
         or _hypervisor(profile)
-        or Diagnosis()
     )
 
 
-def _other_programs(profile: Profile) -> Diagnosis | None:
+def _needed_nodes(profile: Profile, slow: SlowRequests) -> Nodes:
+    """Return the nodes for which the slow requests wait: those that answered, the leaders, and a majority's slowest."""
+    if not slow.answered_by:
+        return profile.nodes
+    names = set(slow.answered_by)
+    if slow.waits_for and not slow.node:
+        names |= {name for name, node in profile.nodes.items() if node.commit_ms is not None}
+        fastest_first = sorted(profile.nodes, key=lambda name: profile.nodes[name].throttled or 0)
+        names.update(fastest_first[: len(fastest_first) // 2 + 1])
+    return {name: node for name, node in profile.nodes.items() if name in names}
+
+
+def _quota(profile: Profile, least_share: float) -> Diagnosis | None:
+    """Name a container's quota: as the nodes' CPU if they are in it, and else as the load generator."""
+    confined = [node for node in profile.nodes.values() if (node.quota_throttled or 0) >= least_share]
+    is_locust_confined = (profile.locust_quota_throttled or 0) >= least_share
+    used = sum(node.cpu or 0 for node in confined) + (profile.locust_cpu if is_locust_confined else 0)
+    if confined:
+        cause, whose = Limiter.NODE_CPU, "the nodes'"
+        quota, throttled = confined[0].quota or 0, confined[0].quota_throttled
+    elif is_locust_confined:
+        cause, whose = Limiter.LOAD_GENERATOR, "Locust's"
+        quota, throttled = profile.locust_quota or 0, profile.locust_quota_throttled
+    else:
+        return None
+    if used < QUOTA_USED_SHARE_MIN * quota:
+        return None
+    sentence = f"{whose} container was throttled {throttled:.0%} of the time by its CPU quota of {quota:g} cores"
+    return Diagnosis(cause, sentence)
+
+
+def _other_programs(profile: Profile, nodes: Nodes) -> Diagnosis | None:
     """They are not the cause if a node still got all the CPU that it can use."""
-    if (sentence := distortion(profile)) and not _saturated_node(profile):
+    is_limited = _saturated_node(nodes) or _throttled_node(nodes, THROTTLED_SHARE_MIN)
+    if (sentence := distortion(profile)) and not is_limited:
         return Diagnosis(Limiter.OTHER_PROGRAMS, sentence)
     return None
 
@@ -186,29 +317,61 @@ def _load_generator(profile: Profile, mean_ms: float | None) -> Diagnosis | None
     return Diagnosis(Limiter.LOAD_GENERATOR, sentence)
 
 
-def busiest_node(profile: Profile) -> tuple[str, NodeProfile]:
+def busiest_node(nodes: Nodes) -> tuple[str, NodeProfile]:
     """Return the name and the profile of the node with the least CPU to spare."""
-    return max(profile.nodes.items(), key=lambda item: item[1].utilization, default=("", NodeProfile()))
+    return max(nodes.items(), key=lambda item: item[1].utilization, default=("", NodeProfile()))
 
 
-def _saturated_node(profile: Profile) -> Diagnosis | None:
-    name, node = busiest_node(profile)
+def _saturated_node(nodes: Nodes) -> Diagnosis | None:
+    name, node = busiest_node(nodes)
     if node.utilization < SATURATED_SHARE_MIN:
         return None
     return Diagnosis(Limiter.NODE_CPU, f"{name} used {node.cpu:.0%} of a core, and can use {node.cpu_available:.0%}")
 
 
-def _throttled_node(profile: Profile) -> Diagnosis | None:
-    share, name = max(((node.throttled or 0, name) for name, node in profile.nodes.items()), default=(0, ""))
-    if share < THROTTLED_SHARE_MIN:
+def _throttled_node(nodes: Nodes, least_share: float) -> Diagnosis | None:
+    share, name = max(((node.throttled or 0, name) for name, node in nodes.items()), default=(0, ""))
+    if share < least_share:
         return None
-    return Diagnosis(Limiter.NODE_CPU, f"{name} was throttled by its CPU limit {share:.0%} of the time")
+    by = "its CPU limit" if nodes[name].cpu_limit else "slow-cpu"
+    return Diagnosis(Limiter.NODE_CPU, f"{name} was throttled by {by} {share:.0%} of the time")
+
+
+def _throttled_tail(profile: Profile, nodes: Nodes, slow: SlowRequests) -> Diagnosis | None:
+    if slow.latency_ms > TAIL_THROTTLED_MS_MAX:
+        return None
+    least_share = max(TAIL_THROTTLED_SHARE_MIN, slow.share / 2)
+    return _quota(profile, least_share) or _throttled_node(nodes, least_share)
+
+
+def _costly_requests(nodes: Nodes, slow: SlowRequests, rate_per_s: float) -> Diagnosis | None:
+    """Large requests can be slow for their own CPU time, on a node that is far from saturated."""
+    name, node = busiest_node(nodes)
+    if not (rate_per_s and slow.answered_by and node.cpu and node.cpu >= WORKING_SHARE_MIN):
+        return None
+    request_ms = 1e3 * node.cpu / rate_per_s
+    if not max(REQUEST_CPU_MS_MIN, LATENCY_SHARE_MIN * slow.latency_ms) <= request_ms <= slow.latency_ms:
+        return None
+    took = f"{slow.subject} took {wording.duration(slow.latency_ms)}"
+    return Diagnosis(
+        Limiter.NODE_CPU, f"{took}, and {name} used {wording.duration(request_ms)} of CPU time per request"
+    )
+
+
+def _shared_cores(profile: Profile) -> Diagnosis | None:
+    """The nodes may be confined to some cores, which are then full on a machine that is not."""
+    name, node = busiest_node(profile.nodes)
+    busy = profile.node_cores_busy or 0
+    if busy <= MACHINE_SHARE_MAX or (node.core_wait or 0) < CORE_WAIT_SHARE_MIN:
+        return None
+    shared = f"the nodes share {counted(profile.node_cores or 0, 'core')}, {busy:.0%} busy"
+    return Diagnosis(Limiter.NODE_CPU, f"{name} waited for a core {node.core_wait:.0%} of the time: {shared}")
 
 
 def _full_machine(profile: Profile) -> Diagnosis | None:
     if sentence := contention(profile):
         return Diagnosis(Limiter.UNCLEAR, sentence)
-    name, node = busiest_node(profile)
+    name, node = busiest_node(profile.nodes)
     busy = profile.machine_used
     if busy <= MACHINE_SHARE_MAX or (node.core_wait or 0) < CORE_WAIT_SHARE_MIN:
         return None
@@ -216,29 +379,29 @@ def _full_machine(profile: Profile) -> Diagnosis | None:
     return Diagnosis(Limiter.NODE_CPU, f"{name} waited for a core {node.core_wait:.0%} of the time: {shared}")
 
 
-def _delay(profile: Profile, read_ms: float | None, write_ms: float | None, least_ms: float) -> Diagnosis | None:
+def _delay(profile: Profile, slow: SlowRequests, least_ms: float) -> Diagnosis | None:
     """Name the disk or the network, whichever takes longer, if that is ``least_ms`` and much of the latency."""
-    nodes = profile.nodes.values()
-    leaders = [node for node in nodes if node.commit_ms is not None]
-    if leaders:
-        round_trip_ms = _common_ms(node.round_trip_ms for node in leaders)
-    else:
-        round_trip_ms = _typical_ms(node.round_trip_ms for node in nodes)
-    delays = [(round_trip_ms, Limiter.NETWORK, "peer round trip")]
-    kind = "reads"
-    latency_ms = read_ms or 0
-    if write_ms and leaders:
-        kind = "writes"
-        latency_ms = write_ms
-        delays.append((_typical_ms(node.fsync_ms for node in nodes), Limiter.DISK, "fsync"))
-        delays.append((_common_ms(node.fsync_ms for node in leaders), Limiter.DISK, "fsync"))
-    for delay_ms, cause, quantity in sorted(delays, reverse=True):
-        is_waited_for = delay_ms < 1.5 * latency_ms  # A stale read, for one, needs no round trip.
-        if is_waited_for and delay_ms >= max(least_ms, LATENCY_SHARE_MIN * latency_ms):
-            part = "most" if delay_ms > latency_ms / 2 else "much"
-            times = f"{wording.duration(delay_ms)} of {wording.duration(latency_ms)}"
-            return Diagnosis(cause, f"{kind} spend {part} of their time on the {cause}: {quantity} {times}")
+    node = profile.nodes.get(slow.node.name) if slow.node else None
+    nodes = [node] if node else [*profile.nodes.values()]
+    lag_ms = _typical_ms(each.loop_lag_ms for each in nodes)
+    least_ms = max(least_ms, DELAY_LAGS_MIN * lag_ms, LATENCY_SHARE_MIN * slow.latency_ms)
+    for delay_ms, cause in sorted(_delays(nodes), reverse=True):
+        if cause in slow.waits_for and least_ms <= delay_ms < 1.5 * slow.latency_ms:
+            part = "most" if delay_ms > slow.latency_ms / 2 else "much"
+            quantity = "fsync" if cause is Limiter.DISK else "peer round trip"
+            times = f"{wording.duration(delay_ms)} of {wording.duration(slow.latency_ms)}"
+            return Diagnosis(cause, f"{slow.subject} spend {part} of their time on the {cause}: {quantity} {times}")
     return None
+
+
+def _delays(nodes: Sequence[NodeProfile]) -> Iterator[tuple[float, Limiter]]:
+    leaders = [node for node in nodes if node.commit_ms is not None]
+    if not leaders:
+        yield _typical_ms(node.round_trip_ms for node in nodes), Limiter.NETWORK
+        return
+    yield _common_ms(node.round_trip_ms for node in leaders), Limiter.NETWORK
+    yield _common_ms(node.fsync_ms for node in leaders), Limiter.DISK
+    yield _typical_ms(node.fsync_ms for node in nodes), Limiter.DISK
 
 
 def _typical_ms(times_ms: Iterable[float | None]) -> float:

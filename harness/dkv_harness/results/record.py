@@ -38,6 +38,13 @@ class Requests(msgspec.Struct, frozen=True, kw_only=True):
         return None if micros is None else micros / 1e3
 
 
+class NodeRequests(msgspec.Struct, frozen=True):
+    """The requests of dkv's users that one node has answered."""
+
+    reads: Requests = Requests()
+    writes: Requests = Requests()
+
+
 class Affects(StrEnum):
     """The kinds of result that a warning can put in doubt."""
 
@@ -83,6 +90,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     reads: Requests = Requests()
     writes: Requests = Requests()
     names: dict[str, Requests] = {}
+    nodes: dict[str, NodeRequests] = {}
+    """By the node that answered. They are of the same period as the profile."""
     stretches_us: dict[str, list[dict[int, int]]] = {}
     """For each name, a histogram of the successes in each stretch of the test. ``compare`` finds the noise in them."""
     stall_ms: float | None = None

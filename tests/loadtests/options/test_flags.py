@@ -68,7 +68,15 @@ def test_nonsense_is_refused_by_its_flag(flags: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("flags", "size"), [("", 100), ("--dkv-workload a", 1_000), ("--dkv-workload a --dkv-value-size 100", 100)]
+    ("flags", "size"),
+    [
+        ("", 100),
+        ("--dkv-workload a", 1_000),
+        ("--dkv-workload a --dkv-value-size 100", 100),
+        ("--dkv-value-size 1KB", 1_000),
+        ("--dkv-value-size 2KiB", 2_048),
+        ("--dkv-value-size 1_500", 1_500),
+    ],
 )
 def test_a_record_has_a_thousand_bytes_unless_a_size_is_given(flags: str, size: int) -> None:
     assert plan(flags).value_bytes == size

@@ -112,7 +112,8 @@ def test_only_affected_results_are_marked(tmp_path):
     ("weight", "slowdown", "verdict", "code"),
     [
         (4, lambda at_s: 5, "slower", 1),
-        (4, lambda at_s: 1.3, "no difference seen", 0),
+        (4, lambda at_s: 1.3, "slower, within tolerance", 0),
+        (4, lambda at_s: 1.01, "no difference seen", 0),
         (4, lambda at_s: 5 if at_s < 104 else 1, "too noisy to tell", 0),
         (0.2, lambda at_s: 5, "too few requests", 0),
     ],

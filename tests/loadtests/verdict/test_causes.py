@@ -7,12 +7,14 @@ from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.results.causes import NodeProfile, Profile, diagnose
+from dkv_harness.results.causes import Limiter, NodeProfile, Profile, SlowRequests, diagnose
 
 IDLE = {"cpu": 0.2, "core_wait": 0.01, "fsync_ms": 0.6, "round_trip_ms": 0.3, "loop_lag_ms": 0.2}
 STARVED = {"core_wait": 0.45, "fsync_ms": 8.3, "round_trip_ms": 2.3, "loop_lag_ms": 2.5}
 BUSY_LOOPS = {"other_programs": 0.7, "machine_busy": 1.0}
 AT_QUOTA = {"cpu": 0.148, "cpu_limit": 0.15, "throttled": 0.8, "fsync_ms": 30}
+IN_CONTAINER = STARVED | {"cpu": 0.1, "quota": 0.4, "quota_throttled": 0.6}
+LOCUST_IN_CONTAINER = {"locust_quota": 0.2, "locust_quota_throttled": 0.6}
 
 
 def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
@@ -22,7 +24,13 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
         "n3": NodeProfile(**IDLE | nodes | (last or {})),
     }
     profile = Profile(nodes=profiles, **{"locust_cpu": 0.2, "other_programs": 0} | machine)
-    return diagnose(profile, read_ms=read_ms, write_ms=write_ms, mean_ms=write_ms or read_ms)
+    if write_ms is None:
+        slow = SlowRequests(requests="reads", latency_ms=read_ms, waits_for=frozenset({Limiter.NETWORK}))
+    else:
+        slow = SlowRequests(
+            requests="writes", latency_ms=write_ms, waits_for=frozenset({Limiter.DISK, Limiter.NETWORK})
+        )
+    return diagnose(profile, slow, mean_ms=slow.latency_ms)
 
 
 @pytest.mark.parametrize(
@@ -50,6 +58,19 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
         pytest.param(18, STARVED, BUSY_LOOPS | {"other_programs": None}, "unclear", id="unseen programs fill it"),
         pytest.param(18, STARVED, {"machine_busy": 0.9, "stolen": 0.4}, "disk", id="steal is not the nodes' CPU"),
         pytest.param(18, {}, {"stolen": 0.4}, "other-programs", id="only steal stands out"),
+        pytest.param(90, {"throttled": 0.7}, {}, "node-cpu", id="slow-cpu"),
+        pytest.param(90, STARVED | {"throttled": 0.7}, BUSY_LOOPS, "node-cpu", id="slow-cpu beside other programs"),
+        pytest.param(18, IN_CONTAINER, {"locust_blocked": 0.4}, "node-cpu", id="a container's quota"),
+        pytest.param(
+            18,
+            IN_CONTAINER | {"quota": 2},
+            BUSY_LOOPS | {"locust_core_wait": 0.3},
+            "other-programs",
+            id="others use up the quota",
+        ),
+        pytest.param(18, {}, LOCUST_IN_CONTAINER, "load-generator", id="only Locust has a quota"),
+        pytest.param(18, STARVED, {"node_cores": 1, "node_cores_busy": 0.97}, "node-cpu", id="the nodes share a core"),
+        pytest.param(18, {"fsync_ms": 8, "loop_lag_ms": 7}, {}, "unclear", id="unseen throttling inflates the fsync"),
     ],
 )
 def test_cause(write_ms, nodes, machine, cause):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import ContextVar
 from typing import Any
 
 from gevent.lock import Semaphore
@@ -28,6 +29,9 @@ FILES_PER_USER = 8
 """Connections are opened ahead for one user in so many open files. A user may need one to each node."""
 DIALS_MAX = 32
 """The most connections that are opened at once. Hundreds would wait for each other's handshakes until they time out."""
+
+_ANSWERED_BY: ContextVar[list[str]] = ContextVar("answered_by")
+"""The list of the current call. The client reports an answer within the greenlet or the task of its call."""
 
 
 class PythonClient:
@@ -50,6 +54,7 @@ class PythonClient:
         def on_event(event: Event) -> None:
             if event.node and event.type is EventType.OK and event.key != OPENING_KEY:
                 on_answer(event.node)
+                _ANSWERED_BY.get([]).append(event.node)
 
         kind: Any = Client
         if is_async:
@@ -84,13 +89,20 @@ class PythonClient:
         codes = Group().map(lambda command: self.do(command, on_empty=lambda: None), [get] * count)
         return not any(codes)
 
-    def do(self, command: Mapping[str, Any], on_empty: Callable[[], None]) -> str | None:
+    def do(
+        self, command: Mapping[str, Any], on_empty: Callable[[], None], answered_by: list[str] | None = None
+    ) -> str | None:
         """Run one operation, including the client's retries. Return its error code, or None if it succeeded.
 
-        A read that finds nothing calls ``on_empty``.
+        A read that finds nothing calls ``on_empty``. The node that answers is appended to ``answered_by``.
         """
+
+        def call() -> Any:
+            _ANSWERED_BY.set([] if answered_by is None else answered_by)
+            return self._call(command)
+
         try:
-            result = self._finish(lambda: self._call(command)) if self._is_async else self._call(command)
+            result = self._finish(call)
         except DkvError as error:
             return NO_FILES if "ulimit -n" in str(error) else str(error.code)
         if result is None:

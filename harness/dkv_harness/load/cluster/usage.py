@@ -6,10 +6,12 @@ import os
 import re
 import socket
 import time
-from collections.abc import Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
+from typing import Any
+from urllib.parse import urlencode
 
 import psutil
 
@@ -28,6 +30,7 @@ HISTOGRAMS = {
     "dkv_network_peer_round_trip_time_seconds": Quantity.ROUND_TRIP,
     "dkv_eventloop_lag_seconds": Quantity.LOOP_LAG,
 }
+PROCESS_METRICS = ("process_cpu_seconds_total", "process_resident_memory_bytes")
 _SAMPLE = re.compile(
     rf"\n(process_\w+|(?:{'|'.join(HISTOGRAMS)})_(?:sum|count))(\{{.*\}})? (\d+(?:\.\d+)?(?:e[+-]\d\d)?)(?=\n)"
 )
@@ -42,6 +45,11 @@ class Used:
 
     nodes: dict[str, Usage] = field(default_factory=dict)
     readings: list[Reading] = field(default_factory=list)
+
+
+def metrics_path(*names: str) -> str:
+    """Return the path of a scrape of only these metrics. A node of 0.13 or older answers with all."""
+    return "/metrics?" + urlencode([("name[]", name) for name in names])
 
 
 def in_metrics(node: str, body: bytes) -> Used:
@@ -67,6 +75,14 @@ def is_on_this_machine(address: str) -> bool:
     return is_loopback(host) or host in own or host == socket.gethostname()
 
 
+def cpu_limiter(run_dir: RunDir) -> str:
+    """Return how the testbed applies a CPU limit; "" if its supervisor does not tell."""
+    try:
+        return str(ask(run_dir, "state").get("cpu_limiter", ""))
+    except HarnessError:
+        return ""
+
+
 class Machine:
     """Reads the operating system's counters, which cost the nodes nothing and work while one is paused.
 
@@ -79,8 +95,7 @@ class Machine:
     def __init__(self, run_dir: RunDir | None, *, knows_all: bool) -> None:
         self._run_dir = run_dir
         self._knows_all = knows_all
-        roster = run_dir.load() if run_dir else None
-        self._has_cpu_limit = bool(roster and roster.cpu)
+        self._has_quota = lru_cache(PROCESSES_MAX)(lambda pid: control_groups.quota_of(pid) is not None)
         self._parents: dict[int, int] = {}
         self._process = lru_cache(PROCESSES_MAX)(psutil.Process)  # Creating one costs as much as reading it.
         self._cores: set[int] = set()
@@ -94,19 +109,27 @@ class Machine:
             if self._run_dir:
                 state = ask(self._run_dir, "state")
                 roots.add(state["pid"])
-                for node in state["nodes"]:
-                    if node["running"]:
-                        self._read_node(node["name"], node["pid"], used)
+                running = [node for node in state["nodes"] if node["running"]]
+                for node in running:
+                    self._read_node(node, used)
+                used.readings += _read_node_cores([node["pid"] for node in running])
             if self._knows_all:
                 used.readings += self._read_others(roots)
+            used.readings += self._read_quota(os.getpid(), "")
         return used
+
+    def _read_quota(self, pid: int, node: str) -> Iterator[Reading]:
+        if self._has_quota(pid) and (quota := control_groups.quota_of(pid)):
+            now_s = time.monotonic()
+            yield Reading(Quantity.QUOTA, quota.share * now_s, now_s, node)
+            yield Reading(Quantity.QUOTA_THROTTLED, quota.throttled_s, now_s, node)
 
     def _read_others(self, roots: set[int]) -> Iterator[Reading]:
         if not self._cores:
             self._cores = set().union(*map(linux.allowed_processors, roots))
         own_s = sum(map(self._cpu_with_ended_children_s, self._with_descendants(roots)))
-        cores = [times for number, times in enumerate(psutil.cpu_times(percpu=True)) if number in self._cores]
-        busy_s = sum(times.user + times.nice + times.system for times in cores)
+        cores = _times_of(self._cores)
+        busy_s = _busy_s(cores)
         elapsed_s = len(cores) * time.monotonic()
         # The kernel samples the machine's time by ticks, so the difference can fall a little, which is no reset.
         self._others_s = max(self._others_s, busy_s - own_s)
@@ -132,7 +155,10 @@ class Machine:
             return 0.0
         return times.user + times.system + times.children_user + times.children_system
 
-    def _read_node(self, name: str, pid: int, used: Used) -> None:
+    def _read_node(self, node: Mapping[str, Any], used: Used) -> None:
+        """``node`` is the supervisor's record. One of 0.13 lacks the limit, which is then the quota of a cgroup."""
+        name = node["name"]
+        pid = node["pid"]
         try:
             process = self._process(pid)
             times = process.cpu_times()
@@ -145,6 +171,30 @@ class Machine:
         used.nodes[name] = Usage(times.user + times.system, resident_bytes)
         if wait_s := linux.processor_wait_s(pid):
             used.readings.append(Reading(Quantity.CORE_WAIT, wait_s, now_s, name))
-        if self._has_cpu_limit and (quota := control_groups.quota_of(pid)):
-            used.readings.append(Reading(Quantity.CPU_LIMIT, quota.share * now_s, now_s, name))
-            used.readings.append(Reading(Quantity.THROTTLED, quota.throttled_s, now_s, name))
+        if limit := node.get("cpu_limit"):
+            used.readings.append(Reading(Quantity.CPU_LIMIT, limit * now_s, now_s, name))
+        throttled_s = node.get("throttled_s", 0)
+        if limit or throttled_s:
+            used.readings.append(Reading(Quantity.THROTTLED, throttled_s, now_s, name))
+        used.readings += self._read_quota(pid, name)
+
+
+def _read_node_cores(pids: Iterable[int]) -> Iterator[Reading]:
+    """Yield how many cores the nodes may use, and how busy those are."""
+    allowed: set[int] = set()
+    for pid in pids:
+        with suppress(OSError):  # It has ended.
+            allowed |= linux.allowed_processors(pid)
+    if cores := _times_of(allowed):
+        now_s = time.monotonic()
+        yield Reading(Quantity.NODE_CORES, len(cores) * now_s, now_s)
+        interrupts_s = sum(getattr(times, "softirq", 0) for times in cores)  # Loopback traffic is handled there.
+        yield Reading(Quantity.NODE_CORES_BUSY, (_busy_s(cores) + interrupts_s) / len(cores), now_s)
+
+
+def _times_of(cores: Collection[int]) -> list[Any]:
+    return [times for number, times in enumerate(psutil.cpu_times(percpu=True)) if number in cores]
+
+
+def _busy_s(cores: Iterable[Any]) -> float:
+    return float(sum(times.user + times.nice + times.system for times in cores))

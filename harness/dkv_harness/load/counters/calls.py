@@ -26,6 +26,8 @@ class Calls:
         """The beginning, the method and the name of each request."""
         self.silent: dict[object, tuple[float, str, Name]] = {}
         """For each user of another kind that is within a task: when its silence began, and its last request."""
+        self.answered_by: dict[object, str] = {}
+        """The node that has answered the request which one of dkv's users is about to report."""
         self.ledger = Ledger(0)
         """That of the current test."""
         self.user_ended_s = 0.0

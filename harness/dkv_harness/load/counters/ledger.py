@@ -101,8 +101,13 @@ class Ledger:
             self._rows[method, name] = row
         return row
 
-    def note(self, now_s: float, took_s: float | None, method: str, name: str, code: str, held_s: float = 0.0) -> None:
-        """Count a request that has just ended. ``code`` is "" for a success; ``held_s`` is as in ``Request``."""
+    def note(
+        self, now_s: float, took_s: float | None, method: str, name: str, code: str, held_s: float = 0.0, node: str = ""
+    ) -> None:
+        """Count a request that has just ended. ``code`` is "" for a success; ``held_s`` is as in ``Request``.
+
+        ``node`` is the address of the node that answered, if that is known.
+        """
         window = self.window
         name, writes, has_term = self.row(method, name)
         due_s = now_s - (took_s or 0)
@@ -115,6 +120,8 @@ class Ledger:
                 window.last_s[name, writes, True] = now_s
         else:
             window.latencies.succeeded(name, took_s, method, part)
+            if node and took_s is not None and part is not Part.ANSWERED_OUTSIDE:
+                window.by_node.answered(node, name, took_s)
             if not self.is_stopping:  # What ``on_stop`` sends does not show that a route has recovered.
                 window.last_s[name, writes, False] = now_s
                 window.answered[name, writes] += 1

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
+from dkv_harness.load.counters import slow_requests
 from dkv_harness.load.counters.bottleneck import Cores
-from dkv_harness.load.counters.resources import Quantity, Reading, Resources
+from dkv_harness.load.counters.requirement import Term
+from dkv_harness.load.counters.resources import Quantity, Reading, Resources, at_most_all
 from dkv_harness.load.counters.window import Window
 from dkv_harness.results import causes
-from dkv_harness.results.causes import Diagnosis, NodeProfile, Profile
+from dkv_harness.results.causes import Concentration, Diagnosis, NodeProfile, Profile
+from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.request_log import RequestLog
 from dkv_harness.runtime.node_names import listed
 
 
@@ -20,8 +25,9 @@ def of_locust(window: Window) -> Iterator[Reading]:
 
 def profile_of(window: Window, resources: Resources, *, has_cluster: bool = True) -> Profile:
     period_s = window.began_s, window.ended_s
-    nodes = {name: resources.of_node(name, *period_s) for name in resources.nodes}
-    nodes = {name: node for name, node in nodes.items() if node != NodeProfile()}
+    nodes = _nodes(resources, *period_s)
+    quota = resources.mean(Quantity.QUOTA, *period_s)
+    node_cores = resources.mean(Quantity.NODE_CORES, *period_s)
     other_programs = resources.mean(Quantity.OTHER_PROGRAMS, *period_s)
     cores = Cores.of(window)
     sent = window.late_micros.total()
@@ -29,13 +35,22 @@ def profile_of(window: Window, resources: Resources, *, has_cluster: bool = True
         nodes=nodes,
         locust_cpu=cores.running,
         locust_core_wait=cores.waiting,
+        locust_quota=quota and round(quota, 3),
+        locust_quota_throttled=at_most_all(resources.mean(Quantity.QUOTA_THROTTLED, *period_s)),
         locust_blocked=min(1.0, max(window.blocked_s.values(), default=0) / window.seconds),
         locust_late_ms=1e3 * window.late_s / sent if sent else None,
         machine_busy=cores.machine,
         other_programs=other_programs,
         stolen=resources.mean(Quantity.STOLEN, *period_s),
+        node_cores=round(node_cores) if node_cores else None,
+        node_cores_busy=resources.mean(Quantity.NODE_CORES_BUSY, *period_s),
         unseen=tuple(_unseen(nodes, other_programs)) if has_cluster else (),
     )
+
+
+def _nodes(resources: Resources, from_s: float, to_s: float) -> dict[str, NodeProfile]:
+    nodes = {name: resources.of_node(name, from_s, to_s) for name in resources.nodes}
+    return {name: node for name, node in nodes.items() if node != NodeProfile()}
 
 
 def _unseen(nodes: Mapping[str, NodeProfile], other_programs: float | None) -> Iterator[str]:
@@ -50,11 +65,25 @@ def _unseen(nodes: Mapping[str, NodeProfile], other_programs: float | None) -> I
         yield "other programs beside Locust"
 
 
-def diagnosis_of(window: Window, profile: Profile) -> Diagnosis:
-    latencies = window.latencies
-    return causes.diagnose(
-        profile,
-        read_ms=latencies.percentile_ms(50, latencies.reads),
-        write_ms=latencies.percentile_ms(50, latencies.writes),
-        mean_ms=latencies.mean_ms(),
-    )
+@dataclass(frozen=True, slots=True)
+class Evidence:
+    """What a cause is found from, beside a window and its profile."""
+
+    names: Mapping[str, str] = field(default_factory=dict)
+    """The nodes' names by their addresses."""
+    events: Sequence[EventWindow] = ()
+    log: RequestLog = field(default_factory=RequestLog)
+    resources: Resources = field(default_factory=Resources)
+
+
+def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level: str, evidence: Evidence) -> Diagnosis:
+    """Name the cause of a window's slow requests. ``level`` is that of the reads."""
+    focus = slow_requests.focus_of(window, terms)
+    if focus is None:
+        return causes.diagnose(profile, None, mean_ms=None)
+    slow = slow_requests.describe(focus, window, level, evidence.names)
+    if found := slow_requests.event_of(focus, evidence.log, evidence.events):
+        event, share = found
+        during = Profile(nodes=_nodes(evidence.resources, event.from_s, event.to_s or window.ended_s))
+        slow = replace(slow, node=None, event=Concentration(event.title, share, event.nodes, during))
+    return causes.diagnose(profile, slow, mean_ms=window.latencies.mean_ms(), rate_per_s=window.rate_per_s)

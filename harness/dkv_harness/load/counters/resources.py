@@ -26,6 +26,8 @@ class Quantity(Enum):
     CPU_LIMIT = auto()
     CORE_WAIT = auto()
     THROTTLED = auto()
+    QUOTA = auto()
+    QUOTA_THROTTLED = auto()
     FSYNC = auto()
     COMMIT = auto()
     ROUND_TRIP = auto()
@@ -34,6 +36,8 @@ class Quantity(Enum):
     LOCUST_LATE = auto()
     OTHER_PROGRAMS = auto()
     STOLEN = auto()
+    NODE_CORES = auto()
+    NODE_CORES_BUSY = auto()
 
 
 class Reading(NamedTuple):
@@ -114,14 +118,20 @@ class Resources:
             value = self.mean(quantity, from_s, to_s, node)
             return None if value is None else round(factor * value, 3)
 
-        throttled = mean(Quantity.THROTTLED)
         return NodeProfile(
             cpu=mean(Quantity.CPU),
             cpu_limit=mean(Quantity.CPU_LIMIT),
             core_wait=mean(Quantity.CORE_WAIT),
-            throttled=throttled and min(1.0, throttled),  # The kernel adds up the throttled time of all cores.
+            throttled=at_most_all(mean(Quantity.THROTTLED)),
+            quota=mean(Quantity.QUOTA),
+            quota_throttled=at_most_all(mean(Quantity.QUOTA_THROTTLED)),
             fsync_ms=mean(Quantity.FSYNC, 1e3),
             commit_ms=mean(Quantity.COMMIT, 1e3),
             round_trip_ms=mean(Quantity.ROUND_TRIP, 1e3),
             loop_lag_ms=mean(Quantity.LOOP_LAG, 1e3),
         )
+
+
+def at_most_all(share: float | None) -> float | None:
+    """Cap a share of throttled time. The kernel adds up that of all cores."""
+    return share and min(1.0, share)

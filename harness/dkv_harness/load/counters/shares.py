@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
+from dkv_harness.results import wording
+
 WINDOW_S = 5
 """The table compares the first and the last WINDOW_S of a test. A cluster checks for hot slots every 2 × WINDOW_S."""
 
@@ -32,10 +34,16 @@ class Shares:
         """Return each node's count over the whole test."""
         return sum(self.seconds.values(), Counter[str]())
 
-    def lines(self, nodes: Iterable[str], called: Mapping[str, str] | None = None) -> list[str]:
+    def lines(
+        self,
+        nodes: Iterable[str],
+        called: Mapping[str, str] | None = None,
+        more: Mapping[str, Mapping[str, str]] | None = None,
+    ) -> list[str]:
         """Format the table of each node's share. Each address in ``nodes`` has a row, even if it answered nothing.
 
-        ``called`` maps addresses to node names, which are shown beside them.
+        ``called`` maps addresses to node names, which are shown beside them. ``more`` has further columns, whose cells
+        are found by a node's name or else by its address.
         """
         times = sorted(self.seconds)
         if not times:
@@ -47,8 +55,11 @@ class Shares:
         names = sorted({*nodes, *sums[0]})
         labels = {name: f"{(called or {}).get(name, '')} {name}".strip() for name in names}
         width = max(map(len, ("answered by", *labels.values())))
-        lines = [f"{'answered by':<{width}}{'requests':>10}" + "".join(f"{title:>12}" for title in spans)]
+        more = more or {}
+        lines = [f"{'answered by':<{width}}{'requests':>10}" + "".join(f"{title:>12}" for title in (*spans, *more))]
         for name in names:
             shares = "".join(f"{counts[name] / counts.total():>12.1%}" for counts in sums)
-            lines.append(f"{labels[name]:<{width}}{sums[0][name]:>10}{shares}")
+            node = (called or {}).get(name, name)
+            cells = "".join(f"{column.get(node, wording.NOTHING):>12}" for column in more.values())
+            lines.append(f"{labels[name]:<{width}}{sums[0][name]:>10}{shares}{cells}")
         return lines

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from dkv.notation import counted
+from dkv_harness.load.counters.by_node import LatenciesByNode
 from dkv_harness.load.counters.latency import Latencies, rounded
 from dkv_harness.results import wording
 from dkv_harness.results.causes import GENERATOR_SHARE_MAX
@@ -42,6 +43,7 @@ class Window:
     def __init__(self, began_s: float) -> None:
         self.began_s = self.ended_s = began_s
         self.latencies = Latencies()
+        self.by_node = LatenciesByNode()
         self.failed_at: Counter[tuple[float, bool]] = Counter()
         """The failures without ``Row.has_term``, by their end in tenths of a second and by whether they are writes."""
         self.last_s: dict[tuple[str, bool, bool], float] = {}
@@ -108,6 +110,7 @@ class Window:
         """Begin the period anew. The requests so far stay counted, as outside of it."""
         self.began_s = now_s
         self.latencies.put_outside()
+        self.by_node = LatenciesByNode()
         for name in BY_PROCESS:
             getattr(self, name).clear()
         self.due = 0.0
@@ -120,7 +123,7 @@ class Window:
 
     def encode(self) -> dict[str, Any]:
         """Return the measurements as plain values, for the master's ``add``."""
-        own = {"late": list(self.late_micros.items()), "loop": dict(self.counts)}
+        own = {"late": list(self.late_micros.items()), "loop": dict(self.counts), "by_node": self.by_node.encode()}
         own |= {name: dict(getattr(self, name)) for name in BY_PROCESS}
         times = {name: [*getattr(self, name).items()] for name in ("failed_at", "last_s", "answered", "pauses_s")}
         return self.latencies.encode() | own | times | {"empty": dict(self.empty)}
@@ -128,6 +131,7 @@ class Window:
     def add(self, encoded: dict[str, Any], *, is_later: bool = False) -> None:
         """Add the measurements that a worker's ``encode`` returned, which may be later than the period."""
         self.latencies.add(encoded, is_later=is_later)
+        self.by_node.add(encoded.get("by_node", ()))
         self.failed_at.update({tuple(key): count for key, count in encoded["failed_at"]})
         self.answered.update({tuple(key): count for key, count in encoded.get("answered", ())})
         greatest: dict[Any, float]

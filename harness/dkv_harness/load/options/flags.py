@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from dkv.notation import TIMES, quoted, seconds_in
+from dkv.runtime.memory import parse_size
 from dkv_harness.experiment.event_driver import WINDOW_S
 from dkv_harness.experiment.event_list import Event, parse_events, parts_of
 from dkv_harness.load.counters.requirement import RATE, Term, parse_requirement
@@ -104,7 +105,8 @@ def add_flags(parser: Any) -> None:
     add("--dkv-read-share", "of gets, from 0 to 1; the rest are sets", default="", metavar="SHARE")
     add("--dkv-keys", "how many there are", type=int, default=10_000)
     add("--dkv-zipf", "skew of the keys; 0 is uniform", type=float, default=ycsb.THETA)
-    add("--dkv-value-size", f"bytes (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})", default="", metavar="N")
+    size = f"bytes, or such as 1KB (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})"
+    add("--dkv-value-size", size, default="", metavar="SIZE")
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
     add(
         "--dkv-reads",
@@ -158,6 +160,7 @@ class Plan:
     client: str = RAW
     read_share: float | None = None
     """The share of gets in a mix of gets and sets, which replaces the users' tasks; None if they keep those."""
+    level: str = "linearizable"
     has_our_users: bool = True
     await_s: float = TIMEOUT_S
     """How long the requests of dkv's users are awaited at the end."""
@@ -213,6 +216,7 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
         events=events,
         client=_client(options, events),
         read_share=_read_share(options),
+        level=options.dkv_level,
         has_our_users=can_pace,
         await_s=_await_s(options),
     )
@@ -283,10 +287,15 @@ def planned_s(events: tuple[Event, ...], window_s: float) -> float:
 
 def _value_bytes(text: str) -> int:
     """Parse ``--dkv-value-size``. The flag is a string, because its field in Locust's web UI may be empty."""
-    with suppress(ValueError):
-        if 0 <= int(text) <= VALUE_BYTES_MAX:
-            return int(text)
-    raise ValueError(f"--dkv-value-size {text}: expected a number from 0 to {VALUE_BYTES_MAX}")
+    try:
+        size_bytes: int | None = int(text)
+    except ValueError:
+        size_bytes = parse_size(text)
+    if size_bytes is None or not 0 <= size_bytes <= VALUE_BYTES_MAX:
+        raise ValueError(
+            f"--dkv-value-size {text}: expected a number from 0 to {VALUE_BYTES_MAX}, or a size such as 1KB"
+        )
+    return size_bytes
 
 
 def parse_rate(given: object) -> tuple[float | None, tuple[Stage, ...]]:

@@ -77,6 +77,14 @@ def verdict_banner(verdict: Verdict) -> str:
     return judged + banner("Warning", verdict.warnings, AMBER)
 
 
+def cause_line(result: Result) -> str:
+    """Render the cause for Locust's pages, where its details are below Locust's statistics."""
+    if not profile_text.terminal_lines(result):
+        return ""
+    text = escape(profile_text.cause(result))
+    return f'<div class="dkv"><p class="cause"><a href="#dkv-profile" title="{text}">{text}</a></p></div>'
+
+
 def grid(rows: Sequence[Sequence[str]]) -> str:
     """Render a table of texts, whose first row has the headings."""
     markup = ""
@@ -109,8 +117,10 @@ def _profile_section(timeline: Timeline, result: Result) -> str:
     if profile.unseen:
         remarks.append(profile_text.unseen(profile))
     table = grid(profile_text.node_table(profile)) if profile.nodes else ""
+    latencies = grid(profile_text.latency_table(result)) if result.nodes else ""
     return (
-        f'<section class="dkv"><h2>Where the time went</h2>{paragraphs([profile_text.cause(result)])}{table}'
+        f'<section class="dkv" id="dkv-profile"><h2>Where the time went</h2>'
+        f"{paragraphs([profile_text.cause(result)])}{latencies}{table}"
         f'{paragraphs(remarks)}<div class="scroll">{chart.resources_svg(timeline)}</div></section>'
     )
 

@@ -143,6 +143,8 @@ def write(path: Path, outcome: Outcome) -> None:
     judged = {
         LIMITED_BY: result.limit.limited_by if result.limit else "",
         "cause": result.diagnosis.cause,
+        "cause_node": result.diagnosis.node,
+        "cause_event": result.diagnosis.event,
         "held": result.held,
         "missed": result.missed,
         "warnings": [warning.text for warning in result.warnings],

@@ -43,11 +43,12 @@ from dkv_harness.load.patches.raised import DEFECT, LISTENER, OWN, RAISED, USER
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun
 from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
-from dkv_harness.load.verdict import screen
+from dkv_harness.load.verdict import profile_text, screen
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.results import recording
+from dkv_harness.results.measurements import CPU_LIMITER
 from dkv_harness.results.record import Caveat
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean
@@ -271,6 +272,8 @@ class CoordinatingRun(Run):
         if version := self.cluster.version():
             self._manifest["versions"]["dkv"] = version
         self._manifest["cluster"] = self.cluster.settings()
+        if self.cluster.run_dir and (limiter := usage.cpu_limiter(self.cluster.run_dir)):
+            self._manifest[CPU_LIMITER] = limiter
 
     def _users(self) -> int:
         return int(self.environment.runner.user_count + self._added_before + self.window.counts["added"])
@@ -452,6 +455,7 @@ class CoordinatingRun(Run):
             proxy=self.cluster.proxy,
             unapplied=[*self.skipped_settings, *self._warnings],
             has_cluster=bool(self._nodes_at_start),
+            names=self.cluster.names(),
         )
 
     def _judge(self) -> None:
@@ -467,7 +471,8 @@ class CoordinatingRun(Run):
         cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
         if self.cluster.conditions:
             cluster += f" ({self.cluster.conditions})"
-        shares = self.timeline.shares.lines(() if self.foreign else self.cluster.addresses, self.cluster.names())
+        addresses = () if self.foreign else self.cluster.addresses
+        shares = self.timeline.shares.lines(addresses, self.cluster.names(), profile_text.tails(verdict.result))
         figures = verdict.ranked_figures(cluster, shares, rate_varies=self._edits.rate_varies)
         if not self.plan.rate_per_s and verdict.window.user_s and not verdict.window.latencies.failed_with(NO_FILES):
             figures += screen.lines(Rank.REMARKS, self._bottleneck(verdict.window))
@@ -554,7 +559,7 @@ class CoordinatingRun(Run):
             return ""
         if self.verdict is not None:
             rows = self.verdict.costs
-            top = page.verdict_banner(self.verdict)
+            top = page.verdict_banner(self.verdict) + page.cause_line(self.verdict.result)
         else:
             rows = self._events.rows_so_far()
             missed = verdict_lines(missed_so_far(self.plan.terms, rows))

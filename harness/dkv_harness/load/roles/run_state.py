@@ -13,6 +13,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import Any
 
+from gevent import getcurrent
+
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients import missing_credentials, replies
@@ -196,7 +198,8 @@ class Run(ABC):
             return
         held_s = self._hiccups.held_s(now_s, took_s) if self._hiccups and took_s and not code else 0.0
         CALLS.reported(request_type, name)
-        self.ledger.note(now_s, took_s, str(request_type), str(name), code, held_s)
+        node = CALLS.answered_by.pop(getcurrent(), "")
+        self.ledger.note(now_s, took_s, str(request_type), str(name), code, held_s, node)
 
     def reset(self, **_: Any) -> None:
         """Reset dkv's statistics along with Locust's. Before the load, that drops the requests that prepared data."""

@@ -274,17 +274,18 @@ class KvUser(FastHttpUser):
         def on_empty() -> None:
             run.ledger.window.empty[command["cmd"]] += 1
 
+        answered_by = [""]
         self._open_call("KV", command["cmd"], began_s)
         try:
             if run.foreign:
                 code = run.foreign.do(self._store, command, on_empty)
             else:
                 assert run.python_client is not None, "the run has neither an adapter nor a Python client"
-                code = run.python_client.do(command, on_empty)
+                code = run.python_client.do(command, on_empty, answered_by)
         except BaseException as error:
             CALLS.close(error)
             raise
-        self._fire_request("KV", command["cmd"], began_s, code)
+        self._fire_request("KV", command["cmd"], began_s, code, answered_by[-1])
         return code is None
 
     def _send_raw(
@@ -336,7 +337,7 @@ class KvUser(FastHttpUser):
         if may_be_invited and response.invites:
             nodes.hear_invitation(node, _INVITED, time.monotonic())
         self._learn(node, response.status_code, code, at_leader, nodes.slot(key) if slot is None else slot)
-        self._fire_request(method, name, began_s, code, response, f"{run.access.scheme}://{node}{path}")
+        self._fire_request(method, name, began_s, code, node, response, f"{run.access.scheme}://{node}{path}")
         return code is None
 
     def _redirect(self, node: str, response: Response, key: str | None) -> str | None:
@@ -395,7 +396,14 @@ class KvUser(FastHttpUser):
         CALLS.open[getcurrent()] = began_s, kind, f"kv:{name}" if self._rmw_began_s is None else "kv:rmw"
 
     def _fire_request(
-        self, kind: str, name: str, began_s: float, code: str | None, response: Response | None = None, url: str = ""
+        self,
+        kind: str,
+        name: str,
+        began_s: float,
+        code: str | None,
+        node: str,
+        response: Response | None = None,
+        url: str = "",
     ) -> None:
         """Fire Locust's ``request`` event, with the same fields as Locust's own clients give it."""
         if self._rmw_began_s is not None:
@@ -403,6 +411,7 @@ class KvUser(FastHttpUser):
                 return
             name = "rmw"
         took_s = time.perf_counter() - began_s
+        CALLS.answered_by[getcurrent()] = node
         self.environment.events.request.fire(
             request_type=kind,
             name=f"kv:{name}",

@@ -6,8 +6,8 @@ A test is green only if load was made, everything that went wrong is accounted f
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.clients import open_files
@@ -66,6 +66,8 @@ class Happened:
     unapplied: Sequence[str] = ()
     """What the user has asked for, and the test has not done."""
     has_cluster: bool = False
+    names: Mapping[str, str] = field(default_factory=dict)
+    """The nodes' names by their addresses."""
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
@@ -111,7 +113,11 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     if happened.steps and limit.next_rate(happened.steps) is not None:
         caveats += _about(["the test ended before the search did, so the limit may be higher."], Affects.LIMIT)
     overtime_s = ledger.window.ended_s - window.ended_s
-    return replace(verdict, caveats=caveats, profile=profile, code_on_error=code_on_error, overtime_s=overtime_s)
+    events = () if happened.steps else happened.windows[1:]
+    evidence = profiling.Evidence(happened.names, events, measured.log, ledger.timeline.resources)
+    return replace(
+        verdict, caveats=caveats, profile=profile, evidence=evidence, code_on_error=code_on_error, overtime_s=overtime_s
+    )
 
 
 def _about(texts: Iterable[str], *affects: Affects) -> list[Caveat]:

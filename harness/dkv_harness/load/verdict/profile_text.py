@@ -17,7 +17,7 @@ def terminal_lines(result: Result) -> list[Line]:
     if profile.unseen:
         found += lines(Rank.FIGURES, unseen(profile))
     elif profile.nodes:
-        name, node = causes.busiest_node(profile)
+        name, node = causes.busiest_node(profile.nodes)
         known = [f"{title} {text}" for title, text in _cells(node).items() if text != wording.NOTHING]
         found += lines(Rank.NODES, f"busiest node {name}: {', '.join(known)}")
     return found
@@ -31,6 +31,27 @@ def unseen(profile: Profile) -> str:
     return f"not seen: {'; '.join(profile.unseen)}"
 
 
+def tails(result: Result) -> dict[str, dict[str, str]]:
+    """Return the columns of each node's p99 of reads and of writes. A column without values is left out."""
+    columns: dict[str, dict[str, str]] = {}
+    for name, node in result.nodes.items():
+        for title, requests in (("read p99", node.reads), ("write p99", node.writes)):
+            if requests.succeeded:
+                columns.setdefault(title, {})[name] = _time(requests.percentile_ms(99))
+    return dict(sorted(columns.items()))
+
+
+def latency_table(result: Result) -> list[list[str]]:
+    """Return the headings, and a row with the latency of each node that has answered."""
+    rows = [["answered by", "reads", "read p50", "read p99", "writes", "write p50", "write p99"]]
+    for name, node in result.nodes.items():
+        row = [name]
+        for requests in (node.reads, node.writes):
+            row += [f"{requests.succeeded:,}", _time(requests.percentile_ms(50)), _time(requests.percentile_ms(99))]
+        rows.append(row)
+    return rows
+
+
 def node_table(profile: Profile) -> list[list[str]]:
     """Return the headings, and a row for each node."""
     rows = [[name, *_cells(node).values()] for name, node in profile.nodes.items()]
@@ -38,8 +59,15 @@ def node_table(profile: Profile) -> list[list[str]]:
 
 
 def machine_lines(profile: Profile) -> list[str]:
-    """Return a line on Locust and one on its machine."""
+    """Return a line on Locust and one on its machine, after one on each container with a CPU quota."""
+    quotas = {name: (node.quota, node.quota_throttled) for name, node in profile.nodes.items()}
+    quotas["Locust"] = profile.locust_quota, profile.locust_quota_throttled
     return [
+        *(
+            f"The container of {name}: CPU quota {quota:g} cores, throttled {_share(throttled)}"
+            for name, (quota, throttled) in quotas.items()
+            if quota
+        ),
         f"Locust: CPU {_share(profile.locust_cpu)}, core wait {_share(profile.locust_core_wait)}, "
         f"event loop blocked {_share(profile.locust_blocked)}, requests late by {_time(profile.locust_late_ms)}",
         f"All cores of its machine: busy {_share(profile.machine_busy)}, "

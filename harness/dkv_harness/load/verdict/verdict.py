@@ -17,6 +17,7 @@ import msgspec
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.counters import profiling
 from dkv_harness.load.counters.latency import success_lines
+from dkv_harness.load.counters.profiling import Evidence
 from dkv_harness.load.counters.requirement import Finding, verdict_lines
 from dkv_harness.load.counters.window import Window
 from dkv_harness.load.options.flags import Plan
@@ -89,6 +90,7 @@ class Verdict:
     caveats: Sequence[Caveat] = ()
     profile: Profile = field(default_factory=Profile)
     """That of ``explained``."""
+    evidence: Evidence = field(default_factory=Evidence)
 
     @property
     def warnings(self) -> list[str]:
@@ -111,10 +113,12 @@ class Verdict:
 
     @cached_property
     def result(self) -> Result:
-        diagnosis = profiling.diagnosis_of(self.explained, self.profile)
+        explained = self.explained
+        diagnosis = profiling.diagnosis_of(explained, self.profile, self.plan.terms, self.plan.level, self.evidence)
         stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
+            nodes=explained.by_node.record(explained.seconds, self.evidence.names),
             stall_ms=stall_ms,
             is_stall_endless=stall_ms == math.inf,
             limit=limit.record(self.steps, self.plan.terms, diagnosis) if self.steps else None,

@@ -1,0 +1,55 @@
+"""Counts the latencies of dkv's users by the node that answered. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from typing import Any
+
+from dkv_harness.load.clients.replies import is_write
+from dkv_harness.load.counters.latency import rounded
+from dkv_harness.results.record import NodeRequests, Requests
+from dkv_harness.runtime.node_names import by_number
+
+BITS = 8
+"""The leading bits of a latency that are kept. That is exact to 0.4 %, and keeps the workers' reports small."""
+
+
+class LatenciesByNode:
+    """The successes of each node's address and each request name, by their latency in µs."""
+
+    def __init__(self) -> None:
+        self._micros: defaultdict[tuple[str, str], Counter[int]] = defaultdict(Counter)
+
+    def answered(self, address: str, name: str, seconds: float) -> None:
+        self._micros[address, name][rounded(round(seconds * 1e6), BITS)] += 1
+
+    def encode(self) -> list[Any]:
+        """Return the counts as plain values, for the master's ``add``."""
+        return [(address, name, [*counts.items()]) for (address, name), counts in self._micros.items()]
+
+    def add(self, encoded: Iterable[Sequence[Any]]) -> None:
+        for address, name, counts in encoded:
+            self._micros[address, name].update(dict(counts))
+
+    def times(self, requests: Collection[str], names: Mapping[str, str]) -> dict[str, Counter[int]]:
+        """Return each node's latencies of these requests. ``names`` maps addresses to the nodes' names, if known."""
+        found: defaultdict[str, Counter[int]] = defaultdict(Counter)
+        for (address, name), counts in self._micros.items():
+            if name in requests:
+                found[names.get(address, address)].update(counts)
+        return dict(found)
+
+    def record(self, seconds: float, names: Mapping[str, str]) -> dict[str, NodeRequests]:
+        """Return each node's reads and writes as the result record has them. ``seconds`` is the measured time."""
+        every = {name for _, name in self._micros}
+        writing = {name for name in every if is_write("", name)}
+        reads = self.times(every - writing, names)
+        writes = self.times(writing, names)
+
+        def requests(times: Mapping[int, int]) -> Requests:
+            count = sum(times.values())
+            return Requests(succeeded=count, rate_per_s=count / seconds, answers_us=dict(sorted(times.items())))
+
+        nodes = sorted({*reads, *writes}, key=by_number)
+        return {node: NodeRequests(requests(reads.get(node, {})), requests(writes.get(node, {}))) for node in nodes}

@@ -1,0 +1,162 @@
+"""Finds the requests that a test's cause must explain, and the node or the event in which they are concentrated. Pure.
+
+They are those of the latency term that was missed by most. Without such a term, they are the reads or the writes,
+whichever waited longer in all, at the latency that splits their waiting time in half. A single long stall can so
+outweigh thousands of fast requests, as it does for the users.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+
+from dkv_harness.load.counters.latency import Latencies
+from dkv_harness.load.counters.requirement import Finding, Term, judge
+from dkv_harness.load.counters.window import Window
+from dkv_harness.results import percentiles, wording
+from dkv_harness.results.causes import Concentration, Limiter, SlowRequests
+from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.request_log import RequestLog, Route
+
+SLOW_SHARE = 0.5
+"""A request is slow from this share of the latency to explain, so that a p99 stands for more than a few requests."""
+SLOW_COUNT_MIN = 5
+OTHERS_COUNT_MIN = 20
+CONCENTRATION_MIN = 3
+"""Slow requests are concentrated where there are SLOW_COUNT_MIN, and where they are CONCENTRATION_MIN times as frequent
+as among the other requests, of which there must be OTHERS_COUNT_MIN.
+"""
+NODE_SHARE_MIN = 2 / 3
+EVENT_SHARE_MIN = 0.4
+"""A node or an event must also have this share of the slow requests. A list often has two events that stall alike."""
+ANSWERING_SHARE_MIN = 0.2
+"""A node that answered this share of the slow requests may be their cause."""
+
+_BOTH = frozenset({Limiter.DISK, Limiter.NETWORK})
+_WRITES = ("kv:set", "kv:delete", "kv:txn", "kv:rmw")
+_READS = ("kv:get", "kv:scan")
+_WAITS_OF_READS = {"linearizable": frozenset({Limiter.NETWORK}), "strong": _BOTH}
+"""A linearizable read waits for a majority's answer, and a strong one goes through the log. The others are local."""
+
+
+@dataclass(frozen=True, slots=True)
+class Focus:
+    """The requests of some ``routes`` that took ``from_us`` or longer. Their typical latency is ``latency_us``."""
+
+    title: str
+    routes: Collection[Route]
+    latency_us: float
+    from_us: float
+    measure: str = ""
+
+
+def focus_of(window: Window, terms: Iterable[Term]) -> Focus | None:
+    """Choose the requests to explain; None if no request has a latency."""
+    latencies = window.latencies
+    missed = _most_missed(window, terms)
+    routes = latencies.routes(missed.term.name if missed else None)
+    kinds = {wording.READS: routes & latencies.reads, wording.WRITES: routes & latencies.writes}
+    if missed and missed.term.name:
+        kinds = {f"{missed.term.name} requests": routes}
+    times = {title: _times(latencies, those) for title, those in kinds.items()}
+    if not any(times.values()):
+        return None
+    if missed is None or missed.term.measure == "mean":
+        title = max(times, key=lambda title: _waiting_us(times[title]).total())
+        latency_us: float = percentiles.percentile(50, _waiting_us(times[title])) or 0
+        return Focus(title, kinds[title], latency_us, SLOW_SHARE * latency_us, missed.term.measure if missed else "")
+    limit_us = 1e3 * (missed.term.limit_ms or 0)
+    latency_us = limit_us * _excess(missed)
+    from_us = max(min(limit_us, latency_us), SLOW_SHARE * latency_us)
+    title = max(times, key=lambda title: _count_from(times[title], from_us))
+    return Focus(title, kinds[title], latency_us, from_us, missed.term.measure)
+
+
+def _most_missed(window: Window, terms: Iterable[Term]) -> Finding | None:
+    of_latency = [term for term in terms if term.event is None and term.limit_ms]
+    findings = judge(of_latency, window.latencies, window.seconds)
+    return max((each for each in findings if each.value and not each.held), key=_excess, default=None)
+
+
+def _excess(finding: Finding) -> float:
+    return (finding.value or 0) / finding.term.limit
+
+
+def _times(latencies: Latencies, routes: Collection[Route]) -> Counter[int]:
+    requests = latencies.requests(1, routes)
+    return Counter(requests.answers_us) + Counter(requests.waits_us)
+
+
+def _waiting_us(times: Mapping[int, int]) -> Counter[int]:
+    return Counter({micros: micros * count for micros, count in times.items()})
+
+
+def _count_from(times: Mapping[int, int], from_us: float) -> int:
+    return sum(count for micros, count in times.items() if micros >= from_us)
+
+
+def describe(focus: Focus, window: Window, level: str, names: Mapping[str, str]) -> SlowRequests:
+    """Return what is known of these requests, but for their event. ``names`` maps addresses to the nodes' names."""
+    latencies = window.latencies
+    slow_by_route = {route: _count_from(_times(latencies, [route]), focus.from_us) for route in focus.routes}
+    slow = sum(slow_by_route.values())
+    waiting = Counter[Limiter]()
+    for (name, _), count in slow_by_route.items():
+        waiting.update(dict.fromkeys(waits_of(name, level), count))
+    by_node = window.by_node.times({name for name, _ in focus.routes}, names)
+    slow_by_node = Counter({node: _count_from(times, focus.from_us) for node, times in by_node.items()})
+    many = max(1, ANSWERING_SHARE_MIN * slow)
+    return SlowRequests(
+        requests=focus.title,
+        measure=focus.measure,
+        latency_ms=focus.latency_us / 1e3,
+        share=slow / _times(latencies, focus.routes).total(),
+        waits_for=frozenset(cause for cause, count in waiting.items() if count > slow / 2),
+        answered_by=frozenset(node for node, count in slow_by_node.items() if count >= many),
+        node=_node_of(slow, slow_by_node, Counter({node: times.total() for node, times in by_node.items()})),
+    )
+
+
+def waits_of(name: str, level: str) -> frozenset[Limiter]:
+    """Return which of the disk and the network a request is known to wait for. A locustfile's own may do anything."""
+    if name in _WRITES:
+        return _BOTH
+    return _WAITS_OF_READS.get(level, frozenset()) if name in _READS else frozenset()
+
+
+def _node_of(slow: int, slow_by_node: Counter[str], all_by_node: Counter[str]) -> Concentration | None:
+    for node, count in slow_by_node.most_common(1):
+        elsewhere = slow_by_node.total() - count, all_by_node.total() - all_by_node[node]
+        if count >= NODE_SHARE_MIN * slow and _stands_out(count, all_by_node[node], *elsewhere):
+            return Concentration(node, count / slow)
+    return None
+
+
+def event_of(focus: Focus, log: RequestLog, events: Sequence[EventWindow]) -> tuple[EventWindow, float] | None:
+    """Return the event in whose window the slow requests are concentrated, with its share of them."""
+    if not events:
+        return None
+    slow = Counter[int | None]()
+    every = Counter[int | None]()
+    for request in log.requests():
+        if request.route in focus.routes:
+            number = _window_at(request.began_s, events)
+            every[number] += 1
+            slow[number] += request.took_s * 1e6 >= focus.from_us
+    worst = max(range(len(events)), key=slow.__getitem__)
+    if slow[worst] >= EVENT_SHARE_MIN * slow.total() and _stands_out(
+        slow[worst], every[worst], slow[None], every[None]
+    ):
+        return events[worst], slow[worst] / slow.total()
+    return None
+
+
+def _window_at(at_s: float, events: Sequence[EventWindow]) -> int | None:
+    return next((number for number, each in enumerate(events) if each.from_s <= at_s < (each.to_s or 0)), None)
+
+
+def _stands_out(slow: int, count: int, other_slow: int, other_count: int) -> bool:
+    if slow < SLOW_COUNT_MIN or other_count < OTHERS_COUNT_MIN:
+        return False
+    return slow / count >= CONCENTRATION_MIN * other_slow / other_count
