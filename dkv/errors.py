@@ -531,6 +531,17 @@ class BenchExit(ExitCode):
     """The exit codes of the benchmarks. Results measured before an error or Ctrl-C are kept."""
 
     DONE = 0, "done"
+    SLOWER = 1, "slower than --tolerance allows"
+    UNDECIDED = 2, "inconclusive with --tolerance"
+    TROUBLE = 3, "error"
+    USAGE = 64, "wrong usage"
+    INTERRUPTED = 130, "interrupted"
+
+
+class LoadtestsExit(ExitCode):
+    """The exit codes of ``dkv-harness loadtests``."""
+
+    DONE = 0, "done"
     TROUBLE = 3, "error"
     USAGE = 64, "wrong usage"
     INTERRUPTED = 130, "interrupted"
@@ -567,7 +578,7 @@ EXIT_CODES: Mapping[str, type[ExitCode]] = {
     "dkv-harness check": VerdictExit,
     "dkv-harness doctor": DoctorExit,
     "dkv-harness bench": BenchExit,
-    "dkv-harness loadtests": BenchExit,
+    "dkv-harness loadtests": LoadtestsExit,
     "dkv-harness measure": MeasureExit,
     "dkv-harness compare": CompareExit,
 }

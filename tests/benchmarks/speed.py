@@ -14,7 +14,7 @@ import sys
 from pathlib import Path
 from random import Random
 
-from dkv_harness.bench.comparison import MATTERS
+from dkv_harness.bench.changes import MATTERS
 from dkv_harness.bench.summary import markdown_table
 from dkv_harness.results import recording, wording
 from dkv_harness.results.statistics import figure_ratios, of_median

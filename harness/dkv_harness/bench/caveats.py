@@ -12,8 +12,7 @@ from dkv.notation import counted
 from dkv_harness.bench import machine
 from dkv_harness.bench.events.tables import tables_of
 from dkv_harness.bench.machine import PAUSES
-from dkv_harness.bench.matrix import YCSB_RECORD_BYTES
-from dkv_harness.cluster.processes import control_groups
+from dkv_harness.bench.matrix import SHARE, YCSB_RECORD_BYTES
 from dkv_harness.results import statistics, wording
 from dkv_harness.results.measurements import Cell, Loop, Sample
 from dkv_harness.results.recording import Recording
@@ -48,11 +47,9 @@ Block = tuple[Cell, str, Sequence[Sample]]
 
 def caveats(recording: Recording) -> tuple[str, ...]:
     """Return the run's caveats as sentences, the most serious first."""
-    blocks = [
-        (cell, system, samples)
-        for cell, systems in statistics.by_cell(recording.samples).items()
-        for system, samples in sorted(systems.items(), key=lambda item: wording.order(item[0]))
-    ]
+    blocks = _blocks(recording.samples)
+    for load in dict.fromkeys(source.load for source in recording.sources):  # Two loads may have the same cell.
+        blocks += _blocks([source.sample for source in recording.sources if source.load == load])
     sentences = (
         *_broken_off(recording),
         _in_parts(recording),
@@ -73,6 +70,14 @@ def caveats(recording: Recording) -> tuple[str, ...]:
         _generator_costs(blocks),
     )
     return tuple(sentence for sentence in sentences if sentence)
+
+
+def _blocks(samples: Sequence[Sample]) -> list[Block]:
+    return [
+        (cell, system, those)
+        for cell, systems in statistics.by_cell(samples).items()
+        for system, those in sorted(systems.items(), key=lambda item: wording.order(item[0]))
+    ]
 
 
 def _earlier_ycsb(blocks: Sequence[Block]) -> str:
@@ -217,7 +222,8 @@ def _wide(blocks: Sequence[Block]) -> str:
 def _load(recording: Recording) -> str:
     processors = recording.processors
     before = [part["host"]["load_average_before"] for part in recording.parts if "host" in part]
-    found = [*(sample.load_average for sample in recording.samples), *before]
+    samples = [*recording.samples, *(source.sample for source in recording.sources)]
+    found = [*(sample.load_average for sample in samples), *before]
     if not found or not processors:
         return ""
     loads = spread(found)
@@ -259,7 +265,7 @@ def _shares(recording: Recording) -> str:
     if not any(figure.name == "shared-rate" for figure in recording.figures):
         return ""
     return (
-        f"Growth is measured with {control_groups.SHARE:.0%} of a core for each node. Disk and network are shared and "
+        f"Growth is measured with {SHARE:.0%} of a core for each node. Disk and network are shared and "
         "not slowed, so it shows how CPU load spreads, and not the throughput of any machine."
     )
 
@@ -276,4 +282,4 @@ def _words(blocks: Sequence[Block], say: Callable[[Sequence[Sample]], str]) -> I
     for cell, system, samples in blocks:
         cells.setdefault(cell, []).append(f"{wording.style(system).label} {say(samples)}")
     for cell, said in cells.items():
-        yield f"{place(cell)}: {', '.join(said)}"
+        yield f"{place(cell)}: {', '.join(dict.fromkeys(said))}"

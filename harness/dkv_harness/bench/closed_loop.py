@@ -66,7 +66,7 @@ async def load(
     """
     assert 0 < connections <= in_flight, f"{in_flight} requests on {connections} connections"
     job = Job(
-        wire=f"{wire.__module__}:{wire.__qualname__}",
+        wire=_name_of(wire),
         addresses=list(addresses),
         in_flight=in_flight,
         connections=connections,
@@ -76,6 +76,35 @@ async def load(
         once=once,
     )
     return await generator_process.run(_generate, job, duration_s)
+
+
+class Turns(msgspec.Struct, frozen=True):
+    """A job that is run several times by one process, each time at other ``addresses``."""
+
+    job: Job
+    addresses: list[list[str]]
+
+
+async def load_in_turn(
+    wire: type[Wire[Any]], addresses: list[list[str]], connections: int, traffic: Traffic, duration_s: float
+) -> list[LoadResult]:
+    """Like ``load``, for each list of addresses in turn. Starting a process for each would take longer than a load."""
+    job = Job(
+        wire=_name_of(wire),
+        addresses=[],
+        in_flight=connections,
+        connections=connections,
+        requests=traffic.requests,
+        order=traffic.order,
+        duration_s=duration_s,
+        once=False,
+    )
+    longest_s = len(addresses) * (duration_s + LAST_ANSWERS_S)
+    return await generator_process.run_for(list[LoadResult], _generate_in_turn, Turns(job, addresses), longest_s)
+
+
+def _name_of(wire: type[Wire[Any]]) -> str:
+    return f"{wire.__module__}:{wire.__qualname__}"
 
 
 class ClosedLoop:
@@ -202,3 +231,11 @@ async def _work(job: Job) -> LoadResult:
 
 def _generate(job: Job, parent: Parent) -> None:
     generator_process.report(_work(job), parent)
+
+
+async def _work_in_turn(turns: Turns) -> list[LoadResult]:
+    return [await _work(msgspec.structs.replace(turns.job, addresses=each)) for each in turns.addresses]
+
+
+def _generate_in_turn(turns: Turns, parent: Parent) -> None:
+    generator_process.report(_work_in_turn(turns), parent)

@@ -29,6 +29,7 @@ import dkv
 from dkv.errors import BenchExit
 from dkv.notation import counted
 from dkv_harness.bench import (
+    build_comparison,
     clients,
     comparison,
     costs,
@@ -39,8 +40,10 @@ from dkv_harness.bench import (
     run,
     scaling,
     sharding,
+    slices,
     watches,
 )
+from dkv_harness.bench.changes import DEFAULTS, Thresholds
 from dkv_harness.bench.contenders import Contender
 from dkv_harness.bench.events import rounds as event_rounds
 from dkv_harness.bench.hosts import RELAY_COST, hosts_with
@@ -169,9 +172,13 @@ def _own_command() -> list[str]:
     return [*module_command("dkv_harness"), *sys.argv[1:]]
 
 
-def _comparison_plan(options: Mapping[str, Any]) -> Plan:
+def _require_histograms() -> None:
     if find_spec("hdrh") is None:
         raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
+
+
+def _comparison_plan(options: Mapping[str, Any]) -> Plan:
+    _require_histograms()
     programs = _programs(options)
     systems, missing = lineup.present(lineup.chosen(options["against"], programs.builds), programs)
     cells = matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"])
@@ -227,11 +234,42 @@ def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     return Plan(systems, missing, (), groups, partial(lineup.make, programs=programs), manifest)
 
 
+def _builds_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    useless = [name for name in ("against", "figures", "repetitions", "etcd") if name in given]
+    if useless := [name for name in useless if options[name] != "none"]:
+        raise UsageError(f"--matrix builds compares only builds of dkv: leave out --{useless[0]}, or choose a --matrix")
+    if not options["build"]:
+        raise UsageError("--matrix builds needs another build to compare with: name its folder by --build")
+    _require_histograms()
+    programs = _programs(options)
+    systems = lineup.chosen("none", programs.builds)
+    cells = matrix.narrowed(matrix.builds(), options["only"])
+    sample_s = options["seconds"] if "seconds" in given else slices.SAMPLE_S
+    sliced = slices.SlicedRun(cells, sample_s, None if "rounds" in given else options["tolerance"])
+    rounds = options["rounds"]
+    minutes = rounds * slices.round_s(len(cells), len(systems), sample_s) / 60
+    what = f"{counted(len(cells), 'cell')} in {counted(rounds, 'round')}"
+    manifest = {
+        "question": slices.QUESTION,
+        "versions": {"dkv": dkv.BUILD, "python": platform.python_version()},
+        "seconds": sample_s,
+        "interleaving": slices.METHOD,
+    }
+    groups = {"builds": FigureGroup(sliced.measure, rounds, minutes, what)}
+    return Plan(systems, (), (), groups, partial(lineup.make, programs=programs), manifest)
+
+
 def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
+    if options["tolerance"] is not None and not options["build"]:
+        raise UsageError("--tolerance judges this dkv against another build: name its folder by --build")
+    if options["tolerance"] is not None and options["matrix"] in ("events", "shards"):
+        raise UsageError(f"--tolerance cannot judge --matrix {options['matrix']}: leave out one of the two")
     if options["matrix"] == "events":
         return _events_plan(options, given)
     if useless := [name for name in ("events", "clients") if name in given]:
         raise UsageError(f"--{useless[0]} belongs to --matrix events")
+    if options["matrix"] == "builds":
+        return _builds_plan(options, given)
     return _sharding_plan(options, given) if options["matrix"] == "shards" else _comparison_plan(options)
 
 
@@ -242,6 +280,9 @@ OTHERS_PER_PROCESSOR = 0.5
 
 def bench(given: Sequence[str], *, as_json: bool, **options: Any) -> int:
     """Run the benchmark and return the exit code. ``given`` names the options that were typed. Raises HarnessError."""
+    options.setdefault("tolerance", None)
+    if options["tolerance"] is not None and "matrix" not in given:
+        options["matrix"] = "builds"
     with hosts_with(options["round_trip_s"], options["flush_s"], _own_command()) as hosts:
         return _bench(_plan({**options, "hosts": hosts}, given), options, as_json)
 
@@ -265,6 +306,9 @@ def _bench(plan: Plan, options: Mapping[str, Any], as_json: bool) -> int:
         if stages:
             async with machine.calibrating(files) as calibrate:
                 await MatrixRun(runner, stages, options["seconds"], calibrate).run()
+        elif "overview" in plan.groups:
+            async with machine.calibrating(files) as calibrate:
+                await calibrate()
         await measure_figures(runner, plan.systems, plan.groups, options["repetitions"])
 
     try:
@@ -282,9 +326,9 @@ def _bench(plan: Plan, options: Mapping[str, Any], as_json: bool) -> int:
             code = _execute(lambda: measure(runner), files, progress)
             if runner.broken:
                 files.note("ended", f"broken off: {', '.join(runner.broken)}")
-            return code or (BenchExit.TROUBLE if runner.broken else BenchExit.DONE)
     finally:
-        _write_summary(files.path, as_json)
+        verdict = _conclude(files.path, options["tolerance"], as_json)
+    return code or (BenchExit.TROUBLE if runner.broken else verdict)
 
 
 def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
@@ -328,7 +372,7 @@ def _time_estimates(
         yield f"{blocks} blocks of {options['seconds']:g} s ({rounds} and a warm-up): about {max(1.0, minutes):.0f} min"
     for name, group in groups.items():
         yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min" + (
-            "" if options["matrix"] == "events" else " with the default options"
+            "" if options["matrix"] in ("events", "builds") else " with the default options"
         )
 
 
@@ -353,20 +397,26 @@ def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFile
     return 0
 
 
-def _write_summary(out: Path, as_json: bool) -> None:
-    """Write the summary, and print where it is."""
+def _conclude(out: Path, tolerance: float | None, as_json: bool) -> BenchExit:
+    """Write the summary, and print the ratios to other builds and where the run is. Return the tolerance's verdict."""
     from dkv_harness.bench import summary
 
+    rows = []
     written = False
     try:
+        rows = build_comparison.rows(recording.read(out), tolerance)
         summary.write(out)
         written = True
     except (HarnessError, OSError) as error:
         print(f"dkv-harness: the summary could not be written: {error}", file=sys.stderr)
     if as_json:
-        print(json.dumps({"run": str(out)}))
-    elif written:
-        print(f"{out}/summary.md")
+        print(json.dumps({"run": str(out)} | ({"builds": json.loads(msgspec.json.encode(rows))} if rows else {})))
+    else:
+        if ratios := build_comparison.text(rows, tolerance):
+            print(ratios)
+        if written:
+            print(f"{out}/summary.md")
+    return BenchExit.DONE if tolerance is None else build_comparison.exit_code(rows)
 
 
 def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, Any]:
@@ -386,10 +436,10 @@ def _manifest(options: Mapping[str, Any], seed: int, plan: Plan) -> dict[str, An
     }
 
 
-def compare(before: Path, after: Path, *, as_json: bool) -> int:
+def compare(before: Path, after: Path, *, as_json: bool, thresholds: Thresholds = DEFAULTS) -> int:
     """Print how run ``after`` differs from run ``before``, and return the exit code. Raises HarnessError."""
     runs = recording.read(before), recording.read(after)
-    return show_comparison(comparison.compare(*runs, random.Random(runs[0].seed)), as_json=as_json)
+    return show_comparison(comparison.compare(*runs, random.Random(runs[0].seed), thresholds), as_json=as_json)
 
 
 def show_comparison(found: comparison.Comparison, *, as_json: bool) -> int:

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from enum import StrEnum
 from itertools import product
 from random import Random
 from typing import Any
@@ -24,12 +23,15 @@ import msgspec
 
 from dkv.errors import CompareExit
 from dkv.notation import counted
-from dkv_harness.bench import machine, whole_runs
+from dkv_harness.bench import changes, machine, whole_runs
+from dkv_harness.bench.changes import DEFAULTS, MATTERS, TOO_NOISY, Change, Thresholds
 from dkv_harness.bench.events.tables import KINDS, EventTable, tables_of
 from dkv_harness.bench.summary import figure_label
 from dkv_harness.bench.whole_runs import Failures, Measure, Side
 from dkv_harness.results import record, statistics, wording
 from dkv_harness.results.measurements import (
+    CGROUP,
+    CPU_LIMITER,
     DEFINITIONS,
     HIGHEST_RATE,
     LIMIT_GAP,
@@ -45,10 +47,6 @@ from dkv_harness.results.statistics import ROUNDS_MIN, FigureKey, Interval, of_r
 from dkv_harness.results.wording import OURS
 from dkv_harness.runtime.terminal import clean, table
 
-MATTERS = 0.05
-"""The smallest relative difference that is reported, however certain: two runs of one program differ by this much."""
-LARGE = 0.2
-"""An interval that admits both no difference and one of this size is too noisy to say that two runs are equal."""
 MEASURE = "`dkv-harness measure --vary` shows what a setting costs"
 FAILOVER = "failover"
 EVENT = "event "
@@ -70,24 +68,6 @@ QUIET_MARGIN_MS = 10.0
 """The least difference that counts in the median of a quiet window. It is wide, because that is only a few seconds."""
 OUR_SYSTEMS = (OURS, wording.ASYNC_CLIENT, wording.CLIENT)
 NO_INTERVAL = Interval(0.0, 0.0, 0.0)
-
-
-class Change(StrEnum):
-    """The verdict on B relative to A. For a size, FASTER means smaller."""
-
-    FASTER = "faster"
-    SLOWER = "slower"
-    SAME = "no difference seen"
-    NOISY = "too noisy to tell"
-    MAYBE_WORSE = "too noisy, but may be worse"
-    FEW = "too few rounds"
-    RARE = "too few requests"
-    REDEFINED = "not judged"
-
-
-TOO_NOISY = (Change.NOISY, Change.MAYBE_WORSE)
-BETTER_WORSE = {True: (Change.FASTER, Change.SLOWER), False: (Change.SLOWER, Change.FASTER)}
-"""Maps whether more is better to the verdicts on an increase and on a decrease."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,19 +119,24 @@ class Comparison:
         return CompareExit.UNDECIDED if self.undecided else CompareExit.FINE
 
 
-def compare(a: Recording, b: Recording, rng: Random) -> Comparison:
+def compare(a: Recording, b: Recording, rng: Random, thresholds: Thresholds = DEFAULTS) -> Comparison:
     """Compare all cells, figures and events that both runs have."""
     mismatch = _mismatch(a, b)
     events = [_with_warnings(row, Affects.EVENTS, a, b) for row in _events(a, b)]
-    rows = [*_cells(a, b, rng, pairs_unlike=bool(mismatch)), *_figures(a, b, rng), *_limits(a, b), *events]
+    rows = [
+        *_cells(a, b, rng, thresholds, pairs_unlike=bool(mismatch)),
+        *_figures(a, b, rng, thresholds),
+        *_limits(a, b, thresholds),
+        *events,
+    ]
     rows.sort(key=lambda row: wording.order(row.system))  # stable: dkv first, in its cells' order, then the peers
     found = _concluded(a, b, rows, mismatch)
     return replace(found, warnings=(*found.warnings, *_unmatched(a, b))) if not mismatch else found
 
 
-def of_limits(a: Recording, b: Recording) -> Comparison:
+def of_limits(a: Recording, b: Recording, thresholds: Thresholds = DEFAULTS) -> Comparison:
     """Compare only the limits that two searches have found, and not their steps."""
-    return _concluded(a, b, [*_limits(a, b)], _mismatch(a, b))
+    return _concluded(a, b, [*_limits(a, b, thresholds)], _mismatch(a, b))
 
 
 def _concluded(a: Recording, b: Recording, rows: Sequence[ComparedRow], mismatch: str) -> Comparison:
@@ -195,6 +180,8 @@ def _cluster_settings(run: Recording) -> dict[str, object]:
     settings = dict(run.manifest.get("cluster", {}))
     if (conditions := run.manifest.get("conditions", "")) is not None:
         settings["conditions"] = conditions or "none"
+    if "CPU limit" in (conditions or "") or any(figure.name == "shared-rate" for figure in run.figures):
+        settings["CPU limiter"] = next(filter(None, (part.get(CPU_LIMITER) for part in run.parts)), CGROUP)
     return settings
 
 
@@ -238,7 +225,7 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     if unjudged := {row.what: None for row in rows if row.what in events and row.verdict is Change.FEW}:
         return f"measured too seldom in one of the runs, or under other conditions: {'; '.join(unjudged)}"
     if doubtful := [f"{row.what} ({row.unit})" for row in rows if row.verdict is Change.MAYBE_WORSE]:
-        return f"worse by a fifth or more, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
+        return f"much worse, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
     if _have_alike_limits(a, b) is False:
         return "the searches for the limit differ, or one did not end"
     if redefined := {row.unit if row.what in events else row.what for row in rows if row.verdict is Change.REDEFINED}:
@@ -248,7 +235,9 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     return ""
 
 
-def _cells(a: Recording, b: Recording, rng: Random, *, pairs_unlike: bool) -> Iterator[ComparedRow]:
+def _cells(
+    a: Recording, b: Recording, rng: Random, thresholds: Thresholds, *, pairs_unlike: bool
+) -> Iterator[ComparedRow]:
     """Yield the rows of the common cells. With ``pairs_unlike``, runs that have none are paired cell by cell."""
     cells_a = statistics.by_cell(a.samples)
     cells_b = statistics.by_cell(b.samples)
@@ -264,10 +253,14 @@ def _cells(a: Recording, b: Recording, rng: Random, *, pairs_unlike: bool) -> It
             before = cells_a[cell][system]
             after = cells_b[other][system]
             if all(sample.generator == "locust" for sample in (*before, *after)):
-                yield from _load_test(what, system, replace(a, samples=before), replace(b, samples=after), rng)
+                yield from _load_test(
+                    what, system, replace(a, samples=before), replace(b, samples=after), rng, thresholds
+                )
                 continue
-            row = _paired_cell(cell, system, before, after, rng) if are_paired else None
-            row = row or _cell(cell, system, peer if system == OURS else "", cells_a[cell], cells_b[other], rng)
+            row = _paired_cell(cell, system, before, after, rng, thresholds) if are_paired else None
+            row = row or _cell(
+                cell, system, peer if system == OURS else "", cells_a[cell], cells_b[other], rng, thresholds
+            )
             yield replace(row, what=what)
             are_few = min(len(before), len(after)) < ROUNDS_MIN
             yield from _failures(what, system, whole_runs.failures_of(before), whole_runs.failures_of(after), are_few)
@@ -280,33 +273,50 @@ def _place(a: Cell, b: Cell) -> str:
     return f"{place} (B: {', '.join(others)})" if others else place
 
 
-def _load_test(what: str, system: str, a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+def _load_test(
+    what: str, system: str, a: Recording, b: Recording, rng: Random, thresholds: Thresholds
+) -> Iterator[ComparedRow]:
     """Yield the rows of all requests, and of each name. ``a`` and ``b`` have only the samples of one cell."""
     have_records = bool(a.results and b.results)
     before, after = (whole_runs.of_all(run.samples, run.results if have_records else ()) for run in (a, b))
     are_few = min(len(a.samples), len(b.samples)) < ROUNDS_MIN
-    for measure in (Measure(1 + MATTERS), *whole_runs.latency_measures(before, after)):
+    for measure in (Measure(thresholds.throughput_factor), *whole_runs.latency_measures(before, after)):
         interval = statistics.of_ratio_of_wholes(after.stretches, before.stretches, measure.of, rng)
-        verdict = Change.FEW if are_few else _verdict_on_all(measure, before, after, interval)
+        verdict = Change.FEW if are_few else _verdict_on_all(measure, before, after, interval, thresholds)
         values = measure.value(before), measure.value(after)
         row = ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
         yield _with_warnings(row, measure.kind, a, b)
     yield from _failures(what, system, before.failures, after.failures, are_few)
     if len(_names(a) | _names(b)) > 1:
         for name in sorted(_names(a) & _names(b)):
-            yield from (replace(row, name=name) for row in _of_name(name, system, a, b, rng))
+            yield from (replace(row, name=name) for row in _of_name(name, system, a, b, rng, thresholds))
 
 
-def _verdict_on_all(measure: Measure, a: Side, b: Side, interval: Interval) -> Change:
+def _verdict_on_all(measure: Measure, a: Side, b: Side, interval: Interval, thresholds: Thresholds) -> Change:
     before = measure.value(a)
     after = measure.value(b)
-    if measure.is_within_margin(before, after):
-        return Change.SAME
+    if _is_within_threshold(measure, before, after, thresholds):
+        return _small_difference(before, after, is_clear=not interval.holds(1))
     if measure.is_beyond(b, a):
         return Change.SLOWER
     if measure.is_beyond(a, b):
         return Change.FASTER
-    return _verdict(statistics.ratio(after, before), interval, measure.kind is Affects.THROUGHPUT)
+    ratio = statistics.ratio(after, before)
+    verdict = changes.verdict(ratio, interval, measure.kind is Affects.THROUGHPUT, thresholds)
+    is_slight = verdict in (Change.SLIGHTLY_SLOWER, Change.SLIGHTLY_FASTER)
+    return Change.SAME if is_slight and abs(ratio - 1) < MATTERS else verdict
+
+
+def _is_within_threshold(measure: Measure, a_ms: float, b_ms: float, thresholds: Thresholds) -> bool:
+    if measure.per_cent is None:
+        return False
+    return not whole_runs.differ(a_ms, b_ms, thresholds.margin_ms(measure.per_cent), thresholds.latency_factor)
+
+
+def _small_difference(a_ms: float, b_ms: float, *, is_clear: bool) -> Change:
+    """Judge two latencies within the threshold. Equal tests differ by MATTERS, however alike their stretches are."""
+    ratio = statistics.ratio(b_ms, a_ms)
+    return changes.slight(ratio, more_is_better=False) if is_clear and abs(ratio - 1) >= MATTERS else Change.SAME
 
 
 def _names(run: Recording) -> set[str]:
@@ -314,30 +324,37 @@ def _names(run: Recording) -> set[str]:
     return {name for result in run.results if not result.limit for name in result.names}
 
 
-def _of_name(name: str, system: str, a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+def _of_name(
+    name: str, system: str, a: Recording, b: Recording, rng: Random, thresholds: Thresholds
+) -> Iterator[ComparedRow]:
     what = f"request {name}"
     before = whole_runs.of_name(name, a.results)
     after = whole_runs.of_name(name, b.results)
     for measure in [*whole_runs.latency_measures(before, after)] or [Measure(whole_runs.TAIL_FACTOR, 50)]:
-        interval, verdict = _verdict_on_name(measure, before, after, rng)
+        interval, verdict = _verdict_on_name(measure, before, after, rng, thresholds)
         values = measure.value(before), measure.value(after)
         row = ComparedRow(what, system, measure.unit, *values, interval, "", None, None, verdict)
         yield _with_warnings(row, measure.kind, a, b)
     yield from _failures(what, system, before.failures, after.failures)
 
 
-def _verdict_on_name(measure: Measure, a: Side, b: Side, rng: Random) -> tuple[Interval, Change]:
+def _verdict_on_name(
+    measure: Measure, a: Side, b: Side, rng: Random, thresholds: Thresholds
+) -> tuple[Interval, Change]:
     """A name has changed only if its whole interval lies beyond the factor by which equal tests can differ."""
     if min(a.failures.ended, b.failures.ended) < whole_runs.NAME_REQUESTS_MIN:
         return NO_INTERVAL, Change.RARE
     if min(len(a.stretches), len(b.stretches)) < ROUNDS_MIN:
         return NO_INTERVAL, Change.FEW
-    if measure.is_within_margin(measure.value(a), measure.value(b)):
-        return NO_INTERVAL, Change.SAME  # Intervals for a hundred names would take half a minute.
+    before = measure.value(a)
+    after = measure.value(b)
+    if _is_within_threshold(measure, before, after, thresholds):
+        # Intervals for a hundred names would take half a minute.
+        return NO_INTERVAL, _small_difference(before, after, is_clear=measure.are_apart(a, b))
     interval = statistics.of_ratio_of_wholes(b.stretches, a.stretches, measure.of, rng)
-    if interval.low > whole_runs.LATENCY_FACTOR:
+    if interval.low > thresholds.latency_factor:
         return interval, Change.SLOWER
-    if interval.high < 1 / whole_runs.LATENCY_FACTOR:
+    if interval.high < 1 / thresholds.latency_factor:
         return interval, Change.FASTER
     return interval, Change.NOISY
 
@@ -371,11 +388,15 @@ def _have_alike_limits(a: Recording, b: Recording) -> bool | None:
     return before.system == after.system and search(a) == search(b) and not before.note and not after.note
 
 
-def _limits(a: Recording, b: Recording) -> Iterator[ComparedRow]:
+def _limits(a: Recording, b: Recording, thresholds: Thresholds) -> Iterator[ComparedRow]:
     """Yield the row that compares two searches' highest rates. Each rate is exact only to a factor of LIMIT_GAP."""
     if (before := _limit(a)) and (after := _limit(b)) and before.system == after.system:
         ratio = statistics.ratio(after.value, before.value)
-        verdict = Change.FASTER if ratio > LIMIT_GAP else Change.SLOWER if ratio < 1 / LIMIT_GAP else Change.SAME
+        verdict = Change.SAME
+        if not 1 / thresholds.limit_factor <= ratio <= thresholds.limit_factor:
+            verdict = Change.FASTER if ratio > 1 else Change.SLOWER
+        elif not 1 / LIMIT_GAP <= ratio <= LIMIT_GAP:
+            verdict = changes.slight(ratio, more_is_better=True)
         if _is_redefined(HIGHEST_RATE, [a.manifest, b.manifest]) or not _have_alike_limits(a, b):
             verdict = Change.REDEFINED
         what = figure_label(FigureKey(before.name, before.nodes, before.keys, before.unit))
@@ -391,41 +412,45 @@ def _is_redefined(figure: str, records: Sequence[Mapping[str, Any]]) -> bool:
 Systems = Mapping[str, Sequence[Sample]]
 
 
-def _quantity(cell: Cell) -> tuple[statistics.Quantity, str, bool]:
+def quantity_of(cell: Cell) -> tuple[statistics.Quantity, str, bool]:
     """Return what a cell is judged by, its unit, and whether more is better."""
     if cell.loop is Loop.OPEN:
         return statistics.p99, "ms p99", False
     return statistics.rate, "/s", True
 
 
-def _paired_cell(cell: Cell, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random) -> ComparedRow | None:
+def _paired_cell(
+    cell: Cell, system: str, a: Sequence[Sample], b: Sequence[Sample], rng: Random, thresholds: Thresholds
+) -> ComparedRow | None:
     """Judge a cell by B/A within each round, which the machine's drift does not enter. None if pairs are too few."""
-    of, unit, more_is_better = _quantity(cell)
+    of, unit, more_is_better = quantity_of(cell)
     ratios = statistics.ratios(statistics.pairs(b, a, of))
     if ratios is None or ratios.count < ROUNDS_MIN:
         return None
     interval = statistics.of_median(ratios.values, rng)
-    verdict = _verdict(ratios.median, interval, more_is_better)
+    verdict = changes.verdict(ratios.median, interval, more_is_better, thresholds)
     medians = spread(map(of, a)).median, spread(map(of, b)).median
     return ComparedRow(wording.place(cell), system, unit, *medians, interval, "", None, None, verdict, ratios.median)
 
 
-def _cell(cell: Cell, system: str, peer: str, a: Systems, b: Systems, rng: Random) -> ComparedRow:
-    of, unit, more_is_better = _quantity(cell)
+def _cell(
+    cell: Cell, system: str, peer: str, a: Systems, b: Systems, rng: Random, thresholds: Thresholds
+) -> ComparedRow:
+    of, unit, more_is_better = quantity_of(cell)
     beside = None
     if peer:
         pairs = [statistics.ratios(statistics.pairs(run[system], run[peer], of)) for run in (a, b)]
         beside = (pairs[0].values, pairs[1].values) if pairs[0] and pairs[1] else None
     values = tuple(map(of, a[system])), tuple(map(of, b[system]))
-    return _row(wording.place(cell), system, unit, values, peer, beside, more_is_better, rng)
+    return _row(wording.place(cell), system, unit, values, peer, beside, more_is_better, rng, thresholds)
 
 
-def _figures(a: Recording, b: Recording, rng: Random) -> Iterator[ComparedRow]:
+def _figures(a: Recording, b: Recording, rng: Random, thresholds: Thresholds) -> Iterator[ComparedRow]:
     of_a = statistics.by_figure(a.figures)
     of_b = statistics.by_figure(b.figures)
     for key in [key for key in of_a if key in of_b and key.name != HIGHEST_RATE]:
         for system in sorted(of_a[key].keys() & of_b[key].keys(), key=wording.order):
-            yield _figure(key, system, of_a[key][system], of_b[key][system], rng)
+            yield _figure(key, system, of_a[key][system], of_b[key][system], rng, thresholds)
 
 
 def _events(a: Recording, b: Recording) -> Iterator[ComparedRow]:
@@ -495,10 +520,20 @@ def _is_chance(figure: str, system: str, a: Place, b: Place) -> bool:
     return not any(whole_runs.differ(*both) for both in medians)
 
 
-def _figure(key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random) -> ComparedRow:
+def _figure(
+    key: FigureKey, system: str, a: Sequence[Figure], b: Sequence[Figure], rng: Random, thresholds: Thresholds
+) -> ComparedRow:
     values = tuple(figure.value for figure in a), tuple(figure.value for figure in b)
     return _row(
-        figure_label(key), system, key.unit, values, "", None, wording.figure_name(key.name).more_is_better, rng
+        figure_label(key),
+        system,
+        key.unit,
+        values,
+        "",
+        None,
+        wording.figure_name(key.name).more_is_better,
+        rng,
+        thresholds,
     )
 
 
@@ -506,7 +541,15 @@ Both = tuple[Sequence[float], Sequence[float]]
 
 
 def _row(
-    what: str, system: str, unit: str, values: Both, peer: str, beside: Both | None, more_is_better: bool, rng: Random
+    what: str,
+    system: str,
+    unit: str,
+    values: Both,
+    peer: str,
+    beside: Both | None,
+    more_is_better: bool,
+    rng: Random,
+    thresholds: Thresholds,
 ) -> ComparedRow:
     a, b = values
     ratio = of_ratio_of_medians(b, a, rng)
@@ -520,23 +563,8 @@ def _row(
         median = statistics.ratio(spread(beside[1]).median, spread(beside[0]).median)
     few = min(map(len, judged_by)) < ROUNDS_MIN
     estimate = statistics.ratio(spread(judged_by[1]).median, spread(judged_by[0]).median)
-    verdict = Change.FEW if few else _verdict(estimate, judged, more_is_better)
+    verdict = Change.FEW if few else changes.verdict(estimate, judged, more_is_better, thresholds)
     return ComparedRow(what, system, unit, spread(a).median, spread(b).median, ratio, peer, against, median, verdict)
-
-
-def _verdict(estimate: float, interval: Interval, more_is_better: bool) -> Change:
-    """Judge B/A. A change needs the whole interval beyond MATTERS, and equality needs it within LARGE."""
-    more, less = BETTER_WORSE[more_is_better]
-    if interval.low > 1 + MATTERS:
-        return more
-    if interval.high < 1 - MATTERS:
-        return less
-    is_much_worse = estimate <= 1 - LARGE if more_is_better else estimate >= 1 + LARGE
-    if is_much_worse:
-        return Change.MAYBE_WORSE
-    if interval.low <= 1 - LARGE or interval.high >= 1 + LARGE:
-        return Change.NOISY
-    return Change.SAME
 
 
 def _method(rows: Sequence[ComparedRow]) -> str:
@@ -616,14 +644,14 @@ def texts(row: ComparedRow) -> tuple[str, ...]:
         f"{wording.number(row.b)} {row.unit}".strip() + (record.MARK if "B" in row.warned else ""),
         wording.ratio(statistics.ratio(row.b, row.a) if row.paired is None else row.paired, row.ratio),
         beside,
-        _verdict_text(row),
+        verdict_text(row.verdict, row.unit),
     )
 
 
-def _verdict_text(row: ComparedRow) -> str:
-    """Word a row's verdict. Anything but a time or a rate is "better" or "worse", not "faster" or "slower"."""
-    is_time = row.unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
-    return row.verdict if is_time else {Change.FASTER: "better", Change.SLOWER: "worse"}.get(row.verdict, row.verdict)
+def verdict_text(verdict: Change, unit: str) -> str:
+    """Word a verdict. Anything but a time or a rate is "better" or "worse", not "faster" or "slower"."""
+    is_time = unit.partition(" ")[0] in ("/s", "s", "ms", "µs")
+    return verdict if is_time else verdict.replace("faster", "better").replace("slower", "worse")
 
 
 def text(comparison: Comparison) -> str:
@@ -632,6 +660,8 @@ def text(comparison: Comparison) -> str:
     faster = [row for row in comparison.rows if row.system in OUR_SYSTEMS and row.verdict is Change.FASTER]
     ours = sum(row.system in OUR_SYSTEMS for row in comparison.rows)
     answer = f"{OURS}: slower in {len(slower)}, faster in {len(faster)} of {ours} that both runs have"
+    if slight := sum(row.system in OUR_SYSTEMS and row.verdict is Change.SLIGHTLY_SLOWER for row in comparison.rows):
+        answer += f"; slower within the tolerance in {slight}"
     if noisy := sum(row.system in OUR_SYSTEMS and row.verdict in TOO_NOISY for row in comparison.rows):
         answer += f"; too noisy to tell in {noisy}"
     if all(row.verdict is Change.REDEFINED for row in comparison.rows):

@@ -28,6 +28,7 @@ SLACK_S = 60.0
 NAME = "the load generator"
 
 Job = TypeVar("Job")
+Result = TypeVar("Result")
 
 
 class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -51,14 +52,19 @@ class LoadResult(msgspec.Struct, frozen=True, kw_only=True):
 
 async def run(generate: Callable[[Job, Parent], None], job: Job, duration_s: float) -> LoadResult:
     """Run ``generate``, which calls ``report``, in a process of its own. Raises HarnessError."""
+    return await run_for(LoadResult, generate, job, duration_s)
+
+
+async def run_for(kind: type[Result], generate: Callable[[Job, Parent], None], job: Job, duration_s: float) -> Result:
+    """Like ``run``, for a generator whose result has the type ``kind``."""
     child = ChildProcess(NAME, generate, job, start_s=duration_s + SLACK_S, is_quiet=True)
     try:
-        return await child.receive_async(LoadResult)
+        return await child.receive_async(kind)
     finally:
         child.end()
 
 
-def report(load: Coroutine[Any, Any, LoadResult], parent: Parent) -> None:
+def report(load: Coroutine[Any, Any, object], parent: Parent) -> None:
     """In the generator's process: run the load, and send its result.
 
     The garbage collector is disabled, since a collection would stall all connections at once.

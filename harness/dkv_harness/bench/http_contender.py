@@ -47,11 +47,15 @@ class HttpContender(Contender):
         self, cell: Cell, traffic: Traffic, addresses: Sequence[str], duration_s: float, connections: int
     ) -> LoadResult:
         """Check that each kind of request succeeds, then run the load. A load of errors is fast, but meaningless."""
-        for address in addresses:
-            await asyncio.to_thread(self._check_accepted, address, traffic)
+        await self.check_accepted(addresses, traffic)
         if cell.loop is Loop.OPEN:
             return await openloop.load(addresses, connections, traffic, duration_s, cell.offered_per_s)
         return await closed_loop.load(Http1Wire, addresses, cell.connections, connections, traffic, duration_s)
+
+    async def check_accepted(self, addresses: Sequence[str], traffic: Traffic) -> None:
+        """Raise Unmeasurable unless each of these nodes accepts each kind of request."""
+        for address in addresses:
+            await asyncio.to_thread(self._check_accepted, address, traffic)
 
     def _check_accepted(self, address: str, traffic: Traffic) -> None:
         first = [traffic.requests[index] for index in traffic.order[:TRIED_AMONG]]

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from dkv_harness.bench import matrix, traffic
 from dkv_harness.bench.contenders import Contender, Unmeasurable
 from dkv_harness.bench.matrix import BUSY, KEYS, KIB
-from dkv_harness.bench.run import WARM_UP, Block, BlockResult, described, load_of, load_settled
+from dkv_harness.bench.run import WARM_UP, Block, BlockResult, described, load_of, load_settled, sample
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.generators.dialects import LINEARIZABLE
 from dkv_harness.results import statistics
@@ -82,12 +82,13 @@ async def _prepare(runner: Runner, contender: Contender) -> None:
 
 async def _block(runner: Runner, contender: Contender, name: str, number: int) -> None:
     load = LOADS[name]
-    measured, _ = await load_settled(runner, contender, load.cell, number, runner.block_s, beside=load.beside)
+    measured, started_s = await load_settled(runner, contender, load.cell, number, runner.block_s, beside=load.beside)
     counted = measured.counted
     if not counted.latencies:
         raise Unmeasurable("no request succeeded")
-    if failed := counted.failed + measured.beside.failed:
-        runner.remark(f"{described(contender.name, load.cell, number)}: {failed:,} requests failed")
+    runner.files.source(name, sample(contender, load.cell, number, started_s, measured))
+    if failed := measured.beside.failed:
+        runner.remark(f"{described(contender.name, load.cell, number)}: {failed:,} requests failed beside it")
     note = ""
     if load.beside:
         note = f"beside {measured.beside.completed / measured.beside.duration_s:.0f} sets per second"

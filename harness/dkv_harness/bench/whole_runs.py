@@ -155,8 +155,11 @@ class Measure:
         times_ms = [requests.percentile_ms(self.per_cent) for requests in side.recorded]
         return median([ms for ms in times_ms if ms is not None] or [math.inf])
 
-    def is_within_margin(self, a: float, b: float) -> bool:
-        return self.per_cent is not None and not differ(a, b, PERCENTILES[self.per_cent])
+    def are_apart(self, a: Side, b: Side) -> bool:
+        """Whether each stretch of one side has a greater value than all stretches of the other."""
+        of_a = [self.of([each]) for each in a.stretches]
+        of_b = [self.of([each]) for each in b.stretches]
+        return min(of_a) > max(of_b) or min(of_b) > max(of_a)
 
     def is_beyond(self, one: Side, other: Side) -> bool:
         """Whether ``one`` as a whole is worse by ``factor`` than ``other``, and even than its worst stretch."""
@@ -165,10 +168,10 @@ class Measure:
         return whole > self.factor * max(others) if self.per_cent else whole * self.factor < min(others)
 
 
-def differ(a_ms: float, b_ms: float, margin_ms: float = PERCENTILES[50]) -> bool:
+def differ(a_ms: float, b_ms: float, margin_ms: float = PERCENTILES[50], factor: float = LATENCY_FACTOR) -> bool:
     """Whether two latencies are further apart than those of equal tests."""
     less, more = sorted((a_ms, b_ms))
-    return more > max(LATENCY_FACTOR * less, less + margin_ms)
+    return more > max(factor * less, less + margin_ms)
 
 
 def latency_measures(a: Side, b: Side) -> Iterator[Measure]:

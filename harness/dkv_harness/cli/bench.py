@@ -14,11 +14,11 @@ from click.core import ParameterSource
 from dkv.errors import exit_codes
 from dkv.runtime import linux
 from dkv.runtime.command_line import Time, output_option
-from dkv_harness.cli.options import flush_option, port_offset_option, round_trip_option
+from dkv_harness.cli.options import Tolerance, flush_option, port_offset_option, round_trip_option
 from dkv_harness.errors import Refused, how_to_install
 from dkv_harness.exits import ended, wants_json
 
-MATRICES = ("quick", "ycsb", "full", "shards", "events", "none")
+MATRICES = ("quick", "ycsb", "full", "builds", "shards", "events", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
 
 
@@ -36,6 +36,12 @@ LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
     multiple=True,
     metavar="FOLDER",
     help="Another build of dkv as a peer: a checkout, an unpacked wheel, a virtual environment. May be repeated.",
+)
+@click.option(
+    "--tolerance",
+    type=Tolerance(),
+    help="Exit with 1 if this dkv is slower than a --build by more than this, such as 10%. The matrix is then builds, "
+    "unless you choose another.",
 )
 @click.option("--matrix", type=click.Choice(MATRICES), default="quick", show_default=True, help="What is measured.")
 @click.option("--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="Samples of each cell.")
@@ -96,6 +102,10 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
     1000keys": operation@target, concurrent requests, value size, nodes, keys. Operations are set, get-linearizable,
     get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-a to ycsb-f; targets are leader, follower, spread.
 
+    --matrix builds compares this dkv with each --build, in about three minutes. Each round starts new clusters and
+    loads them in alternating slices of 0.2 s, for --seconds (2) each. With --tolerance and without --rounds, it adds
+    rounds while noise leaves the verdict open, for five minutes at most.
+
     --matrix shards compares several groups with one, in about 12 minutes, with samples of 3 s. Its --only takes parts:
     costs (sets and batches), placement (idle cost, balance, a node joins), moves (64 slots under load), hot (skewed
     keys before and after balancing), per-node (a set and a batch with a group for each node), growth (3, 6 and 9 nodes
@@ -113,7 +123,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
       dkv-harness bench --against etcd,nats,zookeeper --matrix full --out results/evening
       dkv-harness bench --only "set 64c" --only "get* 64c" --rounds 9
       dkv-harness bench --matrix none --figures failover,first-write --against etcd,zookeeper
-      dkv-harness bench --build ../dkv-0.1.0 --against none
+      dkv-harness bench --build ../dkv-main --tolerance 10%
       dkv-harness bench --into results/evening --matrix none --figures growth-keys --against none
 
     An interrupted run keeps its partial results.
@@ -132,9 +142,14 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 @click.command("compare", epilog=exit_codes("dkv-harness compare"))
 @click.argument("before", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="A")
 @click.argument("after", type=click.Path(exists=True, file_okay=False, path_type=Path), metavar="B")
+@click.option(
+    "--tolerance",
+    type=Tolerance(),
+    help="How much worse throughput and latency may become, such as 10%. [default: 5%; for a load test's latency 50%]",
+)
 @output_option
 @click.pass_context
-def compare(context: click.Context, /, before: Path, after: Path, output: str | None) -> None:
+def compare(context: click.Context, /, before: Path, after: Path, tolerance: float | None, output: str | None) -> None:
     """Compare two runs of `bench`, Locust or `measure`. Tell what became faster or slower from A to B.
 
     Intervals are bootstrapped from the rounds. A machine's speed varies over time, so if both runs have a peer,
@@ -142,19 +157,23 @@ def compare(context: click.Context, /, before: Path, after: Path, output: str | 
     each request name. Two curves are compared value by value.
 
     The exit code is 2 if the settings differ, if nothing could be judged, or if an event or a limit that both runs
-    have could not be. It is also 2 if a result of all requests is worse by a fifth, but too noisy to be sure.
+    have could not be. It is also 2 if a result of all requests is worse by a fifth, or by --tolerance, but
+    too noisy to be sure.
 
     \b
-    Example:
+    Examples:
       dkv-harness compare results/before results/after
+      dkv-harness compare --tolerance 10% runs/before runs/after
     """
     from dkv_harness.bench import commands
+    from dkv_harness.bench.changes import Thresholds
     from dkv_harness.measure import comparing
 
     def work(as_json: bool) -> int:
+        thresholds = Thresholds(tolerance)
         if comparing.is_curve(before) or comparing.is_curve(after):
-            return commands.show_comparison(comparing.compare(before, after, Random(0)), as_json=as_json)
-        return commands.compare(before, after, as_json=as_json)
+            return commands.show_comparison(comparing.compare(before, after, Random(0), thresholds), as_json=as_json)
+        return commands.compare(before, after, as_json=as_json, thresholds=thresholds)
 
     ended(work, wants_json(context, output))
 
@@ -177,7 +196,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-read-share S    only gets and sets, with this share of gets: 0.9
       --dkv-keys N          the number of keys (10000)
       --dkv-zipf S          the skew of the keys; 0 draws all alike (0.99)
-      --dkv-value-size N    the bytes of a value (100; with YCSB 1000)
+      --dkv-value-size N    the bytes of a value, or 1KB (100; with YCSB 1000)
       --dkv-level L         read level: linearizable, weak, none or strong
       --dkv-client C        Client or AsyncClient, which retry, or raw
       --dkv-reads HOW       where gets go: auto, or spread over all nodes

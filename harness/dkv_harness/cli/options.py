@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from typing import Any, TypeVar
 
@@ -42,6 +43,22 @@ class CpuLimit(click.types.FloatParamType):
             self.fail(f"{quoted(value)}: {error}", parameter, context)
 
 
+class Tolerance(click.types.FloatParamType):
+    """A share by which a result may become worse."""
+
+    name = "share"
+
+    def convert(self, value: Any, parameter: click.Parameter | None, context: click.Context | None) -> float:
+        text = str(value).strip()
+        try:
+            share = float(text[:-1]) / 100 if text.endswith("%") else float(text)
+        except ValueError:
+            share = math.nan
+        if not 0 <= share < 1:
+            self.fail(f"{quoted(value)}: expected a share below 100%, such as 10% or 0.1", parameter, context)
+        return share
+
+
 production_option = click.option(
     "--production",
     is_flag=True,
@@ -52,9 +69,7 @@ round_trip_option = click.option(
     "--round-trip", "round_trip_s", type=Delay(), help="Added to every round trip between two nodes, such as 1ms."
 )
 flush_option = click.option("--flush", "flush_s", type=Delay(), help="Added to every flush of a disk, such as 2ms.")
-cpu_option = click.option(
-    "--cpu", type=CpuLimit(), help="Limit each node to this share of a core, such as 0.15. Needs writable cgroups."
-)
+cpu_option = click.option("--cpu", type=CpuLimit(), help="Limit each node to this share of a core, such as 0.15.")
 
 _NODE_OPTIONS = (
     click.option("--tls", is_flag=True, help="Make certificates: HTTPS only, and mutual TLS between nodes."),

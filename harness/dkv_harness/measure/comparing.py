@@ -11,6 +11,7 @@ from random import Random
 import msgspec
 
 from dkv_harness.bench import comparison
+from dkv_harness.bench.changes import DEFAULTS, Thresholds
 from dkv_harness.bench.comparison import ComparedRow, Comparison
 from dkv_harness.errors import Refused
 from dkv_harness.measure.files import CSV, ROUNDS, SEARCH
@@ -24,7 +25,7 @@ def is_curve(path: Path) -> bool:
     return (path / CSV).is_file()
 
 
-def compare(a: Path, b: Path, rng: Random) -> Comparison:
+def compare(a: Path, b: Path, rng: Random, thresholds: Thresholds = DEFAULTS) -> Comparison:
     """Compare the limits and the rounds of each value that both curves have. Raises Refused."""
     if not (is_curve(a) and is_curve(b)):
         raise Refused("a curve can be compared only with a curve: name one of its runs, such as nodes-3/round-1")
@@ -35,7 +36,7 @@ def compare(a: Path, b: Path, rng: Random) -> Comparison:
     notes: dict[str, list[str]] = {}
     undecided: dict[str, list[str]] = {}
     for value in common:
-        for found in _of_value(a / value, b / value, rng):
+        for found in _of_value(a / value, b / value, rng, thresholds):
             rows += [replace(row, what=f"{value}: {row.what}") for row in found.rows]
             for warning in found.warnings:
                 notes.setdefault(warning, []).append(value)
@@ -76,14 +77,14 @@ def _with_values(sentences: dict[str, list[str]], common: Sequence[str]) -> list
     return found
 
 
-def _of_value(a: Path, b: Path, rng: Random) -> Iterator[Comparison]:
+def _of_value(a: Path, b: Path, rng: Random, thresholds: Thresholds) -> Iterator[Comparison]:
     searches = _joined(a, SEARCH), _joined(b, SEARCH)
     if searches[0] and searches[1]:
-        yield comparison.of_limits(searches[0], searches[1])
+        yield comparison.of_limits(searches[0], searches[1], thresholds)
     before = _joined(a, ROUNDS)
     after = _joined(b, ROUNDS)
     if before and after:
-        found = comparison.compare(before, after, rng)
+        found = comparison.compare(before, after, rng, thresholds)
         rates = {sample.cell.offered_per_s for sample in before.samples + after.samples}
         yield replace(found, undecided=SAME_RATE) if len(rates) > 1 else found
     if bool(searches[0]) != bool(searches[1]):

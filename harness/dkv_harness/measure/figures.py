@@ -49,6 +49,9 @@ COUNTS_BY_KIND = {
 }
 COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND
 """The quantities by their names in the CSV file."""
+LIMIT = "limit_per_s"
+RATIOS = {LIMIT: "limit ratio", "rate_per_s": "per s ratio", "p50_ms": "p50 ratio", "p99_ms": "p99 ratio"}
+"""The quantities whose ratio to the first row is shown, with the headings of those columns."""
 
 
 @dataclass
@@ -92,6 +95,13 @@ class Row:
         values = [value for value in map(COLUMNS[column].of, self.rounds) if value is not None]
         return statistics.spread(values) if values else None
 
+    def value(self, column: str) -> float | None:
+        """Return the LIMIT, or the median of a quantity of COLUMNS."""
+        if column == LIMIT:
+            return self.limit_per_s
+        values = self.spread(column)
+        return values.median if values else None
+
     def is_affected(self, column: str) -> bool:
         kind = COLUMNS[column].kind
         return kind is not None and self.spread(column) is not None and record.is_affected(kind, self.rounds)
@@ -127,6 +137,14 @@ class Curve:
     cpu_to_try: float | None = None
     """A ``--cpu`` that would leave enough of this machine to Locust."""
     is_complete: bool = False
+
+    def ratio(self, row: Row, column: str) -> float | None:
+        """Return a row's median of a quantity, or its LIMIT, divided by that of the first row; None if one lacks it."""
+        first = self.rows[0].value(column)
+        value = row.value(column)
+        if not first or value is None or math.isinf(first):
+            return None
+        return value / first
 
     @property
     def factors(self) -> list[str]:

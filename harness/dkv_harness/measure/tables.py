@@ -6,7 +6,17 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from dkv_harness.measure.factors import RATE_FLAG
-from dkv_harness.measure.figures import CLUSTER, COLUMNS, COUNTS_BY_KIND, LATENCY_BY_KIND, OVERALL, Curve, Row
+from dkv_harness.measure.figures import (
+    CLUSTER,
+    COLUMNS,
+    COUNTS_BY_KIND,
+    LATENCY_BY_KIND,
+    LIMIT,
+    OVERALL,
+    RATIOS,
+    Curve,
+    Row,
+)
 from dkv_harness.measure.files import SEARCH
 from dkv_harness.results import wording
 from dkv_harness.results.causes import Limiter
@@ -27,8 +37,21 @@ def overall(curve: Curve) -> list[list[str]]:
             cells["limit per s"] = f"{row.limit.rate_per_s:,.0f}{MARK if row.is_limit_affected else ''}"
         if has_failures:
             cells["verdict"] = "FAILED" if row.failures else "passed"
-        rows.append(cells)
+        rows.append(cells | _ratio_cells(curve, row))
     return _grid(curve, rows)
+
+
+def _ratio_cells(curve: Curve, row: Row) -> dict[str, str]:
+    """Return the ratios to the first row. Throughput has none at a rate that all rows were given."""
+    cells = {}
+    for column, heading in RATIOS.items():
+        ratio = curve.ratio(row, column)
+        if ratio is None or len(curve.rows) == 1 or (column == "rate_per_s" and _offered_per_s(curve, row)):
+            cells[heading] = ""
+        else:
+            is_affected = column in _affected(row) or column in _affected(curve.rows[0])
+            cells[heading] = wording.number(ratio) + (MARK if is_affected else "")
+    return cells
 
 
 def by_kind(curve: Curve) -> list[list[str]]:
@@ -89,6 +112,8 @@ def remarks(curve: Curve) -> Iterator[str]:
             yield f"{value.label} is {value.text}"
     if any(row.rounds for row in curve.rows):
         yield f"{pace(curve)}: the median of the rounds (least–greatest), and the sum of their failed requests."
+    if any(_ratio_cells(curve, curve.rows[0]).values()):
+        yield "Ratios are to the first row."
     if required := requirement(curve):
         yield f"The limit is the highest throughput that met {required}."
     yield from _other_limits(curve)
@@ -141,7 +166,7 @@ def failures(curve: Curve) -> list[str]:
 
 def _affected(row: Row) -> list[str]:
     columns = [column for column in COLUMNS if row.is_affected(column)]
-    return ["limit_per_s", *columns] if row.is_limit_affected else columns
+    return [LIMIT, *columns] if row.is_limit_affected else columns
 
 
 def records(curve: Curve) -> Iterator[dict[str, Any]]:
@@ -161,7 +186,14 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             "requirement": row.limit.requirement if row.limit else "",
             "warnings": "; ".join([*curve.warnings, *row.warnings]),
             "affected": " ".join(_affected(row)),
+            **{f"{column}_ratio": _rounded(curve.ratio(row, column)) for column in (*RATIOS, *LATENCY_BY_KIND)},
+            "cause_node": row.diagnosis.node if row.diagnosis else "",
+            "cause_event": row.diagnosis.event if row.diagnosis else "",
         }
+
+
+def _rounded(ratio: float | None) -> float | None:
+    return None if ratio is None else round(ratio, 3)
 
 
 def _ranges(row: Row, columns: Iterable[str]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from dkv_harness.errors import Refused
-from dkv_harness.results.measurements import EventRow, Figure, Sample
+from dkv_harness.results.measurements import EventRow, Figure, Sample, Source
 from dkv_harness.results.record import Result, SearchStep
 
 CONTINUED = "continued"
@@ -45,6 +45,7 @@ def _machine(manifest: Mapping[str, Any]) -> dict[str, Any]:
 MANIFEST = "manifest.json"
 SAMPLES = "samples.jsonl"
 FIGURES = "figures.jsonl"
+SOURCES = "figure-samples.jsonl"
 EVENT_ROWS = "event-rows.jsonl"
 RESULT = "result.json"
 STEPS = "steps.jsonl"
@@ -64,6 +65,7 @@ class Recording:
     events: tuple[EventRow, ...] = ()
     results: tuple[Result, ...] = ()
     """A load test's record, or one for each round of a curve. ``bench`` and versions before 0.13 keep none."""
+    sources: tuple[Source, ...] = ()
 
     @property
     def parts(self) -> Sequence[Mapping[str, Any]]:
@@ -86,7 +88,7 @@ class Recording:
 
 def read(run_directory: Path) -> Recording:
     """Read a benchmark's directory. Raises Refused for any other directory, and for duplicate or invalid lines."""
-    names = (SAMPLES, FIGURES, EVENT_ROWS, RESULT)
+    names = (SAMPLES, FIGURES, SOURCES, EVENT_ROWS, RESULT)
     files = {name: path.read_bytes() for name in names if (path := run_directory / name).is_file()}
     if not files:
         raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
@@ -97,12 +99,13 @@ def read(run_directory: Path) -> Recording:
         manifest = msgspec.convert(json.loads(path.read_bytes()), dict[str, Any]) if path.is_file() else {}
         samples = lines(files.get(SAMPLES, b""), Sample)
         figures = lines(files.get(FIGURES, b""), Figure)
+        sources = lines(files.get(SOURCES, b""), Source)
         events = lines(files.get(EVENT_ROWS, b""), EventRow)
         results = (msgspec.json.decode(files[RESULT], type=Result),) if RESULT in files else ()
     except (msgspec.MsgspecError, ValueError) as error:
         raise Refused(f"{run_directory} cannot be read: {str(error).rstrip('.')}. Nothing was written.") from error
     _refuse_twice(samples)
-    return Recording(run_directory.resolve().name, manifest, samples, figures, events, results)
+    return Recording(run_directory.resolve().name, manifest, samples, figures, events, results, sources)
 
 
 def add_step(run_directory: Path, step: SearchStep) -> None:
@@ -190,6 +193,8 @@ class RunFiles:
             for name in (SAMPLES, FIGURES):
                 (path / name).touch()  # so that --into can continue even a run that measured nothing
                 _drop_unfinished_line(path / name)
+            if (path / SOURCES).exists():
+                _drop_unfinished_line(path / SOURCES)
         self._save()
 
     @property
@@ -205,6 +210,10 @@ class RunFiles:
         """Append a figure."""
         number = figure.round + self._rounds.get(figure.name, 0)
         self._append(FIGURES, msgspec.structs.replace(figure, round=number, part=self._number))
+
+    def source(self, load: str, sample: Sample) -> None:
+        """Append the sample behind the figures of a load."""
+        self._append(SOURCES, Source(load, msgspec.structs.replace(sample, part=self._number)))
 
     def events(self, rows: Sequence[EventRow]) -> None:
         """Add the event rows of one round atomically, so that ``taken_events`` lists only complete rounds."""

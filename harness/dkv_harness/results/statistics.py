@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from random import Random
-from statistics import median
+from statistics import fmean, median, stdev
 from typing import Any, TypeVar
 
 from dkv_harness.report.statistics import percentile
@@ -143,10 +143,15 @@ def pairs(ours: Sequence[Sample], theirs: Sequence[Sample], of: Quantity) -> tup
     return tuple((a, b) for a, b in both if (a or b) and not (math.isinf(a) and math.isinf(b)))
 
 
+def figure_pairs(ours: Sequence[Figure], theirs: Sequence[Figure]) -> tuple[Pair, ...]:
+    """Pair two systems' values of a figure, for each round in which both were measured."""
+    other = {(figure.part, figure.round): figure.value for figure in theirs}
+    return tuple((each.value, other[each.part, each.round]) for each in ours if (each.part, each.round) in other)
+
+
 def figure_ratios(ours: Sequence[Figure], theirs: Sequence[Figure]) -> Spread | None:
     """Return two systems' ratios within each round, or None if too few rounds have both."""
-    other = {(figure.part, figure.round): figure.value for figure in theirs}
-    both = [(each.value, other[each.part, each.round]) for each in ours if (each.part, each.round) in other]
+    both = figure_pairs(ours, theirs)
     return ratios(both) if len(both) >= ROUNDS_MIN else None
 
 
@@ -215,6 +220,25 @@ def confidence_max(count: int) -> float:
 def of_median(values: Sequence[float], rng: Random, resamples: int = RESAMPLES) -> Interval:
     """Return a confidence interval for the median of ``values``, such as per-round ratios."""
     return _bootstrap(lambda: median(_resample(values, rng)), min(LEVEL, confidence_max(len(values))), resamples)
+
+
+T_975 = (12.71, 4.30, 3.18, 2.78, 2.57, 2.45, 2.36, 2.31, 2.26, 2.23, 2.20, 2.18, 2.16, 2.14, 2.13, 2.12, 2.11, 2.10)
+"""The 97.5th percentiles of Student's t, from one degree of freedom on. With more, the last is up to 7 % too wide."""
+RATIO_MAX = 1e3
+"""A ratio of 0 or infinity has no logarithm, so it counts as this factor."""
+
+
+def mean_ratio(values: Sequence[float]) -> tuple[float, Interval]:
+    """Return the geometric mean of independent ratios, and its interval by Student's t.
+
+    A bootstrap of five values can be no wider than their range, which is too narrow for a decision.
+    """
+    logs = [math.log(min(max(value, 1 / RATIO_MAX), RATIO_MAX)) for value in values]
+    mean = fmean(logs)
+    if len(logs) < ROUNDS_MIN:
+        return math.exp(mean), Interval(0, math.inf, 0)
+    half = T_975[min(len(logs) - 1, len(T_975)) - 1] * stdev(logs) / math.sqrt(len(logs))
+    return math.exp(mean), Interval(math.exp(mean - half), math.exp(mean + half), LEVEL)
 
 
 def of_ratio_of_medians(

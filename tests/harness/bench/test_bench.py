@@ -45,6 +45,17 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
 
 
 @pytest.mark.slow
+def test_one_round_of_two_builds_is_undecided(harness: Harness, tmp_path: Path) -> None:
+    words = ("--tolerance", "10%", "--only", "set@follower", "--rounds", "1", "--seconds", "1")
+    places = ("--build", str(Path(dkv.__file__).parents[1]), "--out", str(tmp_path / "run"))
+    done = harness.run("-o", "json", "bench", *words, *places, "--port-offset", PORT_OFFSET)
+    assert done.code == 2, done.out + done.err
+    (row,) = done.last["builds"]
+    assert (row["rounds"], row["verdict"]) == (1, "too few rounds")
+    assert row["ratio"] == pytest.approx(row["ours"] / row["theirs"])
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "told"),
     [
@@ -59,6 +70,9 @@ def test_a_run_and_a_comparison_with_itself(harness: Harness, tmp_path: Path) ->
         (("--matrix", "events", "--events", "kill n7"), "--events: 'kill n7': there is no n7"),
         (("--matrix", "events", "--clients", "curl"), "there is no 'curl'"),
         (("--matrix", "events", "--only", "set"), "leave out --only"),
+        (("--tolerance", "10%"), "name its folder by --build"),
+        (("--tolerance", "10"), "such as 10% or 0.1"),
+        (("--tolerance", "10%", "--build", ".", "--against", "etcd"), "leave out --against"),
         (("--rounds", "0"), "--rounds"),
         (("--build", "/dev"), "--build /dev: no dkv is there"),
     ],

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 import pytest
 from dkv_harness.bench import comparison, machine
+from dkv_harness.bench.changes import Thresholds
 from dkv_harness.bench.comparison import Change, Comparison, compare, text
 from dkv_harness.results.measurements import Figure, Loop, Sample
 from dkv_harness.results.recording import Recording
@@ -83,14 +84,30 @@ def test_without_a_common_peer_bare_rates_have_to_do() -> None:
     assert "No peer is in both runs" in found.warnings[0]
 
 
-@pytest.mark.parametrize("completed", [9_800, 10_200])
-def test_two_percent_are_no_difference_however_sure(completed: int) -> None:
+@pytest.mark.parametrize(("completed", "verdict"), [(9_800, Change.SLIGHTLY_SLOWER), (10_200, Change.SLIGHTLY_FASTER)])
+def test_a_sure_two_percent_are_shown_but_no_regression(completed: int, verdict: Change) -> None:
     steady = tuple(msgspec.structs.replace(sample, completed=10_000) for sample in BASE)
     other = tuple(msgspec.structs.replace(sample, completed=completed) if ours(sample) else sample for sample in steady)
     found = compare(run("a", steady), run("b", other), Random(1))
     assert found.rows[0].beside is not None
     assert (found.rows[0].beside.low, found.rows[0].beside.high) == pytest.approx((completed / 1e4, completed / 1e4))
-    assert seen(found) == [Change.SAME] * 2
+    assert (seen(found), found.exit_code) == ([verdict] * 2, CompareExit.FINE)
+
+
+@pytest.mark.parametrize(("tolerance", "code"), [(None, 1), (0.1, 1), (0.4, 0)])
+def test_a_tolerance_replaces_the_threshold_of_throughput(tolerance: float | None, code: int) -> None:
+    assert compare(run("a"), run("b", scaled(0.75, ours)), Random(1), Thresholds(tolerance)).exit_code == code
+
+
+@pytest.mark.parametrize(
+    ("conditions", "limiter", "is_judged"),
+    [("CPU limit 0.15", None, False), ("CPU limit 0.15", "signals", True), ("flush 2 ms", None, True)],
+)
+def test_an_older_cpu_limiter_is_another_setting(conditions: str, limiter: str | None, is_judged: bool) -> None:
+    before = run("a", conditions=conditions, cpu_limiter=limiter)
+    found = compare(before, run("b", conditions=conditions, cpu_limiter="signals"), Random(1))
+    assert (found.exit_code == CompareExit.FINE) is is_judged
+    assert ("CPU limiter cgroup → signals" in found.undecided) is not is_judged
 
 
 def test_two_rounds_are_not_judged() -> None:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from dkv_harness.bench import overview, run
+from dkv_harness.bench.caveats import caveats
 from dkv_harness.results import recording, wording
 
 from tests.harness.bench.fake_contenders import Scene
@@ -38,3 +39,13 @@ async def test_writers_begin_before_the_reader_and_the_servers_count_both(tmp_pa
     measured, _ = await run.load_settled(scene.runner, nodes, load.cell, 1, 1.0, beside=load.beside)
     assert [call[2:] for call in scene.calls if call[1] == "load"] == [("set", "8"), ("get", "1")]
     assert (measured.counted.completed, measured.beside.completed, measured.served) == (200, 900, 1100)
+
+
+async def test_the_overview_gets_the_caveats_of_a_matrix(tmp_path: Path) -> None:
+    scene = Scene(tmp_path)
+    await overview.measure(scene.runner, ("dkv",), 1)
+    recorded = recording.read(scene.path)
+    told = " ".join(caveats(recorded))
+    for caveat in ("Too few rounds", "Operations failed", "The generator may be the limit", "In a closed loop"):
+        assert caveat in told
+    assert recorded.samples == (), "the tables have only the figures"

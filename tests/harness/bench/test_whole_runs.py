@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from dkv_harness.bench import whole_runs
+from dkv_harness.bench.changes import Thresholds
 from dkv_harness.bench.comparison import compare, text
 from dkv_harness.results import statistics
 from dkv_harness.results.event_costs import EventWindow, Request, costs, kept_rows
@@ -151,3 +152,21 @@ def test_a_figure_is_not_judged_across_a_change_of_its_definition() -> None:
     found = compare(older, killed(range(300), 0.02), Random(1))
     assert ([row.unit for row in found.rows if row.verdict == "not judged"], found.exit_code) == (["ms to recover"], 2)
     assert compare(older, killed(range(100), 0.06), Random(1)).exit_code == 1, "the share of slow requests is judged"
+
+
+@pytest.mark.parametrize(
+    ("before_us", "after_us", "tolerance", "verdict", "code"),
+    [
+        (100_000, 145_000, None, "slower, within tolerance", 0),
+        (145_000, 100_000, None, "faster, within tolerance", 0),
+        (100_000, 102_000, None, "no difference seen", 0),
+        (100_000, 145_000, 0.1, "slower", 1),
+        (100_000, 108_000, 0.1, "slower, within tolerance", 0),
+        (100_000, 160_000, 0.9, "slower, within tolerance", 0),
+        (500, 700, 0.1, "slower", 1),
+    ],
+)
+def test_latency_against_the_tolerance(before_us, after_us, tolerance, verdict, code) -> None:
+    before, after = (run(*[({micros: 100}, 0)] * 5) for micros in (before_us, after_us))
+    found = compare(before, after, Random(1), Thresholds(tolerance))
+    assert ([row.verdict for row in found.rows if row.unit == "ms p50"], found.exit_code) == ([verdict], code)

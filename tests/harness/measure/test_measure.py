@@ -198,10 +198,15 @@ def test_rounds_go_in_turn_at_half_of_the_lowest_limit(undrawn, tmp_path):
 
 def test_table_and_csv_have_medians_and_ranges(undrawn, tmp_path):
     first, failed, last = (" ".join(line.split()) for line in three_values(undrawn, tmp_path).stdout.splitlines()[2:5])
-    assert first == "1 4,000 the cluster 100 0.200 (0.100–0.300) 0.400 (0.200–0.600) 80.0 (70.0–90.0) 0 passed"
-    assert failed == "2 – – – – – – – FAILED"
+    assert (
+        first
+        == "1 4,000 the cluster 100 0.200 (0.100–0.300) 0.400 (0.200–0.600) 80.0 (70.0–90.0) 0 passed 1.00 1.00 1.00"
+    )
+    assert failed == "2 – – – – – – – FAILED – – –"
     assert last.startswith("3 1,375 the machine 100 0.600 (0.500–0.700)")
     assert [row["greatest_p99_ms"] for row in rows_in(tmp_path)] == ["0.6", "", "1.4"]
+    assert last.endswith("0.344 3.00 3.00")
+    assert [row["p50_ms_ratio"] for row in rows_in(tmp_path)] == ["1.0", "", "3.0"]
 
 
 def test_limit_comes_with_its_requirement_and_advice(undrawn, tmp_path):
