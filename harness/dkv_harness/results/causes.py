@@ -303,9 +303,12 @@ def _hypervisor(profile: Profile) -> Diagnosis | None:
 
 
 def _load_generator(profile: Profile, mean_ms: float | None) -> Diagnosis | None:
-    """Lateness alone proves nothing: requests are also late while a stalled cluster holds all users."""
+    """Lateness alone proves nothing: requests are also late while a stalled cluster holds all users.
+
+    Nor does a blocked event loop, if other programs kept Locust from a core.
+    """
     late_ms = profile.locust_late_ms
-    is_blocked = profile.locust_blocked > BLOCKED_SHARE_MAX
+    is_blocked = profile.locust_blocked > BLOCKED_SHARE_MAX and not distortion(profile)
     if profile.locust_cpu > GENERATOR_SHARE_MAX:
         sentence = f"Locust used {profile.locust_cpu:.0%} of the one core that a process can use"
     elif is_blocked and late_ms and mean_ms and late_ms >= max(DELAY_MS_MIN, LATENCY_SHARE_MIN * mean_ms):

@@ -59,6 +59,13 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
         pytest.param(18, STARVED, {"machine_busy": 0.9, "stolen": 0.4}, "disk", id="steal is not the nodes' CPU"),
         pytest.param(18, {}, {"stolen": 0.4}, "other-programs", id="only steal stands out"),
         pytest.param(90, {"throttled": 0.7}, {}, "node-cpu", id="slow-cpu"),
+        pytest.param(
+            60,
+            AT_QUOTA,
+            BUSY_LOOPS | {"locust_core_wait": 0.6, "locust_blocked": 0.2},
+            "node-cpu",
+            id="Locust only waits for a core",
+        ),
         pytest.param(90, STARVED | {"throttled": 0.7}, BUSY_LOOPS, "node-cpu", id="slow-cpu beside other programs"),
         pytest.param(18, IN_CONTAINER, {"locust_blocked": 0.4}, "node-cpu", id="a container's quota"),
         pytest.param(

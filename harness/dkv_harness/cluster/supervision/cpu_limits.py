@@ -10,6 +10,7 @@ so killing it leaves no stopped node behind. It never resumes a node that somebo
 from __future__ import annotations
 
 import asyncio
+import math
 import signal
 import time
 from dataclasses import dataclass
@@ -21,7 +22,7 @@ from dkv_harness.runtime import linux
 LIMITER = "signals"
 """The name under which runs record this mechanism. Up to 0.13 it was a cgroup's quota, which gave other latencies."""
 TICK_S = 0.005
-"""The interval between two checks, and so about how long a busy node runs at a time. The checks take 2 % of a core."""
+"""The least time between two checks, and so about how long a busy node runs at a time."""
 SAVED_S = 0.1
 """A node can save up its share of this much time for a burst. It is the default period of a container's quota."""
 POLL_S = 0.02
@@ -45,6 +46,12 @@ class Budget:
         self.left_s = min(share * SAVED_S, self.left_s + earned_s - spent_s)
         self.at_s = now_s
         self.cpu_s = cpu_s
+
+    def steady_s(self, share: float) -> float:
+        """Return for how long the budget cannot change its sign, if the process uses one core at most."""
+        if self.left_s >= 0:
+            return self.left_s
+        return -self.left_s / share if share else math.inf
 
 
 class CpuLimits:
@@ -97,20 +104,25 @@ class CpuLimits:
                 self._tick()
 
     def _tick(self) -> None:
+        """Check all nodes, and again when the first may have to be stopped or resumed."""
+        self._timer = None
         self._budgets = {child: budget for child, budget in self._budgets.items() if child.running}
-        self._timer = asyncio.get_running_loop().call_later(TICK_S, self._tick) if self._budgets else None
-        for child, budget in self._budgets.items():
-            self._check(child, budget)
+        waits_s = [self._check(child, budget) for child, budget in self._budgets.items()]
+        if waits_s:
+            wait_s = max(TICK_S, min(SAVED_S, *waits_s))
+            self._timer = asyncio.get_running_loop().call_later(wait_s, self._tick)
 
-    def _check(self, child: Child, budget: Budget) -> None:
+    def _check(self, child: Child, budget: Budget) -> float:
         assert child.pid is not None, f"{child.name} has a budget, but no process"
+        share = self._share * child.cpu_share  # `slow-cpu` slows a limited node too.
         cpu_s = linux.process_cpu_s(child.pid)
         has_run = cpu_s > budget.cpu_s
-        budget.update(self._share * child.cpu_share, time.monotonic(), cpu_s)  # `slow-cpu` slows a limited node too.
+        budget.update(share, time.monotonic(), cpu_s)
         if budget.left_s >= 0:
             _let_run(child)
         elif has_run or Hold.CPU_LIMIT not in child.holds:
             _stop(child, child.pid)
+        return budget.steady_s(share)
 
 
 def _stop(child: Child, pid: int) -> None:

@@ -52,3 +52,8 @@ async def test_a_process_runs_after_its_last_hold_and_another_sigstop_is_a_pause
     finally:
         child.signal(signal.SIGKILL)
         await wait_until(lambda: child.reap() or not child.running)
+
+
+@pytest.mark.parametrize(("left_s", "steady_s"), [(0.01, 0.01), (0, 0), (-0.01, 0.05)])
+def test_the_next_check_is_due_when_the_budget_can_change_its_sign(left_s, steady_s):
+    assert Budget(0, 0, left_s).steady_s(0.2) == pytest.approx(steady_s)
