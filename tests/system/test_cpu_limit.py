@@ -77,6 +77,7 @@ def test_a_busy_node_is_throttled_and_never_shown_as_paused_or_faulty(testbed):
     assert facts(testbed, "throttled_s")[0] > 0
     assert {state(testbed) for _ in range(10)} == {State.RUNNING}
     assert testbed.cluster.operator.throttled() == {}
+    assert "of the time" not in testbed.verb("status")
     testbed.cluster.operator.throttle(["n1"], 0.5)
     assert_limited(process, 0.1)
     assert testbed.cluster.operator.throttled() == {"n1": 0.5}

@@ -262,8 +262,13 @@ class Operator:
 
     def throttled(self) -> dict[str, float]:
         """Return the share of the time for which each throttled node runs."""
-        shares = {node["name"]: node.get("slow_cpu_share", cpu_share(node)) for node in self._nodes()}
-        return {name: share for name, share in shares.items() if share < 1}
+        return slow_cpu_shares(self._nodes())
 
     def _nodes(self) -> list[dict[str, Any]]:
         return list(ask(self._run_dir, "state")["nodes"])
+
+
+def slow_cpu_shares(nodes: Iterable[dict[str, Any]]) -> dict[str, float]:
+    """Return the shares that ``slow-cpu`` has set, from the supervisor's records. ``cpu_share`` counts a limit too."""
+    shares = {node["name"]: node.get("slow_cpu_share", cpu_share(node)) for node in nodes}
+    return {name: share for name, share in shares.items() if share < 1}
