@@ -77,7 +77,9 @@ SITUATIONS = {
         "network@node", "--flush 2ms", "slow-link follower 50ms", "--dkv-rate {rate} --dkv-reads spread"
     ),
     "slow-disk": Situation("disk@node network", "--groups 3 --round-trip 2ms", "slow-disk n2 20ms"),
-    "pause": Situation("unclear@event", "--flush 2ms", load="--dkv-events 'pause leader; resume all'"),
+    "pause": Situation(
+        "unclear@event", "--flush 2ms", load="--dkv-rate {rate} --dkv-events 'pause leader; resume all'"
+    ),
     "remote": Situation("node-cpu unclear", "--cpu 0.15", is_remote=True),
     "no-fault": Situation("unclear"),
     "healed": Situation("unclear", commands="slow-link follower 50ms; heal"),
