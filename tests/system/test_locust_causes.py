@@ -14,7 +14,8 @@ from tests.system.testbed import PATIENCE_S, Testbed
 
 pytestmark = pytest.mark.slow
 
-LOAD = ("--dkv-keys", "10", "--dkv-rate", "50")
+LOAD = ("--dkv-keys", "10", "-u", "3", "-r", "3")
+"""A closed loop, since a rate has a warm-up whose requests are not counted."""
 
 
 @pytest.fixture(scope="module")
