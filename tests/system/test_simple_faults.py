@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 
 import pytest
+from dkv_harness.cluster.access.fault_ports import Unreached
 from dkv_harness.cluster.operator import Command
 from dkv_harness.cluster.verbs import commands, partitions
 
@@ -53,4 +55,24 @@ def test_faults_are_shown_until_they_end(testbed: Testbed) -> None:
     faults = json.loads(testbed.verb("-o", "json", "slow-cpu", "n3", "100%"))["faults"]
     assert {fault["name"] for fault in faults} == {"slow", "disk-full", "clock-jump", "wall-jump"}
     testbed.verb("heal")
+    assert listed() == set()
+
+
+def test_the_faults_of_a_silent_node_are_shown_and_kept(testbed: Testbed) -> None:
+    def listed() -> set[str]:
+        return {fault.name for fault in partitions.current_faults(testbed.run_dir).active()}
+
+    def inject(*lines: str) -> None:
+        for command in lines:
+            commands.carry_out(testbed.cluster, Command(command), *command.split())
+
+    testbed.verb("up", "1", "-d")
+    inject("slow-disk n1 5ms", "clock-jump n1 50ms", "wall-jump n1 -1h", "pause n1")
+    assert listed() == {"slow-disk", "clock-jump", "wall-jump"}
+    with suppress(Unreached):  # As for a node that is stuck in a slow flush.
+        testbed.cluster.operator.change_disks("disk-full", ["n1"], {"full": True})
+    assert listed() == {"slow-disk", "disk-full", "clock-jump", "wall-jump"}
+    inject("resume n1", "heal", "pause n1")
+    assert listed() == set()
+    inject("resume n1", "slow-disk n1 5ms", "restart n1", "pause n1")
     assert listed() == set()

@@ -168,7 +168,7 @@ class Operator:
 
     def change_disks(self, verb: str, names: Sequence[str], setting: Mapping[str, Any]) -> list[str]:
         """Set some fields of these nodes' disks, and keep their other faults. Return warnings."""
-        states = {} if self.disks else self.ports.states(names)
+        states = {} if self.disks else self.ports.with_remembered(self.ports.states(names))
         with self.acting(verb, names):
             if self.disks:
                 self._set_own_disks({name: {**self.disks[name].faults, **setting} for name in names})

@@ -16,6 +16,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 from dkv_harness.cluster.access.active_faults import settings_of
@@ -41,7 +42,8 @@ class Unreached(Refused):
 class FaultPorts:
     """The fault ports of a cluster, which are also a ``LinkInjector``. ``nodes`` returns the supervisor's facts.
 
-    ``run_dir`` keeps what the nodes cannot tell: the links' shapes, and which jumps of clocks are not healed yet.
+    ``run_dir`` keeps what the nodes cannot tell: the links' shapes, and which jumps of clocks are not healed yet. It
+    also keeps the faults of disks and clocks, for when a node is paused or stuck in a slow flush.
     """
 
     name = "hook"
@@ -61,8 +63,11 @@ class FaultPorts:
 
         Return a warning for each running node that did not accept it. Raises Unreached if none did.
         """
+        if part == "disk":  # A node that does not answer in time takes the request later.
+            self._remember(part, bodies)
         accepted, warnings = self._ask("PUT", f"/faults/{part}", bodies)
         if part == "clock":
+            self._remember(part, {name: state.get(part, {}) for name, state in accepted.items()})
             for name, before_s in self._jumps_s(accepted).items():
                 jump_s = bodies[name].get("monotonic", {}).get("jump_s", 0)
                 self._keep_jumps({name: before_s + jump_s if bodies[name] else 0})  # An empty body ends a fault.
@@ -72,6 +77,9 @@ class FaultPorts:
         """Remove all faults of these nodes, or of every node. It warns and raises as ``put`` does."""
         healed = names or self._names()
         self._keep_jumps(dict.fromkeys(healed, 0))
+        if self._run_dir is not None:
+            for name in healed:
+                self._run_dir.node_faults(name).unlink(missing_ok=True)
         self._keep({name: links for name, links in self._recorded().items() if name not in healed})
         if self._are_all_down():
             return []
@@ -117,11 +125,32 @@ class FaultPorts:
         return {name: links for name, links in wanted.items() if links != sent[name]}
 
     def faults_in(self, states: Mapping[str, Any]) -> Broken:
-        """Return the faults of the nodes that have answered, and the recorded link faults of the other nodes."""
+        """Return the faults of the nodes that have answered, and the recorded faults of the other nodes."""
         recorded = self._recorded()
         members = recorded.keys() & self._names() if recorded else ()
         by_node = {name: recorded[name] for name in members} | _documents(states)
-        return replace(understood(by_node), settings=settings_of(states, self._jumps_s(states)))
+        known = self.with_remembered(states)
+        return replace(understood(by_node), settings=settings_of(known, self._jumps_s(known)))
+
+    def with_remembered(self, states: Mapping[str, Any]) -> dict[str, Any]:
+        """Return these answers, and for each other running node what its disk and clocks were last set to."""
+        return {node["name"]: states.get(node["name"]) or self._remembered(node) for node in self._nodes()}
+
+    def _remembered(self, node: Mapping[str, Any]) -> dict[str, Any]:
+        with suppress(FileNotFoundError):
+            if self._run_dir is not None and node["running"]:
+                record = dict(json.loads(self._run_dir.node_faults(node["name"]).read_bytes()))
+                if record["pid"] == node["pid"]:  # A restart ends these faults.
+                    return record
+        return {}
+
+    def _remember(self, part: str, by_node: Mapping[str, Any]) -> None:
+        if self._run_dir is None:
+            return
+        for node in self._nodes():
+            if node["name"] in by_node and node["running"] and node["fault"]:
+                record = self._remembered(node) | {"pid": node["pid"], part: by_node[node["name"]]}
+                _write_atomically(self._run_dir.node_faults(node["name"]), record)
 
     def _jumps_s(self, names: Iterable[str]) -> dict[str, float]:
         """Return by how much each node's monotonic clock has jumped since it was last healed."""
@@ -154,9 +183,7 @@ class FaultPorts:
         if not any(by_node.values()):
             self._record.unlink(missing_ok=True)
             return
-        draft = self._record.with_suffix(f".{uuid.uuid4().hex}")
-        draft.write_text(json.dumps(by_node))
-        draft.replace(self._record)
+        _write_atomically(self._record, by_node)
 
     def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         states = self.states()
@@ -217,6 +244,12 @@ class FaultPorts:
         if not answers:
             raise Unreached("; ".join(failures) or f"no node is running (of {', '.join(bodies)}): nothing was done")
         return answers, [f"WARNING: {failure}" for failure in failures]
+
+
+def _write_atomically(path: Path, document: Mapping[str, Any]) -> None:
+    draft = path.with_suffix(f".{uuid.uuid4().hex}")
+    draft.write_text(json.dumps(document))
+    draft.replace(path)
 
 
 def _documents(states: Mapping[str, Any]) -> dict[str, Document]:

@@ -133,6 +133,10 @@ class RunDir:
         """The seconds by which the node's monotonic clock has jumped since it was last healed, if it has."""
         return self.path / "nodes" / name / "clock-jump"
 
+    def node_faults(self, name: str) -> Path:
+        """The faults that the disk and clocks of the node's process were last given, if any."""
+        return self.path / "nodes" / name / "faults.json"
+
     def out(self, name: str) -> Path:
         """The node's standard output, which has its events such as ``ready``."""
         return self.path / "nodes" / name / "stdout.log"
