@@ -28,12 +28,14 @@ Document = dict[str, dict[str, dict[str, Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """The active faults of a cluster: cut and shaped links, and the faults of nodes' disks, clocks and CPUs."""
+    """The active faults of a cluster: cut and shaped links, the faults of disks, clocks and CPUs, and floods."""
 
     cuts: frozenset[Link] = frozenset()
     shapes: Mapping[Link, Shape] = field(default_factory=dict)
     settings: Settings = field(default_factory=dict)
     names: Names = field(default_factory=dict, compare=False)
+    floods: tuple[str, ...] = ()
+    """The label of each flood."""
 
     @property
     def flush_delays_s(self) -> Mapping[str, float]:
@@ -46,11 +48,12 @@ class Broken:
     @property
     def ended(self) -> str:
         """The sentence that says that these faults are over."""
-        return "every fault has ended" if self.settings else "every link is whole again"
+        return "every fault has ended" if self.settings or self.floods else "every link is whole again"
 
     def active(self) -> list[ActiveFault]:
         """Return the faults, those of links first."""
-        return [*of_links(self.cuts, self.shapes, self.names), *of_nodes(self.settings, self.names)]
+        floods = [ActiveFault("flood", label, ()) for label in self.floods]
+        return [*of_links(self.cuts, self.shapes, self.names), *of_nodes(self.settings, self.names), *floods]
 
     def sentences(self) -> list[str]:
         """Describe the faults for the user. The list is empty if there are none."""

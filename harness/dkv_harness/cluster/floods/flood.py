@@ -11,6 +11,7 @@ import re
 import time
 import uuid
 from collections import Counter
+from contextlib import suppress
 from dataclasses import dataclass
 
 import msgspec
@@ -30,6 +31,8 @@ START_S = 40.0
 """The timeout for the process to start, and to write the keys that it will read."""
 GRACE_S = 5.0
 """How long the process may outlive its starter, to delete its file."""
+STALE_S = 30.0
+"""A file that has not grown for so long was left by a flood that was killed together with its starter."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +66,17 @@ def parse(text: str) -> tuple[str, int]:
     return found[1], int(found[2] or IN_FLIGHT)
 
 
+def running(run_dir: RunDir) -> tuple[str, ...]:
+    """Describe the floods that are sending, whoever began them, as in ``flood of 64 batches``."""
+    labels = []
+    for path in sorted(run_dir.path.glob(run_dir.flood("*-*-*").name)):
+        with suppress(FileNotFoundError):  # It has just ended.
+            if (file := path.stat()).st_size and file.st_mtime > time.time() - STALE_S:
+                _, in_flight, kind, *_ = path.name.split("-")
+                labels.append(f"flood of {in_flight} {kind}")
+    return tuple(labels)
+
+
 class Flood:
     """Starts the process, and waits until it is ready to ``begin`` at the address ``first``. Raises Refused."""
 
@@ -71,7 +85,7 @@ class Flood:
             flood_load,  # Imported late: no other command needs uvloop and the client.
         )
 
-        self._path = run_dir.flood(uuid.uuid4().hex[:8])
+        self._path = run_dir.flood(f"{in_flight}-{kind}-{uuid.uuid4().hex[:8]}")
         self._job = flood_load.Job(kind, in_flight, str(run_dir.path), first, str(self._path))
         self._ticks: list[flood_load.Tick] = []
         self._decoder = msgspec.json.Decoder(flood_load.Tick)

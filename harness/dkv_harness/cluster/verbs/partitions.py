@@ -17,6 +17,7 @@ from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.conditions import inexact
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_DISK, SLOW_LINK, Part, SimpleFault
+from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import Operator, slow_cpu_shares
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, UsageError
@@ -32,7 +33,7 @@ def current_faults(run_dir: RunDir) -> Broken:
 
 def faults_in(run_dir: RunDir, nodes: Sequence[dict[str, Any]], states: Mapping[str, Any]) -> Broken:
     """Return the active faults, given the supervisor's facts about the nodes and their fault ports' answers."""
-    broken = FaultPorts(lambda: nodes, run_dir).faults_in(states)
+    broken = replace(FaultPorts(lambda: nodes, run_dir).faults_in(states), floods=flood.running(run_dir))
     if shares := slow_cpu_shares(nodes):
         broken = replace(broken, settings={**broken.settings, SLOW_CPU.key: shares})
     return broken if broken == Broken() else replace(broken, names=typed_names(acts.read(run_dir, 0)))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import random
 import subprocess
 import sys
@@ -23,6 +24,7 @@ from dkv_harness.cluster.floods import flood_load
 from dkv_harness.cluster.floods.flood import KINDS
 from dkv_harness.cluster.floods.flood_load import FloodLoad, Job, Tick
 from dkv_harness.cluster.operator import Operator
+from dkv_harness.cluster.verbs.partitions import faults_in
 from dkv_harness.experiment.event_driver import EventDriver
 from dkv_harness.experiment.event_list import parse_events
 from dkv_harness.history.records import Validity
@@ -104,6 +106,22 @@ input()
         starter.kill()
     wait(lambda: not processes(tmp_path))
     assert not list(tmp_path.glob("flood-*"))
+
+
+@pytest.mark.slow
+def test_a_flood_is_listed_among_the_active_faults(nodes: list[ScriptedNode], tmp_path: Path) -> None:
+    run_dir = RunDir(tmp_path)
+    left_behind = run_dir.flood("64-batches-0")
+    left_behind.write_text("{}\n")
+    os.utime(left_behind, (0, 0))
+    nodes[0].script = [Answer()]
+    operator = Operator(run_dir)
+    operator.flood("scans", 2, nodes[0].address)
+    try:
+        wait(lambda: faults_in(run_dir, [], {}).sentences() == ["flood of 2 scans"])
+    finally:
+        operator.end_floods()
+    assert faults_in(run_dir, [], {}).sentences() == []
 
 
 def test_a_burst_begins_when_all_senders_have_their_answers(tmp_path: Path) -> None:
