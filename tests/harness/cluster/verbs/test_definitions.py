@@ -71,10 +71,10 @@ def test_each_simple_fault_is_shown_under_its_name(fault: SimpleFault) -> None:
 
 
 def test_a_fault_without_a_definition_is_shown_too() -> None:
-    states = {"n1": {"disk": {"io_error": True, "full": False}, "clock": {"wall": {"rate": 2.0, "offset_s": 7.0}}}}
+    states = {"n1": {"disk": {"made_up": True, "full": False}, "clock": {"made_up": {"rate": 2.0, "offset_s": 7.0}}}}
     assert Broken(settings=settings_of(states, {})).sentences() == [
-        "n1 has disk.io_error = True",
-        "n1 has wall.rate = 2.0",
+        "n1 has disk.made_up = True",
+        "n1 has made_up.rate = 2.0",
     ]
 
 
