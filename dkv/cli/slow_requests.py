@@ -32,7 +32,7 @@ ELECTION_POLL_S: Final = 0.2
 """How often a check asks again while a group has no leader: a few times in an election."""
 
 PROGRESS_BYTES_MIN: Final = 16 * 1024
-"""A connection that carries this much in one interval makes progress. It is more than a TLS handshake and a check."""
+"""A request that transfers this much in one interval makes progress. It is more than a TLS handshake and a check."""
 
 
 def in_thread(request: Callable[[], T]) -> Future[T]:
@@ -139,5 +139,6 @@ def _check_beside_transfer(client: Client, node: str | None) -> tuple[DkvError |
         before = after
 
 
-def _transferred_bytes(client: Client) -> dict[Connection, int]:
-    return {each: each.transferred_bytes() for each in client._pool.busy_connections()}
+def _transferred_bytes(client: Client) -> dict[tuple[Connection, int], int]:
+    """Return the bytes of each open request's connection. A retry has a new key, because it is no progress."""
+    return {(each, each.request_count): each.transferred_bytes() for each in client._pool.busy_connections()}

@@ -142,3 +142,21 @@ def test_an_export_waits_for_a_slow_link_between_nodes(start):
     result = dkv(other.ready["rest"], "export")
     assert result.returncode == 0, result.stderr
     assert json.loads(result.stdout) == {"key": key, "val": VALUE}
+
+
+def test_an_import_does_not_wait_for_the_lost_majority_of_one_group(testbed):
+    testbed.verb("up", "5", "-d", "--groups", "3", "--replicas", "3")
+    lines = "".join(json.dumps({"key": f"k/{number}", "val": "v" * 50}) + "\n" for number in range(4000))
+    command = [sys.executable, "-m", "dkv", "import", "--nodes", ",".join(testbed.addresses)]
+    with (
+        Client(testbed.addresses, PATIENCE_S) as client,
+        subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as importing,
+    ):
+        try:
+            print(lines, end="", file=importing.stdin, flush=True)
+            eventually(lambda: client.get("k/2000"), "v" * 50)
+            testbed.verb("pause", ",".join(client.shards()["groups"][-1]["replicas"][:2]))
+            _, errors = importing.communicate(lines, timeout=SLOW_TIMEOUT_S / 2)
+        finally:
+            importing.kill()
+    assert "--from-line" in errors

@@ -69,6 +69,7 @@ class Connection:
         self._sock = dial(send.node, send.connect_timeout_s, tls, send.timeout_s)
         self._stream = ReplyStream()
         self.made_at = time.monotonic()
+        self.request_count = 0
         self.received_bytes = 0
         self.reusable = True
         self.was_long = False
@@ -80,6 +81,7 @@ class Connection:
         This does not use ``sendall``, whose failure would not tell whether the last byte had left.
         """
         self.reusable = False
+        self.request_count += 1
         left = memoryview(encoded(self._target, request))
         try:
             while left:

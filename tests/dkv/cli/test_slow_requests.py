@@ -2,6 +2,7 @@
 
 import socket
 import sys
+import time
 from concurrent.futures import Future
 from contextlib import closing
 from types import SimpleNamespace
@@ -12,7 +13,7 @@ from dkv.cli import slow_requests
 from dkv.client.requests.protocol import Request
 from dkv.client.requests.steps import Send
 from dkv.client.transport.pool_sync import Pool
-from dkv.errors import Timeout
+from dkv.errors import NoLeader, Timeout
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
@@ -55,3 +56,24 @@ def test_the_check_covers_every_group(group, reached, gives_up):
     }
     client = SimpleNamespace(_run=lambda call, *_: replies[call.request.path])
     assert ("Group 2 has no leader" in str(slow_requests.check_alive(client, None, 0.0))) == gives_up
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs Linux's TCP_INFO")
+def test_a_retry_is_no_progress(monkeypatch):
+    retry = Request("POST", "/", body=bytes(2 * slow_requests.PROGRESS_BYTES_MIN))
+    with socket.create_server(("127.0.0.1", 0)) as server, closing(Pool()) as pool:
+        exchanges = []
+        pool.begin(Send(f"127.0.0.1:{server.getsockname()[1]}", Request("GET", "/"), 60.0), exchanges)
+        peer, _ = server.accept()
+        errors = [NoLeader("No majority.")]
+
+        def check(*_):
+            exchanges[0].connection.send(retry, time.monotonic() + 60)
+            peer.recv(len(retry.body), socket.MSG_WAITALL)
+            return errors.pop()
+
+        monkeypatch.setattr(slow_requests, "check_alive", check)
+        monkeypatch.setattr(slow_requests, "CHECK_INTERVAL_S", 0.01)
+        with peer, pytest.raises(NoLeader):
+            slow_requests.wait_while_alive(SimpleNamespace(_pool=pool), Future())
+        pool.abandon(exchanges)
