@@ -397,6 +397,7 @@ def test_patience_follows_the_profile_unless_it_is_told(tmp_path: Path) -> None:
     assert config.effective()["autopilot"] == {
         "stabilization_s": 7.0,
         "remove_failed_after_s": 60.0,
+        "remove_surplus_after_s": 60.0,
         "replace_failed_after_s": 300.0,
     }
 

@@ -62,7 +62,7 @@ def test_an_export_is_of_one_state_and_can_be_imported(node: Any) -> None:
     node.script = [page(node, ITEMS)]
     exported = run("export", "a", "-n", node.address)
     assert exported.exit_code == 0
-    assert "snapshot=1" in node.seen[0].path
+    assert "snapshot=1" in node.seen[-1].path
     node.script = [stored(node, 3)]
     imported = run("import", "-n", node.address, input=exported.stdout_bytes)
     assert (imported.exit_code, imported.stdout) == (0, "ok, 3 keys\n")
@@ -76,7 +76,8 @@ def test_an_export_is_of_one_state_and_can_be_imported(node: Any) -> None:
 
 def test_an_export_that_breaks_off_says_so_and_leaves_whole_lines(node: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bulk, "WRITTEN_BYTES", 1)
-    node.script = [page(node, ITEMS, "t1"), refusal(node, 410, "COMPACTED")]
+    names = page(node, ITEMS, "t0")
+    node.script = [names, page(node, ITEMS, "t1"), refusal(node, 410, "COMPACTED")]
     exported = run("export", "-n", node.address)
     assert exported.exit_code == 1
     assert [json.loads(line)["key"] for line in exported.stdout.splitlines()] == ["a", "é", "ü"]

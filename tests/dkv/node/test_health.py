@@ -82,7 +82,7 @@ def operations(inside: Inside, awaited: tuple[str, ...] = ()) -> NodeOperations:
             nobody,
             nobody,
             nobody,
-            SimpleNamespace(startup=SimpleNamespace(check=lambda: awaited)),
+            SimpleNamespace(startup=SimpleNamespace(check=lambda: awaited), link_monitor=SimpleNamespace(cut=())),
             lambda: 0,
             inside.storage,
             nobody,

@@ -48,7 +48,7 @@ UNUSED = {
     "it is the same text whatever happens": ["GET /", "GET /docs", "GET /openapi.json", "POST / ping", "GET /livez"],
     "it is one node's view or estimate, for which no answer is wrong under faults": [
         *("GET /leader", "GET /metrics", "GET /v1/shards figures"),
-        *("GET /readyz", "GET /readyz slow", "GET /readyz verbose", "GET /readyz wait"),
+        *("GET /readyz", "GET /readyz groups", "GET /readyz slow", "GET /readyz verbose", "GET /readyz wait"),
     ],
     "the testbed's nodes join by gossip": ["POST /join"],
     "locks are only read linearizably": ["GET /v1/locks X-DKV-Min-Index", "GET /v1/locks/{lock} X-DKV-Min-Index"],
