@@ -72,6 +72,11 @@ def test_the_requests_that_missed_are_explained(require, expected):
     assert found(SPREAD, SLOW_FOLLOWER, require=require) == expected
 
 
+def test_writes_that_took_no_time_are_explained_without_reads():
+    """A locustfile may report a business event as a request with ``response_time=0``."""
+    assert found([("buy", "", 30, 0)], {}) == "unclear writes"
+
+
 def test_latency_by_answering_node():
     result = msgspec.json.decode(msgspec.json.encode(result_of(SPREAD, SLOW_FOLLOWER)), type=Result)
     assert profile_text.tails(result)["write p99"] == {"n1": "64.9 ms"}

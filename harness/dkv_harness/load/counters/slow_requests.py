@@ -60,7 +60,8 @@ def focus_of(window: Window, terms: Iterable[Term]) -> Focus | None:
     if missed and missed.term.name:
         kinds = {f"{missed.term.name} requests": routes}
     times = {title: _times(latencies, those) for title, those in kinds.items()}
-    if not any(times.values()):
+    times = {title: counts for title, counts in times.items() if counts}
+    if not times:
         return None
     if missed is None or missed.term.measure == "mean":
         title = max(times, key=lambda title: _waiting_us(times[title]).total())
