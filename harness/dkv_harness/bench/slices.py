@@ -13,7 +13,7 @@ import asyncio
 import os
 import random
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 
@@ -22,7 +22,7 @@ from dkv_harness.bench.changes import Change
 from dkv_harness.bench.contenders import Leader
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.http_contender import HttpContender
-from dkv_harness.bench.run import BlockResult
+from dkv_harness.bench.run import BlockResult, Taken
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.results import recording, statistics
@@ -79,6 +79,12 @@ def joined(slices: Sequence[LoadResult]) -> LoadResult:
     )
 
 
+def _complete_rounds(taken: Collection[Taken], builds: Sequence[str], cell: Cell) -> int:
+    """Return the number of rounds in which all builds have a sample of the cell."""
+    numbers = {number for _, _, number in taken}
+    return sum(all((build, cell, number) in taken for build in builds) for number in numbers)
+
+
 @dataclass(frozen=True, slots=True)
 class SlicedRun:
     """Measures ``cells``, with ``sample_s`` of load for each build. With a ``tolerance``, it may add rounds."""
@@ -91,12 +97,14 @@ class SlicedRun:
         """Measure the rounds that the run still lacks. Raises HarnessError."""
         number = max((number for _, cell, number in runner.files.taken if cell in self.cells), default=0)
         began_s = runner.elapsed_s
-        while number < rounds:
+        complete = {cell: _complete_rounds(runner.files.taken, builds, cell) for cell in self.cells}
+        for done in range(min(complete.values()), rounds):
             began_s = runner.elapsed_s
-            left_s = (rounds - number) * round_s(len(self.cells), len(builds), self.sample_s)
+            cells = [cell for cell in self.cells if complete[cell] <= done]
+            left_s = (rounds - done) * round_s(len(cells), len(builds), self.sample_s)
             number += 1
-            runner.progress.begin(f"round {number} of {rounds}", left_s)
-            await self._round(runner, builds, self.cells, number)
+            runner.progress.begin(f"round {done + 1} of {rounds}", left_s)
+            await self._round(runner, builds, cells, number)
         while cells := self._open_cells(runner):
             last_round_s = runner.elapsed_s - began_s
             began_s = runner.elapsed_s

@@ -95,3 +95,19 @@ async def test_rounds_are_added_only_for_open_cells(tmp_path, monkeypatch, toler
     found = build_comparison.rows(recording.read(scene.path), 0.1)
     assert found[0].rounds == 5
     assert (found[1].rounds > 5, found[1].is_open) == (is_extended, not is_extended)
+
+
+@pytest.mark.asyncio
+async def test_a_continued_run_gets_the_rounds_that_each_cell_lacks(tmp_path, monkeypatch):
+    whole, halved, new = (synthetic.set_cell(connections) for connections in (1, 8, 64))
+    measured = []
+
+    async def measure_round(self, runner, builds, cells, number):
+        measured.append((number, cells))
+
+    monkeypatch.setattr(slices.SlicedRun, "_round", measure_round)
+    runner = Scene(tmp_path).runner
+    taken = {(build, cell, number) for build in ("dkv", OTHER) for cell in (whole, halved) for number in (1, 2)}
+    runner.files.taken = taken - {(OTHER, halved, 2)}
+    await slices.SlicedRun([whole, halved, new], 1).measure(runner, ("dkv", OTHER), 2)
+    assert measured == [(3, [new]), (4, [halved, new])]
