@@ -225,7 +225,7 @@ def _undecided(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> str:
     if unjudged := {row.what: None for row in rows if row.what in events and row.verdict is Change.FEW}:
         return f"measured too seldom in one of the runs, or under other conditions: {'; '.join(unjudged)}"
     if doubtful := [f"{row.what} ({row.unit})" for row in rows if row.verdict is Change.MAYBE_WORSE]:
-        return f"much worse, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
+        return f"possibly a regression, but too noisy to be sure: {'; '.join(doubtful)}. Measure for longer"
     if _have_alike_limits(a, b) is False:
         return "the searches for the limit differ, or one did not end"
     if redefined := {row.unit if row.what in events else row.what for row in rows if row.verdict is Change.REDEFINED}:

@@ -240,3 +240,9 @@ def test_a_clusters_settings_differ_only_if_both_runs_know_them(cluster: dict[st
     found = compare(run("a", cluster={"groups": 1, "tls": "no"}), run("b", cluster=cluster), Random(1))
     assert found.exit_code == (2 if named else 0)
     assert named in found.undecided
+
+
+def test_a_small_loss_beyond_a_small_tolerance_is_not_called_large() -> None:
+    after = rounds(*(round(0.98 * rate) for rate in NOISY))
+    found = compare(run("a", rounds(*NOISY)), run("b", after), Random(1), Thresholds(0.01))
+    assert found.undecided.startswith("possibly a regression")
