@@ -22,7 +22,7 @@ from dkv_harness.bench.changes import Change
 from dkv_harness.bench.contenders import Leader
 from dkv_harness.bench.generator_process import LoadResult
 from dkv_harness.bench.http_contender import HttpContender
-from dkv_harness.bench.run import BlockResult, Taken
+from dkv_harness.bench.run import BlockResult, Taken, Unreliable
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.bench.wires.http1 import Http1Wire
 from dkv_harness.results import recording, statistics
@@ -113,6 +113,13 @@ class SlicedRun:
             number += 1
             runner.progress.say(f"adding round {number}, since noise leaves {len(cells)} of the results open")
             await self._round(runner, builds, cells, number)
+        self._check_measured(runner)
+
+    def _check_measured(self, runner: Runner) -> None:
+        """Raise Unreliable if a cell has no sample. It has no row either, so the other cells alone would decide."""
+        measured = {sample.cell for sample in recording.read(runner.files.path).samples}
+        if lost := [matrix.name(cell) for cell in self.cells if cell not in measured]:
+            raise Unreliable(f"no round could measure {', '.join(lost)}")
 
     def _open_cells(self, runner: Runner) -> list[Cell]:
         if self.tolerance is None:

@@ -7,6 +7,7 @@ import pytest
 from dkv_harness.bench import build_comparison, slices
 from dkv_harness.bench.changes import Change
 from dkv_harness.bench.generator_process import LoadResult
+from dkv_harness.bench.run import Unreliable
 from dkv_harness.results import recording, statistics
 from dkv_harness.results.measurements import Figure
 from dkv_harness.results.recording import Recording
@@ -104,6 +105,8 @@ async def test_a_continued_run_gets_the_rounds_that_each_cell_lacks(tmp_path, mo
 
     async def measure_round(self, runner, builds, cells, number):
         measured.append((number, cells))
+        for cell in self.cells:
+            runner.sample(sample("dkv", number, 1000, cell))
 
     monkeypatch.setattr(slices.SlicedRun, "_round", measure_round)
     runner = Scene(tmp_path).runner
@@ -111,3 +114,15 @@ async def test_a_continued_run_gets_the_rounds_that_each_cell_lacks(tmp_path, mo
     runner.files.taken = taken - {(OTHER, halved, 2)}
     await slices.SlicedRun([whole, halved, new], 1).measure(runner, ("dkv", OTHER), 2)
     assert measured == [(3, [new]), (4, [halved, new])]
+
+
+@pytest.mark.asyncio
+async def test_a_cell_whose_slices_were_all_thrown_away_breaks_the_run(tmp_path, monkeypatch):
+    async def measure_round(self, runner, builds, cells, number):
+        for build in builds:
+            runner.sample(sample(build, number, 1000))
+
+    monkeypatch.setattr(slices.SlicedRun, "_round", measure_round)
+    sliced = slices.SlicedRun([synthetic.set_cell(1), CELL], 1, 0.1)
+    with pytest.raises(Unreliable, match="no round could measure set@leader 1c"):
+        await sliced.measure(Scene(tmp_path).runner, ("dkv", OTHER), 5)
