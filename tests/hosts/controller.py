@@ -99,7 +99,7 @@ class Api(BaseHTTPRequestHandler):
         if path == "/api":
             self._reply(200, {"kind": "APIVersions", "versions": ["v1"]})
         elif path == "/tolerance":
-            self._reply(200, cluster.tolerance())
+            self._send(200, "text/plain", cluster.tolerance())
         elif path == "/apis":
             groups = [
                 {"name": name, "versions": [{"groupVersion": f"{name}/v1", "version": "v1"}]}
@@ -131,10 +131,13 @@ class Api(BaseHTTPRequestHandler):
         self._reply(201 if self.server.cluster.evict(int(name.removeprefix("dkv-"))) else 429, {})
 
     def _reply(self, status: int, document: Any) -> None:
+        self._send(status, "application/json", json.dumps(document))
+
+    def _send(self, status: int, content_type: str, body: str) -> None:
         self.send_response(status)
-        self.send_header("Content-Type", "application/json")
+        self.send_header("Content-Type", content_type)
         self.end_headers()
-        self.wfile.write(json.dumps(document).encode())
+        self.wfile.write(body.encode())
 
     def log_message(self, *words: Any) -> None:
         """Tests read the model."""
