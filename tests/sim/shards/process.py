@@ -52,7 +52,8 @@ class WatchedReplica(Replica[KeyValue]):
 
     def __init__(self, world: World, *, load_machine: Callable[[Iterator[bytes]], KeyValue], **arguments: Any) -> None:
         self._world = world
-        self._opened_at = world.clock.time
+        self._opened_in_world_at = world.clock.time
+        """By the world's clock. The replica's own ``_opened_at`` is by the node's."""
         super().__init__(load_machine=lambda blocks: self._loaded(load_machine(blocks)), **arguments)
 
     def _loaded(self, machine: KeyValue) -> KeyValue:
@@ -84,7 +85,7 @@ class WatchedReplica(Replica[KeyValue]):
         self._world.counts["majorities on disk"] += 1
 
     def close(self, error: Any) -> Iterator[None]:
-        self._world.truth.closed(self.group, self.me, self._opened_at)
+        self._world.truth.closed(self.group, self.me, self._opened_in_world_at)
         return super().close(error)
 
 
