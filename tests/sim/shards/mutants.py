@@ -20,6 +20,7 @@ from dkv.placement import planner, replicas, slots
 from dkv.sharding.reconciler import LeaderDuties, Reconciler
 from dkv.sharding.snapshot_reads import SnapshotReads
 from dkv.sharding.two_phase_commit import Coordinator
+from dkv.slots import HOME
 from dkv.watch.merge import Merge
 from tests.sim.shards.rules import Broken, Rule
 from tests.sim.shards.storage import Storage
@@ -82,7 +83,7 @@ MUTANTS = (
     Mutant(Rule.DURABLE, "deletions during a move stay behind",
            Migration._take_copy, "self._rows.disown(key)", "pass", "single", delay_s=0.02),
     Mutant(Rule.DURABLE, "only home's log is flushed",
-           Storage.commit, "self.disks.values()", "[self.disks[HOME]]"),
+           Storage.commit, "self.disks.values()", f"[self.disks[{HOME}]]"),
     Mutant(Rule.FRESH, "revisions are not lifted when slots arrive",
            Migration.close, "revision_offset=revision_offset", "revision_offset=0", "single"),
     Mutant(Rule.FRESH, "a group answers reads of keys that have left",
