@@ -72,6 +72,10 @@ class Cluster:
         """Return why this cluster does not support the command, or "" if it does."""
         return "" if self.operator.can(command.needs) else "the nodes were started without fault ports"
 
+    def lacks_fault_ports(self) -> bool:
+        """Whether the nodes were started without the fault ports that ``heal`` needs."""
+        return not (self.operator.disks or self.operator.ports.exist())
+
     @property
     def credentials(self) -> Credentials:
         """The CA certificate and the root token with which to call the nodes, if they require them."""

@@ -21,7 +21,7 @@ from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import Operator, slow_cpu_shares
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, UsageError
-from dkv_harness.interfaces import Ability, Link, Shape
+from dkv_harness.interfaces import Link, Shape
 from dkv_harness.survey.survey import State, Survey
 
 
@@ -122,7 +122,7 @@ def _set_on_nodes(operator: Operator, fault: SimpleFault, names: Sequence[str], 
 
 def heal(cluster: Cluster) -> list[str]:
     """Heal every fault of every node: links, clocks, disks, armed crash points, throttling and floods."""
-    warnings = cluster.operator.heal(needs_ports=not cluster.operator.can(Ability.DISK))
+    warnings = cluster.operator.heal(needs_ports=cluster.lacks_fault_ports())
     return ["every link is whole again, and every other fault is taken back", *warnings]
 
 

@@ -94,6 +94,10 @@ class AdaptedCluster(Cluster):
             return "" if can else f"{name}'s data are not on the testbed's FUSE disks"
         return "" if command.needs in (None, *abilities) else f"the adapter of {name} allows no signals"
 
+    def lacks_fault_ports(self) -> bool:
+        """Another system has none, and its faults are healed without them."""
+        return False
+
     def status(self, name: str) -> NodeStatus | None:
         """Return one node's own status, or None if it does not answer. Blocks for a second at most."""
         return self._survey_of([Member(name, "", State.RUNNING)]).statuses.get(name)
