@@ -28,6 +28,7 @@ from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
 from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select_together
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
+from dkv_harness.interfaces import Ability
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_runs
 
@@ -74,7 +75,7 @@ class Cluster:
 
     def lacks_fault_ports(self) -> bool:
         """Whether the nodes were started without the fault ports that ``heal`` needs."""
-        return not (self.operator.disks or self.operator.ports.exist())
+        return not self.operator.can(Ability.DISK)
 
     @property
     def credentials(self) -> Credentials:
