@@ -20,6 +20,10 @@ pytestmark = pytest.mark.slow
 ISOLATE_A_FOLLOWER = Step(number=1, episode=1)
 
 
+def node_with(mutant):
+    return shlex.join([sys.executable, "-m", "tests.zoo.node", "--mutant", mutant, "serve"])
+
+
 def verdict_of(path, steps, node_command=None):
     cluster = ClusterSpec(node_command=node_command)
     options = {"seed": 1, "duration_s": 3, "nodes": 3, "kinds": (), "workload": "register", "clients": 1, "rate": 1}
@@ -43,7 +47,15 @@ def test_sound_nodes_serve_after_a_missed_replacement_and_an_interrupted_electio
 
 @pytest.mark.plain
 def test_a_removal_that_costs_the_majority_is_a_violation(tmp_path):
-    mutant = shlex.join([sys.executable, "-m", "tests.zoo.node", "--mutant", "removal-counts-dead-voters", "serve"])
+    mutant = node_with("removal-counts-dead-voters")
     verdict = verdict_of(tmp_path, (ISOLATE_A_FOLLOWER, Step(number=2, episode=1, activity=Activity.REMOVAL)), mutant)
     assert verdict.sentence.startswith("changes keep a majority: "), verdict.sentence
     assert any("step 2" in line and "is asked to remove" in line for line in told_steps(verdict))
+
+
+@pytest.mark.plain
+def test_wrong_voters_after_a_snapshot_are_a_violation(tmp_path):
+    steps = (ISOLATE_A_FOLLOWER, Step(number=2, episode=1, activity=Activity.JOIN, trims_log=True))
+    verdict = verdict_of(tmp_path, steps, node_with("snapshot-keeps-old-voters"))
+    assert verdict.validity == "invalid"
+    assert "names the voters" in verdict.sentence

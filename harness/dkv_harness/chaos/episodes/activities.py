@@ -96,7 +96,7 @@ class ActivityRun:
         elif activity is Activity.SNAPSHOT:
             fault = self._injector.faults.nodes.get(self.subject, NodeFault.ISOLATED)
             await self._injector.apply(Faults({self.subject: fault}))
-            await self._fill_log()
+            await self._fill_log(self.leader)
         elif activity in ADDING:
             self.joiner = f"n{self._context.dkv.roster.next_number}"
             self._injector.joiners.add(self.joiner)
@@ -136,12 +136,12 @@ class ActivityRun:
         context = self._context
         clock = context.experiment.clock
         faulty = set(self._injector.faults.nodes)
-        age_s = await self._wait_until_noticed() if faulty and self._step.activity in REMOVING else None
         await self._prepare()
-        began_s = clock()
-        context.story.say(self._description() + (f", without {names(faulty)}" if faulty else ""))
         await self._injector.apply(self._faults_during())
         await self._start_joiner()
+        age_s = await self._wait_until_noticed() if faulty and self._step.activity in REMOVING else None
+        began_s = clock()
+        context.story.say(self._description() + (f", without {names(faulty)}" if faulty else ""))
         performing = asyncio.ensure_future(self._perform(CHANGE_S))
         try:
             while not performing.done() and clock() < began_s + CHANGE_S:
@@ -153,6 +153,9 @@ class ActivityRun:
             self._check_removal(faulty, age_s, began_s)
         if faulty:
             context.story.missed[str(self._step.activity)] += 1
+        if faulty and self._step.trims_log and (leader := self._view.leader(context.healthy)):
+            context.story.say(f"{leader} serves writes until it has trimmed that change from its log")
+            await self._fill_log(leader)
         context.show()
 
     async def _wait_until_noticed(self) -> float | None:
@@ -217,7 +220,7 @@ class ActivityRun:
             case Activity.SNAPSHOT:
                 await self._until(self.subject, lambda status: status.applied_index >= commit_index)
             case Activity.CHECKPOINT:
-                await self._fill_log()
+                await self._fill_log(self.leader)
             case Activity.TRANSFER:
                 await self._transfer(within_s)
             case Activity.JOIN:
@@ -253,13 +256,13 @@ class ActivityRun:
         self._context.experiment.world.leaving.add(node)
         await self._context.dkv.ask_removal(at, node, within_s)
 
-    async def _fill_log(self) -> None:
-        last_index = self._view.known[self.leader].last_index
+    async def _fill_log(self, leader: str) -> None:
+        last_index = self._view.known[leader].last_index
         for _ in range(FILL_ROUNDS_MAX):
-            if not await self._context.requests.fill(self.leader, FILL_ENTRIES):
+            if not await self._context.requests.fill(leader, FILL_ENTRIES):
                 return
             await self._view.poll()
-            if self._view.known[self.leader].first_index > last_index + 2:
+            if leader not in self._view.known or self._view.known[leader].first_index > last_index + 2:
                 return
 
     def _record(self, kind: str, node: str) -> None:

@@ -18,7 +18,6 @@ from dkv_harness.chaos.episodes.fault_log import FaultLog
 from dkv_harness.chaos.episodes.faults import HELD, Faults
 from dkv_harness.chaos.episodes.healing import Healing
 from dkv_harness.chaos.episodes.injector import Injector
-from dkv_harness.chaos.episodes.obstacles import SLOW_DISK
 from dkv_harness.chaos.episodes.requests import Requests
 from dkv_harness.chaos.episodes.restart_check import check_restart, truncated_follower
 from dkv_harness.chaos.episodes.service import Service
@@ -40,6 +39,8 @@ ELECTION_S = 1.0
 """The election timeout that is assumed for a store that does not report its own."""
 ONSET_S = 0.2
 """How long a fault that begins gradually is given: time for a slow flush, or for some messages to be held back."""
+SLOWING_DISK = {"fsync_delay_s": 0.11}
+"""A disk before it hangs. One flush above 0.1 s makes it slow for dkv, and one of 0.15 s could start an election."""
 TRICKLE = Shape(rate_bytes_s=4000)
 TRICKLE_READS = 5
 """Late messages arrive one by one, with reads in between."""
@@ -145,6 +146,9 @@ class EpisodeRunner(SideClient):
         """The nodes are ordered by their roles, so that the same choice has the same effect in a replay."""
         nodes = [node for node in dict.fromkeys([*first, *self._view.nodes]) if node in self._view.known]
         possible = majorities.bare_majorities(nodes, self._view.known)
+        if step.excludes_leader:
+            leader = self._view.leader(self._context.healthy)
+            possible = [each for each in possible if leader not in each] or possible
         if not self._injector.faults.is_frozen:  # The same majority would have nothing new to do.
             possible = [each for each in possible if set(each) != set(self._majority)] or possible
         return majorities.choose(possible, self._view.known, wanted, step.choice) if possible else None
@@ -155,6 +159,8 @@ class EpisodeRunner(SideClient):
         voters = {voter for node in majority for voter in self._view.known[node].voters}
         removed = self._experiment.world.leaving - voters - present.nodes.keys()
         others = [node for node in self._view.nodes if node not in majority and node not in removed]
+        leader = self._view.leader(self._context.healthy)
+        others.sort(key=lambda node: node != leader)
         new_faults = itertools.cycle(step.faults)
         faults = {node: present.nodes.get(node) or next(new_faults) for node in others}
         restarted = self._restarted(majority, step)
@@ -165,8 +171,7 @@ class EpisodeRunner(SideClient):
         begun = {node: fault for node, fault in faults.items() if node not in present.nodes}
         held |= await self._begin_gradually(begun, step)
         await self._injector.apply(Faults(faults, held), restarted)
-        leader = self._view.leader([node for node in begun if begun[node] is not NodeFault.KILLED])
-        if leader is not None:
+        if leader in begun and begun[leader] is not NodeFault.KILLED:
             self._requests.start_burst(leader, [leader], step.requests)
 
     def _restarted(self, majority: Sequence[str], step: Step) -> Sequence[str]:
@@ -182,7 +187,7 @@ class EpisodeRunner(SideClient):
         nodes = self._view.nodes
         late = [node for node in begun if begun[node] is NodeFault.LATE]
         held = {(sender, node): HELD for node in late for sender in nodes if sender != node}
-        disks = {node: SLOW_DISK for node in begun if begun[node] is NodeFault.HUNG_DISK}
+        disks = {node: SLOWING_DISK for node in begun if begun[node] is NodeFault.HUNG_DISK}
         present = self._injector.faults
         leader = self._view.leader(self._context.healthy)
         if (held or disks) and leader is not None:

@@ -66,12 +66,15 @@ OBSTACLE_KINDS: Mapping[Obstacle, tuple[str, ...]] = {
 }
 """The kinds that each fault needs. It is recorded as the first of them."""
 
-FREQUENT_FAULTS = {NodeFault.ISOLATED: 8, NodeFault.KILLED: 2, NodeFault.LATE: 4, NodeFault.FULL_DISK: 2}
+FREQUENT_FAULTS = {NodeFault.ISOLATED: 12, NodeFault.KILLED: 2, NodeFault.LATE: 4, NodeFault.FULL_DISK: 2}
+FREQUENT_LEADER_FAULTS = {NodeFault.ISOLATED: 2, NodeFault.LATE: 2, NodeFault.HUNG_DISK: 2}
 FREQUENT_OBSTACLES = {Obstacle.DROP: 3, Obstacle.DELAY: 3}
 """How many times as often as the others these come."""
-RESTARTS = (*[Restart.NONE] * 17, Restart.ONE, Restart.ONE, Restart.ALL)
+STEP_TYPES = (*["interruption"] * 4, *["leader's fault"] * 2, "new majority")
+"""A node that fails only in part does the most harm as a leader, so these steps have their own deck of faults."""
+RESTARTS = (*[Restart.NONE] * 22, Restart.ONE, Restart.ONE, Restart.ALL)
 """A restart takes as long as several steps without one."""
-STEPS = (4, 5, 6, 7, 8)
+STEPS = (5, 6, 7, 8, 9)
 """The lengths of an episode."""
 STEP_S_MIN = 0.25
 """A plan has enough steps for a machine on which they take only this long."""
@@ -175,6 +178,7 @@ class _Drawer:
         self._interrupted = _activities(_INTERRUPTED, kinds)
         self._missed = _activities(_MISSED, kinds)
         self._faults = _weighted(_allowed(NODE_FAULT_KINDS, kinds), FREQUENT_FAULTS)
+        self._leader_faults = _weighted(_allowed(NODE_FAULT_KINDS, kinds), FREQUENT_LEADER_FAULTS)
         self._obstacles = _weighted(_allowed(OBSTACLE_KINDS, kinds), FREQUENT_OBSTACLES)
         self._restarts = RESTARTS if Kill.name in kinds else (Restart.NONE,)
 
@@ -186,9 +190,9 @@ class _Drawer:
             for place in range(self._deal("length", STEPS)):
                 step = self._majority(next(numbers), episode)
                 if misses_change and place == 1:
-                    step = self._with_activity(step, self._deal("missed", self._missed))
-                elif not (misses_change and place == 0) and self._deal("has an activity", (True, True, False)):
-                    step = self._with_interruption(step, done)
+                    step = self._with_missed_change(step)
+                elif not (misses_change and place == 0):
+                    step = self._with_any_type(step, done)
                 yield step
                 if sum(each in ADDING for each in done) != sum(each in REMOVING for each in done):
                     break  # One more step follows a change of size. An even number of voters shows little.
@@ -209,6 +213,19 @@ class _Drawer:
             requests=self._deal("requests", (3, 12, 12)),
             restart=self._deal("restart", self._restarts),
         )
+
+    def _with_any_type(self, step: Step, done: Collection[Activity | None]) -> Step:
+        match self._deal("type", STEP_TYPES):
+            case "interruption":
+                return self._with_interruption(step, done)
+            case "leader's fault":
+                faults = (self._deal("fault of a leader", self._leader_faults), step.faults[1])
+                return msgspec.structs.replace(step, excludes_leader=True, faults=faults)
+        return step
+
+    def _with_missed_change(self, step: Step) -> Step:
+        step = self._with_activity(step, self._deal("missed", self._missed))
+        return msgspec.structs.replace(step, trims_log=self._deal("trims the log", (True, True, False)))
 
     def _with_activity(self, step: Step, activity: Activity) -> Step:
         subject = self._deal(f"subject of {activity}", _PARTS[activity].subjects)

@@ -68,6 +68,13 @@ def test_recovery_only_after_healing_is_a_violation_with_a_story(tmp_path):
     assert steps.count("voters n1, n2, n3") == 3
 
 
+@pytest.mark.parametrize("choice", [0, 0.5, 0.99])
+def test_a_step_can_aim_its_fault_at_the_leader(tmp_path, choice):
+    steps = (Step(number=1, episode=1, choice=choice, excludes_leader=True),)
+    verdict = executed(tmp_path, planned(Episodes(kinds=PORTABLE, steps=steps, is_timed=False)))
+    assert covered_by(verdict).faults == {"isolate-leader": 1}
+
+
 def test_an_overloaded_machine_skips_the_check_and_leaves_the_run_undecided(tmp_path):
     verdict = executed(tmp_path, planned(ISOLATED_LEADER), target=overloaded)
     assert covered_by(verdict).skipped_checks == {service.UNRESPONSIVE: 1}

@@ -26,6 +26,8 @@ def test_a_long_plan_has_every_interruption_and_every_fault():
     assert {(step.activity, step.obstacle) for step in steps if step.obstacle} == set(interruptions(ALL))
     assert {step.activity for step in steps} == {None, *Activity}
     assert {step.faults[0] for step in steps} == set(NodeFault)
+    assert {step.faults[0] for step in steps if step.excludes_leader} == set(NodeFault)
+    assert {step.activity for step in steps if step.trims_log} >= set(ADDING)
     assert set(KINDS) >= step_drawing.KINDS_USED
 
 
