@@ -66,15 +66,15 @@ OBSTACLE_KINDS: Mapping[Obstacle, tuple[str, ...]] = {
 }
 """The kinds that each fault needs. It is recorded as the first of them."""
 
-FREQUENT_FAULTS = {NodeFault.ISOLATED: 12, NodeFault.KILLED: 2, NodeFault.LATE: 4, NodeFault.FULL_DISK: 2}
+FREQUENT_FAULTS = {NodeFault.ISOLATED: 16, NodeFault.KILLED: 2, NodeFault.LATE: 6, NodeFault.FULL_DISK: 2}
 FREQUENT_LEADER_FAULTS = {NodeFault.ISOLATED: 2, NodeFault.LATE: 2, NodeFault.HUNG_DISK: 2}
 FREQUENT_OBSTACLES = {Obstacle.DROP: 3, Obstacle.DELAY: 3}
 """How many times as often as the others these come."""
-STEP_TYPES = (*["interruption"] * 4, *["leader's fault"] * 2, "new majority")
+STEP_TYPES = (*["interruption"] * 5, *["leader's fault"] * 2, *["new majority"] * 2)
 """A node that fails only in part does the most harm as a leader, so these steps have their own deck of faults."""
-RESTARTS = (*[Restart.NONE] * 22, Restart.ONE, Restart.ONE, Restart.ALL)
+RESTARTS = (*[Restart.NONE] * 30, Restart.ONE, Restart.ONE, Restart.ALL)
 """A restart takes as long as several steps without one."""
-STEPS = (5, 6, 7, 8, 9)
+STEPS = (6, 8, 10, 12)
 """The lengths of an episode."""
 STEP_S_MIN = 0.25
 """A plan has enough steps for a machine on which they take only this long."""
@@ -115,19 +115,16 @@ _PARTS = {
     Activity.RETIREMENT: _Parts((*_MEMBERS, Transfer.name), _FOLLOWER),
 }
 _INTERRUPTED = (
-    Activity.REQUESTS,
-    Activity.ELECTION,
-    Activity.ELECTION,
-    Activity.TRANSFER,
-    Activity.TRANSFER,
-    Activity.SNAPSHOT,
-    Activity.SNAPSHOT,
-    Activity.CHECKPOINT,
-    Activity.JOIN,
-    Activity.JOIN,
+    *[Activity.REQUESTS] * 3,
+    *[Activity.ELECTION] * 4,
+    *[Activity.TRANSFER] * 4,
+    *[Activity.SNAPSHOT] * 3,
+    *[Activity.CHECKPOINT] * 2,
+    *[Activity.JOIN] * 2,
     Activity.REMOVAL,
     Activity.LEAVE,
 )
+"""A change of members is rare, because it or its healing starts a node, which takes as long as three other steps."""
 _MISSED = (Activity.REPLACEMENT, Activity.RETIREMENT, Activity.REMOVAL, Activity.JOIN)
 """The changes that a faulty node misses as a whole. The second step of every third episode has one."""
 
