@@ -54,6 +54,8 @@ often waits twice: for the running fsync and its own, or for the way to the lead
 """
 DELAY_LAGS_MIN = 2
 """A delay must also be so many times the lag of the event loops. A node that is short of CPU inflates both alike."""
+SLOWER_NODE_FACTOR = 2.5
+"""A node's disk or network is slow by itself if it takes so many times as long as those of the other nodes."""
 LONG_DELAY_MS = 50.0
 LONG_DELAY_LAGS = 10
 """Waiting for a core cannot explain a delay that is this long, and so many times the lag of the event loops."""
@@ -248,8 +250,7 @@ def _in_whole_test(profile: Profile, slow: SlowRequests, mean_ms: float | None, 
         or _load_generator(profile, mean_ms)
         or _saturated_node(needed)
         or _throttled_node(needed, THROTTLED_SHARE_MIN)
-        or _full_machine(profile)
-        or _shared_cores(profile)
+        or _too_few_cores(profile, slow)
         or _delay(profile, slow, DELAY_MS_MIN)
         or _throttled_tail(profile, needed, slow)
         or _costly_requests(needed, slow, rate_per_s)
@@ -359,6 +360,23 @@ def _costly_requests(nodes: Nodes, slow: SlowRequests, rate_per_s: float) -> Dia
     return Diagnosis(
         Limiter.NODE_CPU, f"{took}, and {name} used {wording.duration(request_ms)} of CPU time per request"
     )
+
+
+def _too_few_cores(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
+    """Waiting for a core delays all nodes alike, so it does not explain one node with a far slower disk or network."""
+    if slow.node and _is_slower_than_others(profile.nodes, slow.node.name):
+        return None
+    return _full_machine(profile) or _shared_cores(profile)
+
+
+def _is_slower_than_others(nodes: Nodes, name: str) -> bool:
+    node = nodes.get(name, NodeProfile())
+    others = [each for other, each in nodes.items() if other != name]
+    fsync_ms = _typical_ms(each.fsync_ms for each in others)
+    round_trip_ms = _typical_ms(each.round_trip_ms for each in others)
+    has_slower_disk = 0 < SLOWER_NODE_FACTOR * fsync_ms < (node.fsync_ms or 0)
+    has_slower_links = 0 < SLOWER_NODE_FACTOR * round_trip_ms < (node.round_trip_ms or 0)
+    return has_slower_disk or has_slower_links
 
 
 def _shared_cores(profile: Profile) -> Diagnosis | None:

@@ -7,7 +7,7 @@ from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.results.causes import Limiter, NodeProfile, Profile, SlowRequests, diagnose
+from dkv_harness.results.causes import Concentration, Limiter, NodeProfile, Profile, SlowRequests, diagnose
 
 IDLE = {"cpu": 0.2, "core_wait": 0.01, "fsync_ms": 0.6, "round_trip_ms": 0.3, "loop_lag_ms": 0.2}
 STARVED = {"core_wait": 0.45, "fsync_ms": 8.3, "round_trip_ms": 2.3, "loop_lag_ms": 2.5}
@@ -17,7 +17,7 @@ IN_CONTAINER = STARVED | {"cpu": 0.1, "quota": 0.4, "quota_throttled": 0.6}
 LOCUST_IN_CONTAINER = {"locust_quota": 0.2, "locust_quota_throttled": 0.6}
 
 
-def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
+def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6, at=None):
     profiles = {
         "n1": NodeProfile(**IDLE | nodes, commit_ms=write_ms),
         "n2": NodeProfile(**IDLE | nodes),
@@ -27,9 +27,9 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6):
     if write_ms is None:
         slow = SlowRequests(requests="reads", latency_ms=read_ms, waits_for=frozenset({Limiter.NETWORK}))
     else:
-        slow = SlowRequests(
-            requests="writes", latency_ms=write_ms, waits_for=frozenset({Limiter.DISK, Limiter.NETWORK})
-        )
+        both = frozenset({Limiter.DISK, Limiter.NETWORK})
+        node = Concentration(at, 0.8) if at else None
+        slow = SlowRequests(requests="writes", latency_ms=write_ms, waits_for=both, node=node)
     return diagnose(profile, slow, mean_ms=slow.latency_ms)
 
 
@@ -87,6 +87,20 @@ def test_cause(write_ms, nodes, machine, cause):
 def test_sentence_has_the_measurements():
     sentence = diagnosis(9.7, {"fsync_ms": 6}, {}).sentence
     assert sentence == "writes spend most of their time on the disk: fsync 6.00 ms of 9.70 ms"
+
+
+@pytest.mark.parametrize(
+    ("write_ms", "last", "cause"),
+    [
+        pytest.param(60, {"fsync_ms": 28}, "disk", id="its disk is slow"),
+        pytest.param(60, {"round_trip_ms": 30}, "network", id="its links are slow"),
+        pytest.param(200, {"fsync_ms": 28}, "unclear", id="its slow disk explains little"),
+        pytest.param(18, {"fsync_ms": 11}, "node-cpu", id="it is like the others"),
+    ],
+)
+def test_full_machine_with_slow_writes_at_one_node(write_ms, last, cause):
+    found = diagnosis(write_ms, STARVED, {"machine_busy": 0.97}, last=last | {"commit_ms": 30}, at="n3")
+    assert (found.cause, found.node) == (cause, "n3")
 
 
 def test_slow_disk_outside_the_majority_is_no_cause():
