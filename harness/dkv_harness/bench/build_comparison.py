@@ -23,6 +23,11 @@ from dkv_harness.results.statistics import Interval, Pair, spread
 from dkv_harness.results.wording import OURS
 from dkv_harness.runtime.terminal import table
 
+EQUAL_BUILDS_SHARE = 0.02
+"""A difference is clear only if its whole interval is beyond this share. Copies of one build have differed by 3 %,
+with intervals that just excluded 1.
+"""
+
 
 @dataclass(frozen=True, slots=True)
 class BuildRow:
@@ -83,7 +88,8 @@ def verdict(ratio: float, interval: Interval, more_is_better: bool, tolerance: f
         return Change.NOISY
     if -loss > tolerance:
         return Change.FASTER if -greatest_loss > tolerance / 2 else Change.MAYBE_BETTER
-    return Change.SAME if interval.holds(1) else changes.slight(ratio, more_is_better)
+    is_clear = least_loss > EQUAL_BUILDS_SHARE or -greatest_loss > EQUAL_BUILDS_SHARE
+    return changes.slight(ratio, more_is_better) if is_clear else Change.SAME
 
 
 def exit_code(found: Sequence[BuildRow]) -> BenchExit:

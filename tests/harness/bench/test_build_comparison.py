@@ -34,6 +34,8 @@ def rows(ratios, tolerance=0.1):
     ("ratios", "verdict", "code", "conclusion"),
     [
         ([0.98, 1.03, 1.0, 0.97, 1.02], Change.SAME, 0, "PASSED: nothing"),
+        ([0.98, 0.97, 0.99, 0.98, 0.98], Change.SAME, 0, "PASSED: nothing"),
+        ([1.02, 1.03, 1.01, 1.02, 1.02], Change.SAME, 0, "PASSED: nothing"),
         ([0.95, 0.94, 0.96, 0.95, 0.95], Change.SLIGHTLY_SLOWER, 0, "PASSED: nothing"),
         ([1.3, 1.25, 1.28], Change.FASTER, 0, "PASSED: nothing"),
         ([0.8, 1.2, 1.0, 0.9, 1.1], Change.NOISY, 0, "noise could hide"),
