@@ -195,15 +195,15 @@ def test_green_names_the_promises_that_were_checked_and_those_that_were_not(mach
 @pytest.mark.parametrize(
     ("options", "durations_s"),
     [
-        ("--budget 3m", [45]),
+        ("--budget 3m", [48]),
         ("--budget 3m --time 30", [30]),
-        ("--budget 3m --episodes", [45, 45, 45]),
+        ("--budget 3m --episodes", [48, 48, 42]),
         ("--budget 3m --nodes 2", []),
         ("--budget 3m --groups 2 --replicas 2", []),
         ("--budget 3m --lasting 1s", []),
         ("--budget 3m --workload lock", []),
         ("--budget 3m --faults delay", []),
-        (f"--budget 4m --system {__name__}:Electing", [45]),
+        (f"--budget 4m --system {__name__}:Electing", [48]),
         (f"--budget 3m --system {__name__}:Store", []),
     ],
 )

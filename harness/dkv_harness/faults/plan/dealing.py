@@ -82,8 +82,10 @@ STORAGE_SETTINGS = {"checkpoint_entries": 400, "keep_entries": 100_000}
 """Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log. The log is kept,
 because a snapshot from the leader would replace whatever a node has recovered wrongly.
 """
-EPISODES_RUN_S = 45.0
-"""A run with episodes takes about as long as the two runs before it, with their starts and final checks."""
+EPISODES_RUN_S = 48.0
+"""A run with episodes takes about as long as the two runs before it, with their starts and final checks. With longer
+ones, ten minutes would not reach every workload.
+"""
 EPISODE_NODES = (3, 3, 3, 3, 5)
 """Bare majorities of an even number of nodes overlap in two, which hides the mistake of one."""
 LEFT_OUT_EVERY = 4
