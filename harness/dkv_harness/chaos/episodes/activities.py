@@ -136,12 +136,13 @@ class ActivityRun:
         context = self._context
         clock = context.experiment.clock
         faulty = set(self._injector.faults.nodes)
+        shrinks = self._step.activity in REMOVING and self._step.activity not in ADDING
+        age_s = await self._wait_until_noticed() if faulty and shrinks else None
         await self._prepare()
-        await self._injector.apply(self._faults_during())
-        await self._start_joiner()
-        age_s = await self._wait_until_noticed() if faulty and self._step.activity in REMOVING else None
         began_s = clock()
         context.story.say(self._description() + (f", without {names(faulty)}" if faulty else ""))
+        await self._injector.apply(self._faults_during())
+        await self._start_joiner()
         performing = asyncio.ensure_future(self._perform(CHANGE_S))
         try:
             while not performing.done() and clock() < began_s + CHANGE_S:

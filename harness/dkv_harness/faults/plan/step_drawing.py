@@ -125,8 +125,10 @@ _INTERRUPTED = (
     Activity.LEAVE,
 )
 """A change of members is rare, because it or its healing starts a node, which takes as long as three other steps."""
-_MISSED = (Activity.REPLACEMENT, Activity.RETIREMENT, Activity.REMOVAL, Activity.JOIN)
-"""The changes that a faulty node misses as a whole. The second step of every third episode has one."""
+_MISSED = (*[Activity.REPLACEMENT] * 2, Activity.RETIREMENT, Activity.REMOVAL, Activity.JOIN)
+"""The changes that a faulty node misses as a whole. The second step of every second episode has one. Only after a
+replacement does that node form a majority with nodes that it does not know.
+"""
 
 KINDS_USED = frozenset(
     itertools.chain(
@@ -182,7 +184,7 @@ class _Drawer:
     def steps(self) -> Iterator[Step]:
         numbers = itertools.count(1)
         for episode in itertools.count(1):
-            misses_change = bool(self._missed) and self._deal("misses a change", (True, False, False))
+            misses_change = bool(self._missed) and self._deal("misses a change", (True, False))
             done: list[Activity | None] = []
             for place in range(self._deal("length", STEPS)):
                 step = self._majority(next(numbers), episode)
