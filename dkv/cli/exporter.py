@@ -30,11 +30,12 @@ class Exporter:
         self._client = client
         self._allows_slow_link = allows_slow_link
         self._has_long_timeout = False
+        self._tries_one_page = False
         self._window = TransferWindow(PAGE_KEYS_MIN, PAGE_KEYS_MAX)
 
     def scan(self, prefix: str) -> Iterator[Item]:
-        size = PAGE_KEYS_MAX if self._has_few_keys(prefix) else self._window.size
-        paging = Paging(prefix, "", None, size, snapshot=True, convert=Item.of)
+        paging = Paging(prefix, "", None, self._window.size, snapshot=True, convert=Item.of)
+        self._tries_one_page = self._has_few_keys(prefix)
         yield from self._client._scan(paging, self._fetch_and_resize)
 
     def _has_few_keys(self, prefix: str) -> bool:
@@ -43,12 +44,25 @@ class Exporter:
         return self._fetch(names).value.next is None
 
     def _fetch_and_resize(self, paging: Paging[Any]) -> Done[Page]:
+        if self._tries_one_page:
+            self._tries_one_page = False
+            if (done := self._fetch_full_page(paging)) is not None:
+                return done
+        paging.resize(self._window.size)
         asked_at = time.monotonic()
         done = self._fetch(paging)
-        if len(done.value.items) <= self._window.size:  # The duration of a full first page would count as latency.
-            self._window.record(len(done.value.items), time.monotonic() - asked_at)
-        paging.resize(self._window.size)
+        self._window.record(len(done.value.items), time.monotonic() - asked_at)
         return done
+
+    def _fetch_full_page(self, paging: Paging[Any]) -> Done[Page] | None:
+        """Return None if it outlasts the timeout that the user gave, which smaller pages may not."""
+        paging.resize(PAGE_KEYS_MAX)
+        try:
+            return self._fetch(paging)
+        except Timeout:
+            if self._allows_slow_link:
+                raise
+            return None
 
     def _fetch(self, paging: Paging[Any]) -> Done[Page]:
         if not self._has_long_timeout:

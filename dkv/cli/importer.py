@@ -19,6 +19,7 @@ from codecs import BOM_UTF8
 from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import chain, islice
 from typing import Annotated, BinaryIO, Final
@@ -124,12 +125,14 @@ class _Batch:
 class Importer:
     """Imports one file. All lines before ``next_line`` are done.
 
-    Without ``allows_slow_link``, each batch has the client's timeout.
+    Without ``allows_slow_link``, each batch has the client's timeout. A whole file is the exception, because it cannot
+    be divided for a slow link: the client's timeout then applies to the checks that the cluster still answers.
     """
 
     def __init__(self, client: Client, *, keep: bool, first: int, allows_slow_link: bool = False) -> None:
         self._client = client
         self._allows_slow_link = allows_slow_link
+        self._check_timeout_s = CHECK_TIMEOUT_S if allows_slow_link else client._session.timeout_s
         self._window = TransferWindow(WINDOW_BYTES_MIN, IN_FLIGHT_MAX * BATCH_BYTES_MAX)
         self._keep_existing = keep
         self._in_flight: deque[_Batch] = deque()
@@ -216,7 +219,11 @@ class Importer:
         flying = self._in_flight
         # The first batch is sent alone, so that the client finds the leader, or an error, before it sends more.
         is_first = not (flying or self.stored or self.kept)
-        batch.is_risky |= is_first
+        is_large_whole_file = is_first and len(batch.numbers) > 1 and batch.size_bytes > SMALL_BATCH_BYTES
+        if is_large_whole_file:
+            self._find_leader(batch)
+        else:
+            batch.is_risky |= is_first
         while flying and (
             batch.is_risky
             or flying[0].is_risky
@@ -228,10 +235,20 @@ class Importer:
             self._confirm_oldest()
         batch.window_bytes = self._window.size
         # A small first batch keeps the usual timeout, and so tells for certain whether anything reached the cluster.
-        batch.has_long_timeout = self._allows_slow_link and (not is_first or batch.size_bytes > SMALL_BATCH_BYTES)
+        may_be_slow = not is_first or batch.size_bytes > SMALL_BATCH_BYTES
+        batch.has_long_timeout = is_large_whole_file or (self._allows_slow_link and may_be_slow)
         flying.append(batch)
         batch.hedge_s = self._hedge_s(batch)
         batch.answers = in_thread(lambda: self._ask_timed(batch))
+
+    def _find_leader(self, batch: _Batch) -> None:
+        """Send an empty write with the usual timeout, so that the batch does not cross a slow link to a follower."""
+        try:
+            with suppress(BadRequest, RouteNotFound, UpgradePending):
+                self._run(batch, calls.sets_in_txn([], _new_id()))
+        except DkvError as error:
+            error.message = f"{error.message} {self.where_it_stands()}"
+            raise
 
     def _hedge_s(self, batch: _Batch) -> float:
         """Return after what time without an answer a frozen node is likelier than a slow link."""
@@ -259,7 +276,7 @@ class Importer:
         until = time.monotonic() + BUSY_S_MAX
         timeout_s = None
         if batch.has_long_timeout:
-            timeout_s = SLOW_TIMEOUT_S
+            timeout_s = max(SLOW_TIMEOUT_S, self._check_timeout_s)
             call = msgspec.structs.replace(call, backoff_s_max=CHECK_TIMEOUT_S, hedge_s=batch.hedge_s)
         while True:
             try:
@@ -316,7 +333,7 @@ class Importer:
             wait([batch.answers])
             return
         try:
-            wait_while_alive(self._client, batch.answers, is_at_leader=True)
+            wait_while_alive(self._client, batch.answers, is_at_leader=True, timeout_s=self._check_timeout_s)
         except DkvError as error:
             raise UnknownOutcome(f"{error.message} {self.where_it_stands(Outcome.UNKNOWN)}") from None
 
@@ -371,10 +388,12 @@ def _read_one_batch(lines: Iterator[bytes]) -> tuple[list[bytes], bool]:
     """Read until the lines end or exceed a batch. Return them, and whether they fit."""
     raws: list[bytes] = []
     size_bytes = 0
+    records = 0
     for raw in lines:
         raws.append(raw)
         size_bytes += len(raw)
-        if len(raws) > BATCH_LINES_MAX or size_bytes > BATCH_BYTES_MAX:
+        records += not raw.isspace()
+        if records > BATCH_LINES_MAX or size_bytes > BATCH_BYTES_MAX:
             return raws, False
     return raws, True
 

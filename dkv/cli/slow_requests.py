@@ -99,14 +99,19 @@ def _reaches_majority(view: Mapping[str, Any], voters: Collection[str]) -> bool:
 
 
 def wait_while_alive(
-    client: Client, request: Future[Any], node: str | None = None, *, is_at_leader: bool = False
+    client: Client,
+    request: Future[Any],
+    node: str | None = None,
+    *,
+    is_at_leader: bool = False,
+    timeout_s: float = CHECK_TIMEOUT_S,
 ) -> None:
-    """Wait until ``request`` has ended. Raises the error of a check that fails before that.
+    """Wait until ``request`` has ended. Raises the error of a check that fails before that, in ``timeout_s``.
 
     An error is ignored if a transfer made progress, as the check may have waited behind it.
     """
     while wait([request], CHECK_INTERVAL_S).not_done:
-        error, has_progress = _check_beside_transfer(client, node)
+        error, has_progress = _check_beside_transfer(client, node, timeout_s)
         if has_progress or request.done():
             continue
         if error is not None:
@@ -125,10 +130,10 @@ def _check_link_to_leader(client: Client) -> None:
             client._session.nodes.note_unreachable(leader, client._clock())
 
 
-def _check_beside_transfer(client: Client, node: str | None) -> tuple[DkvError | None, bool]:
+def _check_beside_transfer(client: Client, node: str | None, timeout_s: float) -> tuple[DkvError | None, bool]:
     """Return the result of ``check_alive``, and whether a transfer made progress meanwhile."""
     before = _transferred_bytes(client)
-    check = in_thread(lambda: check_alive(client, node, CHECK_TIMEOUT_S))
+    check = in_thread(lambda: check_alive(client, node, timeout_s))
     has_progress = False
     while True:
         is_done = bool(wait([check], CHECK_INTERVAL_S).done)

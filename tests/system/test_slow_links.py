@@ -26,6 +26,7 @@ pytestmark = pytest.mark.slow
 BYTES_PER_S = 125_000
 VALUE = "v" * int(BYTES_PER_S * (TIMEOUT_S + 1))
 LINE = json.dumps({"key": "k", "val": VALUE}) + "\n"
+SMALL_FILE = "".join(json.dumps({"key": str(number), "val": "v" * 1000}) + "\n" for number in range(900))
 
 
 def relay(source, target, is_slow):
@@ -58,9 +59,9 @@ def slow_link(node, direction):
             server.shutdown()
 
 
-def dkv(address, *words):
+def dkv(address, *words, lines=LINE):
     command = [sys.executable, "-m", "dkv", *words, "--nodes", address]
-    return subprocess.run(command, input=LINE, capture_output=True, text=True, timeout=SLOW_TIMEOUT_S / 2)
+    return subprocess.run(command, input=lines, capture_output=True, text=True, timeout=SLOW_TIMEOUT_S / 2)
 
 
 def test_an_import_waits_for_a_slow_link(start):
@@ -97,6 +98,24 @@ def test_a_given_timeout_ends_a_transfer_that_makes_progress(start, command):
     node.put("k", VALUE)
     with slow_link(node, "down") as address:
         assert "did not answer in time" in dkv(address, command, "--timeout", "1").stderr
+
+
+@pytest.mark.parametrize(("command", "direction"), [("import", "up"), ("export", "down")])
+def test_a_small_file_may_take_longer_than_the_given_timeout(start, command, direction):
+    node = start("n1")
+    if command == "export":
+        assert dkv(node.ready["rest"], "import", lines=SMALL_FILE).returncode == 0
+    with slow_link(node, direction) as address:
+        result = dkv(address, command, "--timeout", "5s", lines=SMALL_FILE)
+    assert result.returncode == 0, result.stderr
+    assert len(dkv(node.ready["rest"], "export").stdout.splitlines()) == 900
+
+
+def test_a_small_file_is_known_not_to_be_stored_if_no_node_runs(start):
+    node = start("n1")
+    node.end(signal.SIGKILL)
+    result = dkv(node.ready["rest"], "import", lines=SMALL_FILE)
+    assert result.returncode == ClientExit.UNREACHABLE, result.stderr
 
 
 def test_an_import_does_not_wait_for_a_node_that_hangs(start):

@@ -25,7 +25,8 @@ class Cluster:
     """In the place of a client. Batches overtake each other; the one with the value ``refused`` is refused once."""
 
     def __init__(self, seed, refused=None, *, is_sharded=False, refusal=None):
-        self._session = SimpleNamespace(nodes=SimpleNamespace(routes=SimpleNamespace(is_sharded=is_sharded)))
+        nodes = SimpleNamespace(routes=SimpleNamespace(is_sharded=is_sharded))
+        self._session = SimpleNamespace(nodes=nodes, timeout_s=5)
         self.rng, self.refused, self.refusal, self.state, self.paths = random.Random(seed), refused, refusal, {}, []
 
     def _run(self, call, timeout_s=None):
@@ -149,4 +150,12 @@ def test_a_file_that_fits_into_a_batch_is_one_request(monkeypatch, lines, line_b
     cluster = Cluster(0)
     list(Importer(cluster, keep=False, first=1).run(io.BytesIO(text.encode())))
     assert len(cluster.state) == lines
-    assert (cluster.paths == ["/"]) == is_atomic
+    assert (cluster.paths == [TXN, TXN]) == is_atomic  # An empty write comes first.
+
+
+def test_a_large_whole_file_follows_an_empty_write_and_asks_for_no_replies():
+    cluster = Cluster(0)
+    lines = "".join(json.dumps({"key": key, "val": "v" * 20_000}) + "\n" for key in "ab")
+    list(Importer(cluster, keep=False, first=1).run(io.BytesIO(f"{lines}\n".encode())))
+    assert cluster.paths == [TXN, TXN]
+    assert sorted(cluster.state) == ["a", "b"]
