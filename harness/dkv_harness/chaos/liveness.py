@@ -12,6 +12,7 @@ causes no violation: the fault then goes unchecked.
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import deque
 from collections.abc import Sequence
 
@@ -19,6 +20,7 @@ from dkv_harness.experiment import checks, onsets
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.final_phase import BOUND_S
 from dkv_harness.faults.fault import UNTIL_SERVED, Fault
+from dkv_harness.faults.plan.steps import NodeFault
 from dkv_harness.history.records import Check, Phase, Validity
 from dkv_harness.interfaces import NotApplied, Unknown
 from dkv_harness.systems import registry
@@ -36,6 +38,27 @@ STATUS_AGE_S_MAX = 3.0
 GIVE_UP_FACTOR = 2
 """A fault is healed unchecked after this multiple of the bound."""
 SHOWN_REQUESTS = 8
+_OF_EPISODE = re.compile(r"(.+) did not serve a \w+ within (\S+) s, although .+ majority \((\S+) ([^;]+).*\)")
+_RELEASED_FAULTS = {
+    NodeFault.HUNG_DISK.value: "its disk hangs",
+    NodeFault.FULL_DISK.value: "disk-full",
+    NodeFault.KILLED.value: "kill",
+    NodeFault.PAUSED.value: "pause",
+}
+
+
+def in_released_wording(sentence: str) -> str:
+    """Return an episode's violation of liveness as ``Liveness`` would word it. Other sentences stay as they are."""
+    match = _OF_EPISODE.fullmatch(sentence)
+    if match is None:
+        return sentence
+    stalled, bound_s, faulty, fault = match.groups()
+    return _complaint(stalled, float(bound_s), faulty, _RELEASED_FAULTS.get(fault, fault))
+
+
+def _complaint(stalled: str, bound_s: float, faulty: str, fault: str) -> str:
+    although = f"although only {faulty} had a fault ({fault})"
+    return f"{stalled} did not serve a write and a read within {bound_s:g} s, {although}"
 
 
 class Liveness(SideClient):
@@ -67,10 +90,8 @@ class Liveness(SideClient):
             self._tolerated += 1
         elif is_overdue:
             stalled = [node for node in healthy if node not in served]
-            sentence = (
-                f"{', '.join(stalled)} did not serve a write and a read within {self._bound_s:g} s, although only "
-                f"{', '.join(injected.nodes)} had a fault ({injected.detail or fault.kind})"
-            )
+            faulty = ", ".join(injected.nodes)
+            sentence = _complaint(", ".join(stalled), self._bound_s, faulty, injected.detail or fault.kind)
             check = Check(name=NAME, validity=Validity.INVALID, sentence=sentence, last_operations=(*self._failures,))
             self._violation = onsets.dated(check, injected.ended_s, stalled)
         else:

@@ -147,7 +147,7 @@ class Run:
         self._group = asyncio.TaskGroup()
         self._context = RunContext(self._group, AsyncExitStack(), experiment.events, experiment.announce)
         self._side_clients: list[SideClient] = []
-        self._episodes = EpisodeRunner(experiment, episodes) if (episodes := plan.episodes) else None
+        self._episodes = EpisodeRunner(experiment, plan.episodes, keep_going=keep_going) if plan.episodes else None
         experiment.own_violations = self._online_checks
         if is_sharded(target, plan):
             experiment.order.by_key = True
@@ -255,7 +255,8 @@ class Run:
 
     async def _run_clients(self, nemesis: asyncio.Task[None]) -> None:
         await self._clients.run(self._operations)
-        self._experiment.announce("last faults")
+        if self._episodes is None:
+            self._experiment.announce("last faults")
         prolonged_s = sum(side_client.prolongs_s_max for side_client in self._side_clients)
         await asyncio.wait((nemesis,), timeout=STRAGGLERS_S + prolonged_s)
         nemesis.cancel()

@@ -13,6 +13,7 @@ import msgspec
 
 from dkv.errors import VerdictExit
 from dkv.notation import counted
+from dkv_harness.chaos import liveness
 from dkv_harness.chaos.coverage import Coverage, covered_by
 from dkv_harness.checker.explanation import NEWER
 from dkv_harness.history.records import Check, Validity, Verdict
@@ -46,7 +47,7 @@ class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def _matches(self, finding: str) -> bool:
         """Whether the finding matches in any released wording, so that an upgrade makes no known violation new."""
-        wordings = (finding, finding.replace(NEWER, ""))
+        wordings = (finding, finding.replace(NEWER, ""), liveness.in_released_wording(finding))
         return any(re.search(self.sentence, wording) for wording in wordings)
 
 

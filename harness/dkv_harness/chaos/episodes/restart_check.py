@@ -15,6 +15,7 @@ from dkv_harness.survey.status import NodeStatus
 
 POLLS_MAX = 300
 """How often a node is polled until it has started, which is at least ten seconds."""
+NO_STATUS = "a node with a truncated log did not report its status around its restart"
 
 
 def truncated_follower(view: View) -> str | None:
@@ -33,7 +34,9 @@ async def check_restart(context: Context, node: str) -> None:
     before = await _status_at_rest(context, node)
     await context.injector.apply(isolated, [node])
     after = await _status_at_rest(context, node)
-    if before and after and (before.last_index, before.voters) != (after.last_index, after.voters):
+    if before is None or after is None:
+        context.story.skip(NO_STATUS)
+    elif (before.last_index, before.voters) != (after.last_index, after.voters):
         sentence = (
             f"{node} had a log that ended at {before.last_index} and the voters {names(before.voters)}. After a "
             f"restart in isolation, it ends at {after.last_index}, and they are {names(after.voters)}"

@@ -48,9 +48,13 @@ NO_CHOICE = "the nodes that can be started are no majority"
 
 
 class EpisodeRunner(SideClient):
-    """Runs the episodes until the plan's time is up, or until the first violation of its own checks."""
+    """Runs the episodes until the plan's time is up, or until the first violation of its own checks.
 
-    def __init__(self, experiment: Experiment, episodes: Episodes) -> None:
+    With ``keep_going`` a violation ends only its episode, and the first one of each check is reported.
+    """
+
+    def __init__(self, experiment: Experiment, episodes: Episodes, *, keep_going: bool) -> None:
+        self._keep_going = keep_going
         self._experiment = experiment
         self._episodes = episodes
         self._tasks = asyncio.TaskGroup()
@@ -62,7 +66,7 @@ class EpisodeRunner(SideClient):
         self._story = Story(experiment.clock, self._lines.append)
         self._requests = Requests(experiment, self._tasks)
         self._context = Context(experiment, view, self._injector, log, self._requests, self._story)
-        self._violation: Check | None = None
+        self._violations: dict[str, Check] = {}
         self._last_step = 0
         self._majority: Sequence[str] = ()
 
@@ -76,14 +80,16 @@ class EpisodeRunner(SideClient):
     async def _run_episodes(self) -> None:
         await self._view.poll()
         await self._injector.apply(Faults())
-        try:
-            for number, steps in itertools.groupby(self._episodes.steps, lambda step: step.episode):
-                self._requests.episode = number
-                if not self._has_time() or not await self._run_episode([*steps]):
-                    return
-        except Violation as violation:
-            self._violation = violation.check
-            self._experiment.note_violation()
+        for number, steps in itertools.groupby(self._episodes.steps, lambda step: step.episode):
+            self._requests.episode = number
+            try:
+                goes_on = self._has_time() and await self._run_episode([*steps])
+            except Violation as violation:
+                self._violations.setdefault(violation.check.name, violation.check)
+                self._experiment.note_violation()
+                goes_on = self._keep_going and await self._heal()
+            if not goes_on:
+                return
 
     def _has_time(self) -> bool:
         return not self._episodes.is_timed or self._experiment.clock() < self._experiment.plan.duration_s
@@ -97,12 +103,15 @@ class EpisodeRunner(SideClient):
             await self._run_step(step)
             if not self._has_time():
                 break
-        self._story.say("everything is healed")
-        is_at_rest = await Healing(self._context).run()
+        is_at_rest = await self._heal()
         if is_at_rest and self._can_check_restart() and (node := truncated_follower(self._view)):
             await check_restart(self._context, node)
             is_at_rest = await Healing(self._context).run()
         return is_at_rest
+
+    async def _heal(self) -> bool:
+        self._story.say("everything is healed")
+        return await Healing(self._context).run()
 
     def _can_check_restart(self) -> bool:
         return self._experiment.target.exact_terms and Kill.name in self._episodes.kinds
@@ -146,9 +155,9 @@ class EpisodeRunner(SideClient):
         """The nodes are ordered by their roles, so that the same choice has the same effect in a replay."""
         nodes = [node for node in dict.fromkeys([*first, *self._view.nodes]) if node in self._view.known]
         possible = majorities.bare_majorities(nodes, self._view.known)
-        if step.excludes_leader:
+        if step.keeps_leader is not None:
             leader = self._view.leader(self._context.healthy)
-            possible = [each for each in possible if leader not in each] or possible
+            possible = [each for each in possible if (leader in each) == step.keeps_leader] or possible
         if not self._injector.faults.is_frozen:  # The same majority would have nothing new to do.
             possible = [each for each in possible if set(each) != set(self._majority)] or possible
         return majorities.choose(possible, self._view.known, wanted, step.choice) if possible else None
@@ -222,7 +231,7 @@ class EpisodeRunner(SideClient):
     # ---- the results
 
     def online_checks(self) -> list[Check]:
-        return [self._violation] if self._violation else []
+        return [*self._violations.values()]
 
     def checks(self) -> list[Check]:
         story = self._story
@@ -230,9 +239,7 @@ class EpisodeRunner(SideClient):
             _held(liveness.NAME, "majorities", story.checks, Validity.UNKNOWN),
             _held(activities.NAME, "changes", story.safe_changes, Validity.VALID),
         ]
-        if self._violation is None:
-            return own
-        return [self._violation, *(check for check in own if check.name != self._violation.name)]
+        return [*self._violations.values(), *(check for check in own if check.name not in self._violations)]
 
     @property
     def requests(self) -> Requests:

@@ -216,8 +216,12 @@ def with_steps(pair: Pair, numbers: Collection[int]) -> Pair:
     episodes = plan.episodes
     assert episodes is not None, "the plan has no steps"
     kept = tuple(step for step in episodes.steps if step.number in numbers)
+    end_s = len(kept) * STEP_S
+    if operations:  # The load should last as long as the steps. A timed plan has more steps than were run.
+        share = 1 if episodes.is_timed else 2 * len(kept) / len(episodes.steps)
+        end_s = max(end_s, share * plan.duration_s)
     plan = with_episodes(plan, msgspec.structs.replace(episodes, steps=kept, is_timed=False))
-    return until((plan, operations), len(kept) * STEP_S)
+    return until((plan, operations), end_s)
 
 
 def with_durations(pair: Pair, durations_s: dict[int, float]) -> Pair:

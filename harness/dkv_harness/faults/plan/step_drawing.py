@@ -39,7 +39,7 @@ from dkv_harness.interfaces import MessageKind as Message
 T = TypeVar("T")
 
 ISOLATION = (IsolateLeader.name, IsolateFollower.name)
-"""Every activity needs these kinds. A step does not know in advance whether it hits a leader."""
+"""Every interruption needs both kinds, because it ends with all links failing."""
 PORTABLE = (*ISOLATION, Kill.name, Pause.name)
 """The kinds for other stores. Electing by majority does not imply that they tolerate a node that fails only in part."""
 
@@ -51,7 +51,7 @@ NODE_FAULT_KINDS: Mapping[NodeFault, tuple[str, ...]] = {
     NodeFault.LATE: (ClockRate.name, LateEntries.name, *ISOLATION),
     NodeFault.KILLED: (Kill.name,),
     NodeFault.PAUSED: (Pause.name,),
-    NodeFault.HUNG_DISK: (SlowFsync.name, Kill.name),
+    NodeFault.HUNG_DISK: (SlowFsync.name,),
     NodeFault.FULL_DISK: (DiskFull.name,),
     NodeFault.FAILING_DISK: (IoError.name,),
 }
@@ -143,12 +143,12 @@ KINDS_USED = frozenset(
 def usable(kinds: Collection[str], *, is_dkv: bool) -> tuple[str, ...]:
     """Return those of these kinds that episodes can use. It is empty if they cannot keep a node out of a majority."""
     found = tuple(kind for kind in kinds if kind in (KINDS_USED if is_dkv else PORTABLE))
-    return found if _allowed(NODE_FAULT_KINDS, found) else ()
+    return found if _node_faults(found) else ()
 
 
 def interruptions(kinds: Collection[str]) -> list[tuple[Activity, Obstacle]]:
     """Return the pairs that steps with these kinds can have."""
-    return [*itertools.product(_activities(dict.fromkeys(_INTERRUPTED), kinds), _allowed(OBSTACLE_KINDS, kinds))]
+    return [*itertools.product(dict.fromkeys(_interrupted(kinds)), _allowed(OBSTACLE_KINDS, kinds))]
 
 
 def draw_episodes(seed: int, kinds: Sequence[str], duration_s: float) -> Episodes:
@@ -162,8 +162,18 @@ def _allowed(needs: Mapping[T, Collection[str]], kinds: Collection[str]) -> list
     return [option for option, needed in needs.items() if set(needed).issubset(kinds)]
 
 
+def _node_faults(kinds: Collection[str]) -> list[NodeFault]:
+    """One kind of isolation is enough for a node's fault, since a step can aim it at the leader or at a follower."""
+    has_isolation = not set(ISOLATION).isdisjoint(kinds)
+    return _allowed(NODE_FAULT_KINDS, [*kinds, *ISOLATION] if has_isolation else kinds)
+
+
 def _activities(wanted: Collection[Activity], kinds: Collection[str]) -> list[Activity]:
-    return [activity for activity in wanted if {*ISOLATION, *_PARTS[activity].kinds}.issubset(kinds)]
+    return [activity for activity in wanted if set(_PARTS[activity].kinds).issubset(kinds)]
+
+
+def _interrupted(kinds: Collection[str]) -> list[Activity]:
+    return _activities(_INTERRUPTED, kinds) if set(ISOLATION).issubset(kinds) else []
 
 
 def _weighted(options: Sequence[T], weights: Mapping[T, int]) -> list[T]:
@@ -174,10 +184,13 @@ class _Drawer:
     def __init__(self, rng: random.Random, kinds: Collection[str]) -> None:
         self._rng = rng
         self._decks: dict[str, list[Any]] = {}
-        self._interrupted = _activities(_INTERRUPTED, kinds)
+        self._interrupted = _interrupted(kinds)
         self._missed = _activities(_MISSED, kinds)
-        self._faults = _weighted(_allowed(NODE_FAULT_KINDS, kinds), FREQUENT_FAULTS)
-        self._leader_faults = _weighted(_allowed(NODE_FAULT_KINDS, kinds), FREQUENT_LEADER_FAULTS)
+        self._faults = _weighted(_node_faults(kinds), FREQUENT_FAULTS)
+        self._leader_faults = _weighted(_node_faults(kinds), FREQUENT_LEADER_FAULTS)
+        self._lasting_faults = [fault for fault in self._faults if fault is not NodeFault.PAUSED] or self._faults
+        """A pause ends with its step, because it delays every poll."""
+        self._isolations = [kind for kind in ISOLATION if kind in kinds]
         self._obstacles = _weighted(_allowed(OBSTACLE_KINDS, kinds), FREQUENT_OBSTACLES)
         self._restarts = RESTARTS if Kill.name in kinds else (Restart.NONE,)
 
@@ -188,11 +201,13 @@ class _Drawer:
             done: list[Activity | None] = []
             for place in range(self._deal("length", STEPS)):
                 step = self._majority(next(numbers), episode)
-                if misses_change and place == 1:
+                if misses_change and place == 0:
+                    step = msgspec.structs.replace(step, faults=(self._deal("lasting", self._lasting_faults),))
+                elif misses_change and place == 1:
                     step = self._with_missed_change(step)
-                elif not (misses_change and place == 0):
+                else:
                     step = self._with_any_type(step, done)
-                yield step
+                yield self._with_allowed_isolation(step)
                 if sum(each in ADDING for each in done) != sum(each in REMOVING for each in done):
                     break  # One more step follows a change of size. An even number of voters shows little.
                 done.append(step.activity)
@@ -219,8 +234,14 @@ class _Drawer:
                 return self._with_interruption(step, done)
             case "leader's fault":
                 faults = (self._deal("fault of a leader", self._leader_faults), step.faults[1])
-                return msgspec.structs.replace(step, excludes_leader=True, faults=faults)
+                return msgspec.structs.replace(step, keeps_leader=False, faults=faults)
         return step
+
+    def _with_allowed_isolation(self, step: Step) -> Step:
+        """If only a leader or only a follower may be isolated, aim the step's isolation at such a node."""
+        if len(self._isolations) != 1 or IsolateLeader.name not in NODE_FAULT_KINDS[step.faults[0]]:
+            return step
+        return msgspec.structs.replace(step, keeps_leader=self._isolations == [IsolateFollower.name])
 
     def _with_missed_change(self, step: Step) -> Step:
         step = self._with_activity(step, self._deal("missed", self._missed))

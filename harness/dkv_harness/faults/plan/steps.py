@@ -107,8 +107,8 @@ class Step(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """Whether the healthy nodes must first serve without further faults. An election would free a stuck node."""
     trims_log: bool = False
     """Whether the log is trimmed after a change that has finished, so that the faulty nodes get it in a snapshot."""
-    excludes_leader: bool = False
-    """Whether the majority is chosen without the leader, which then gets the first of the ``faults``."""
+    keeps_leader: bool | None = None
+    """Whether the leader is in the majority; None leaves that open. If it is not, it gets the first ``faults``."""
     choice: float = 0.0
     """A number from 0 to 1 that selects among the possible majorities."""
     faults: tuple[NodeFault, ...] = (NodeFault.ISOLATED,)

@@ -7,6 +7,7 @@ from dkv_harness.chaos import liveness
 from dkv_harness.chaos.coverage import Coverage, Scope, covered_by
 from dkv_harness.chaos.episodes import service
 from dkv_harness.chaos.shrink import Outcome, Shrinker
+from dkv_harness.chaos.triage import Known
 from dkv_harness.faults.plan import plan
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.step_drawing import PORTABLE, draw_episodes, interruptions
@@ -70,9 +71,23 @@ def test_recovery_only_after_healing_is_a_violation_with_a_story(tmp_path):
 
 @pytest.mark.parametrize("choice", [0, 0.5, 0.99])
 def test_a_step_can_aim_its_fault_at_the_leader(tmp_path, choice):
-    steps = (Step(number=1, episode=1, choice=choice, excludes_leader=True),)
+    steps = (Step(number=1, episode=1, choice=choice, keeps_leader=False),)
     verdict = executed(tmp_path, planned(Episodes(kinds=PORTABLE, steps=steps, is_timed=False)))
     assert covered_by(verdict).faults == {"isolate-leader": 1}
+
+
+def test_with_keep_going_a_violation_ends_only_its_episode(tmp_path):
+    steps = (*ISOLATED_LEADER.steps, Step(number=2, episode=2, keeps_leader=True))
+    episodes = Episodes(kinds=PORTABLE, steps=steps, is_timed=False)
+    verdict = executed(tmp_path, planned(episodes), target=without_failover, keep_going=True)
+    assert [check.name for check in verdict.checks if check.validity == "invalid"] == [liveness.NAME]
+    assert covered_by(verdict).episodes["majorities that served"] == 1
+
+
+def test_a_known_entry_in_the_wording_of_0_13_matches(tmp_path):
+    check = liveness_of(executed(tmp_path, planned(ISOLATED_LEADER), target=without_failover))
+    pattern = r"did not serve a write and a read within 20 s, although only n\d had a fault"
+    assert Known(name="old", checks=(liveness.NAME,), sentence=pattern).covers(check)
 
 
 def test_an_overloaded_machine_skips_the_check_and_leaves_the_run_undecided(tmp_path):

@@ -1,6 +1,6 @@
 """The steps that a seed draws."""
 
-from itertools import groupby
+from itertools import groupby, pairwise
 
 import pytest
 from dkv_harness.faults.catalog import KINDS, chosen
@@ -26,7 +26,7 @@ def test_a_long_plan_has_every_interruption_and_every_fault():
     assert {(step.activity, step.obstacle) for step in steps if step.obstacle} == set(interruptions(ALL))
     assert {step.activity for step in steps} == {None, *Activity}
     assert {step.faults[0] for step in steps} == set(NodeFault)
-    assert {step.faults[0] for step in steps if step.excludes_leader} == set(NodeFault)
+    assert {step.faults[0] for step in steps if step.keeps_leader is False} == set(NodeFault)
     assert {step.activity for step in steps if step.trims_log} >= set(ADDING)
     assert set(KINDS) >= step_drawing.KINDS_USED
 
@@ -45,13 +45,29 @@ def test_steps_use_only_the_allowed_kinds():
     }
 
 
+@pytest.mark.parametrize(("kind", "keeps_leader"), [("isolate-leader", False), ("isolate-follower", True)])
+def test_one_kind_of_isolation_is_aimed_at_its_role(kind, keeps_leader):
+    assert {(step.activity, step.keeps_leader) for step in steps_with(kind)} == {(None, keeps_leader)}
+
+
+def test_slow_fsync_alone_hangs_a_leaders_disk():
+    assert (NodeFault.HUNG_DISK, False) in {(step.faults[0], step.keeps_leader) for step in steps_with("slow-fsync")}
+
+
+def test_a_killed_node_misses_changes_without_any_isolation():
+    steps = steps_with("members,kill,pause")
+    changes = [(before, step) for before, step in pairwise(steps) if step.activity]
+    assert {step.activity for _, step in changes} >= {Activity.REPLACEMENT, Activity.REMOVAL}
+    assert {(before.faults, step.obstacle) for before, step in changes} == {((NodeFault.KILLED,), None)}
+
+
 def test_another_store_gets_only_complete_failures():
     steps = steps_with("all", is_dkv=False)
     assert {step.faults[0].name for step in steps} == {"ISOLATED", "CUT", "KILLED", "PAUSED"}
     assert {step.activity for step in steps}.isdisjoint({Activity.TRANSFER, *ADDING, *REMOVING})
 
 
-@pytest.mark.parametrize("words", ["delay", "kill-leader", "isolate-follower"])
+@pytest.mark.parametrize("words", ["delay", "kill-leader"])
 def test_kinds_that_keep_no_node_out_allow_no_episodes(words):
     assert usable(chosen([words]), is_dkv=True) == ()
 
@@ -64,3 +80,10 @@ def test_steps_survive_the_plans_file_and_can_be_taken_out():
     fewer = plan.with_steps((loaded, operations), [2, 4])[0].episodes
     assert fewer.steps == (episodes.steps[1], episodes.steps[3])
     assert not fewer.is_timed
+
+
+def test_the_load_of_a_replay_lasts_as_long_as_in_the_first_run():
+    drawn, operations = draw(seed=1, duration_s=9, nodes=3, kinds=(), workload="register", clients=1, rate=5)
+    timed = plan.with_episodes(drawn, draw_episodes(1, ALL, 9))
+    assert plan.with_steps((timed, operations), [1])[1] == operations
+    assert plan.with_steps((timed, ()), [1])[0].duration_s == plan.STEP_S
