@@ -226,6 +226,7 @@ class NodeOperations:
             **_holdings(components),
             **_resources(components),
             "speed": _speed(components),
+            "unstable": sorted(map(name_in, components.sharding.balancer.unstable)),
             "integrity": {"log": "journal", **_integrity(components)},
             "versions": self._versions(components),
             "history": {"oldest": history.oldest, "changes": len(history)},

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -70,11 +70,18 @@ class Balancer:
         self._editing = asyncio.Lock()
         self._tracker = ReportTracker(failed_after_s)
         self._term = 0
+        self._unstable: Collection[NodeId] = ()
         self._busy_until = self._hand_over_at = float("-inf")
         self._load_at = self._clock.now() + LOAD_CHECK_INTERVAL_S
         self._slot_orders = 0
         self.announce_choice: Callable[[NodeId], None] = lambda node: None
         """A callback that the node installs. It is called with the target when an operator moves a leadership."""
+
+    @property
+    def unstable(self) -> Collection[NodeId]:
+        """The nodes that get no leadership back because of recent faults. Only home's leader knows them."""
+        replica = self._home.replica
+        return self._unstable if replica.is_leader and replica.term == self._term else ()
 
     def wake(self) -> None:
         self._busy_until = self._clock.now() + BUSY_S
@@ -109,6 +116,7 @@ class Balancer:
         if term != self._term:
             self._tracker = ReportTracker(self._failed_after_s)
             self._term = term
+            self._unstable = ()
         return self._tracker
 
     async def _cluster_report(self) -> ClusterReport:
@@ -117,6 +125,7 @@ class Balancer:
 
     async def _poll(self) -> None:
         report = await self._cluster_report()
+        self._unstable = report.unstable
         async with self._editing:
             now = self._clock.now()
             if minds_load := now >= self._load_at:

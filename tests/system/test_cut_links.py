@@ -53,6 +53,17 @@ def test_a_sharded_cluster_with_tokens_serves_across_a_cut_and_reports_it(testbe
     eventually(lambda: status().splitlines()[-1], verdict)
 
 
+def test_the_testbed_learns_which_nodes_get_no_leadership_back(testbed):
+    testbed.verb("up", "3", "-d", "--groups", "per-node")
+
+    def unstable():
+        return {node for status in testbed.survey().statuses.values() for node in status.unstable}
+
+    testbed.verb("partition", "n2/n3")
+    eventually(lambda: unstable() >= {"n2", "n3"}, True)
+    eventually(lambda: any(sample.avoided for sample in testbed.survey().samples.values()), True)
+
+
 def test_both_clients_write_and_lock_through_a_follower(start, monkeypatch):
     nodes = cluster(start, 3, "--on-slow-leader", "stay")
     addresses = [node.ready["rest"] for node in nodes]

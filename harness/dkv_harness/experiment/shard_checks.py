@@ -74,7 +74,7 @@ def at_rest(table: Table, samples: Sequence[NodeSample], after_s: float, *, has_
 
     ``after_s`` is the time since everything was healed. Zones take precedence over an even spread, so with
     ``has_zones`` replicas and leaderships need not be spread evenly over the nodes. Leaderships may also be uneven
-    while the balancer avoids a node that was slow, which it does for up to ten minutes.
+    while the balancer avoids a node that was slow or unstable, which it does for up to ten minutes.
     """
     replicas: dict[int, dict[str, ReplicaSample]] = {group.id: {} for group in table.groups}
     for sample in samples:

@@ -66,7 +66,7 @@ class NodeSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     - ``settled``: whether the reported term, vote and log are on its disk.
     - ``identity``: the identity under which it votes. A node that has lost its data gets a new one.
     - ``damage``: what the node reports to be wrong with its files, while it waits to be repaired.
-    - ``avoided``: whether the balancer of groups gives it no leadership, because it is or was slow.
+    - ``avoided``: whether it reports that the balancer gives some node no leadership, for being slow or unstable.
     """
 
     time_s: float

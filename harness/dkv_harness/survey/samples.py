@@ -30,7 +30,7 @@ def dkv_sample(name: str, process: str, status: NodeStatus | None, digest: Diges
         settled=status.phase == "idle",
         pid=status.pid,
         identity=status.identity,
-        avoided=status.speed.avoided,
+        avoided=status.speed.avoided or bool(status.unstable),
         replicas=tuple(_replica_sample(replica, digests.get(replica.id)) for replica in status.groups),
     )
 

@@ -88,6 +88,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     troubles: tuple[Trouble, ...] = ()
     damage: Damage | None = None
     speed: Speed = Speed()
+    unstable: tuple[str, ...] = ()
     pid: int = 0
     identity: str = ""
     cluster: str = ""
