@@ -23,6 +23,7 @@ import msgspec
 from dkv_harness.chaos import coverage
 from dkv_harness.chaos.episodes.runner import EpisodeRunner
 from dkv_harness.chaos.side_clients import is_sharded, side_clients
+from dkv_harness.errors import UsageError
 from dkv_harness.experiment import assumptions, checks
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
@@ -375,10 +376,15 @@ class Run:
     async def _read_at(self, nodes: Sequence[str]) -> None:
         """Start recorded reads of the most recently used keys at these nodes, without waiting for the answers."""
         for node, key in itertools.product(nodes, self._experiment.busy_keys()):
-            reader = self._group.create_task(self._experiment.reads.read(node, [key]))
+            reader = self._group.create_task(self._read_unless_gone(node, key))
             self._readers.add(reader)
             reader.add_done_callback(self._readers.discard)
         await asyncio.sleep(0)
+
+    async def _read_unless_gone(self, node: str, key: str) -> None:
+        """A node may leave the cluster during a fault, and then has no address."""
+        with suppress(UsageError):
+            await self._experiment.reads.read(node, [key])
 
     async def _press(self, node: str, writes: int, size_bytes: int) -> None:
         await press(partial(self._target.client_at, node), writes, size_bytes)

@@ -203,7 +203,8 @@ class Nemesis:
         give_up = self.clock() + (RECOVERY_TIMEOUT_S if outage else FREE_NODE_TIMEOUT_S)
         while True:
             taken = tuple(self.world.claims) if kind.claims else ()
-            nodes = resolve(fault.targets, self.world.survey, taken, rng)
+            leaving = () if outage else self.world.leaving  # Such a node may be gone before the fault is healed.
+            nodes = resolve(fault.targets, self.world.survey, (*taken, *leaving), rng)
             is_time = not taken and self._is_healthy() if outage else nodes or not fault.targets
             if is_time or self.clock() > give_up:
                 return nodes

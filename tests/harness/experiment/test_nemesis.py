@@ -19,7 +19,10 @@ from tests.harness.virtual_time import run
 
 
 def tormented(
-    faults: list[Fault], system: FakeSystem | None = None, still_s: tuple[float, float] = (0.0, 0.0)
+    faults: list[Fault],
+    system: FakeSystem | None = None,
+    still_s: tuple[float, float] = (0.0, 0.0),
+    leaving: Sequence[str] = (),
 ) -> tuple[list[FaultRecord], FakeSystem]:
     """``still_s``: from when to when the run's clock stands still."""
     system = system or FakeSystem(5, 1)
@@ -40,6 +43,7 @@ def tormented(
             return loop.time() - max(0.0, min(loop.time(), ended) - began)
 
         nemesis = Nemesis(system.target().world(clock), 1, clock, records.append)
+        nemesis.world.leaving.update(leaving)
         looking = asyncio.ensure_future(look(nemesis))
         await asyncio.sleep(0.2)
         await nemesis.run(faults)
@@ -180,3 +184,9 @@ def test_the_same_fault_hits_the_same_nodes_again() -> None:
     (again, *_), _ = tormented(faults, FakeSystem(5, 1))
     assert first.nodes == again.nodes
     assert first.links == again.links
+
+
+def test_a_fault_spares_the_nodes_that_are_leaving() -> None:
+    pause = Fault(number=1, kind="pause", start_s=1, duration_s=1, targets=("follower", "follower"))
+    records, _ = tormented([pause], leaving=["n2", "n3", "n4"])
+    assert {node for record in records for node in record.nodes} == {"n1", "n5"}
