@@ -144,7 +144,7 @@ class Run:
         self._default_clients: DefaultClients | None = None
         self._rough_clients: list[Client] = []
         self._assumptions: list[Assumption] = []
-        self._readers: set[asyncio.Task[list[str]]] = set()
+        self._readers: set[asyncio.Task[None]] = set()
         self._group = asyncio.TaskGroup()
         self._context = RunContext(self._group, AsyncExitStack(), experiment.events, experiment.announce)
         self._side_clients: list[SideClient] = []
