@@ -28,11 +28,13 @@ class Cluster:
         nodes = SimpleNamespace(routes=SimpleNamespace(is_sharded=is_sharded))
         self._session = SimpleNamespace(nodes=nodes, timeout_s=5)
         self.rng, self.refused, self.refusal, self.state, self.paths = random.Random(seed), refused, refusal, {}, []
+        self.sizes = []
 
     def _run(self, call, timeout_s=None):
         time.sleep(self.rng.choice((0, 0.001, 0.003)))
         self.paths.append(call.request.path)
         commands = commands_of(call)
+        self.sizes.append(len(commands))
         if self.refusal and call.request.path != "/":
             raise self.refusal
         if not all(command["key"] for command in commands):
@@ -150,7 +152,8 @@ def test_a_file_that_fits_into_a_batch_is_one_request(monkeypatch, lines, line_b
     cluster = Cluster(0)
     list(Importer(cluster, keep=False, first=1).run(io.BytesIO(text.encode())))
     assert len(cluster.state) == lines
-    assert (cluster.paths == [TXN, TXN]) == is_atomic  # An empty write comes first.
+    assert (cluster.paths == [TXN, TXN]) == is_atomic
+    assert (cluster.sizes == [0, lines]) == is_atomic  # An empty write comes first.
 
 
 def test_a_large_whole_file_follows_an_empty_write_and_asks_for_no_replies():
@@ -158,4 +161,5 @@ def test_a_large_whole_file_follows_an_empty_write_and_asks_for_no_replies():
     lines = "".join(json.dumps({"key": key, "val": "v" * 20_000}) + "\n" for key in "ab")
     list(Importer(cluster, keep=False, first=1).run(io.BytesIO(f"{lines}\n".encode())))
     assert cluster.paths == [TXN, TXN]
+    assert cluster.sizes == [0, 2]
     assert sorted(cluster.state) == ["a", "b"]
