@@ -17,6 +17,7 @@ from dkv.client.requests.scans import PAGE_KEYS_MAX, Item, Page, Paging, key_of
 from dkv.client.requests.steps import Done
 from dkv.client.sync import Client
 from dkv.errors import Timeout
+from dkv.runtime.daemon_thread import in_thread
 from dkv.runtime.transfer_window import TransferWindow
 
 PAGE_KEYS_MIN: Final = 8
@@ -83,6 +84,6 @@ class Exporter:
     def _fetch_with_long_timeout(self, paging: Paging[Any]) -> Done[Page]:
         client = self._client
         call = replace(client._session.page(paging), backoff_s_max=CHECK_TIMEOUT_S)
-        page = slow_requests.in_thread(lambda: client._drive(client._session, call, paging.node, SLOW_TIMEOUT_S))
+        page = in_thread(lambda: client._drive(client._session, call, paging.node, SLOW_TIMEOUT_S))
         slow_requests.wait_while_alive(client, page, paging.node)
         return page.result()

@@ -28,7 +28,7 @@ import msgspec
 
 from dkv.cli.commands import TIMEOUT_S, value_limit
 from dkv.cli.import_files import LINE_BYTES_MAX, foreign_format, lines_of
-from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, in_thread, wait_while_alive
+from dkv.cli.slow_requests import CHECK_TIMEOUT_S, SLOW_TIMEOUT_S, wait_while_alive
 from dkv.client.requests import arguments, calls
 from dkv.client.requests.calls import Command
 from dkv.client.requests.protocol import Answer
@@ -38,6 +38,7 @@ from dkv.errors import (
     Busy,
     CasMismatch,
     DkvError,
+    Forbidden,
     Outcome,
     RouteNotFound,
     TooLarge,
@@ -46,6 +47,7 @@ from dkv.errors import (
 )
 from dkv.kv.commands import KEY_BYTES_MAX, SYSTEM_PREFIX, VALUE_BYTES_MAX
 from dkv.notation import quoted
+from dkv.runtime.daemon_thread import in_thread
 from dkv.runtime.transfer_window import TransferWindow
 
 BATCH_LINES_MAX: Final = 1000
@@ -242,10 +244,15 @@ class Importer:
         batch.answers = in_thread(lambda: self._ask_timed(batch))
 
     def _find_leader(self, batch: _Batch) -> None:
-        """Send an empty write with the usual timeout, so that the batch does not cross a slow link to a follower."""
+        """Send a small transaction with the usual timeout, so that the batch does not cross a slow link to a follower.
+
+        It only reads the batch's first key, which the token must allow anyway, and asks for no reply.
+        """
+        probe = calls.sets_in_txn([{"cmd": "get", "key": batch.commands[0]["key"]}], _new_id())
         try:
-            with suppress(BadRequest, RouteNotFound, UpgradePending):
-                self._run(batch, calls.sets_in_txn([], _new_id()))
+            # An invalid key is reported with its line by the batch itself. Old nodes lack transactions.
+            with suppress(BadRequest, TooLarge, Forbidden, RouteNotFound, UpgradePending):
+                self._run(batch, probe)
         except DkvError as error:
             error.message = f"{error.message} {self.where_it_stands()}"
             raise

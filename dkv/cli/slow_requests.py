@@ -6,20 +6,18 @@ and a thread of its own. While it is late, small requests check that the cluster
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from dkv.cli.commands import TIMEOUT_S
 from dkv.client.requests import calls
 from dkv.client.sync import Client
 from dkv.client.transport.pool_sync import Connection
 from dkv.errors import DkvError, NoLeader, Timeout, Unreachable
-
-T = TypeVar("T")
+from dkv.runtime.daemon_thread import in_thread
 
 SLOW_TIMEOUT_S: Final = 120.0
 """The timeout of a batch or page while the cluster answers. An attempt gets half, the most that a node allows."""
@@ -33,20 +31,6 @@ ELECTION_POLL_S: Final = 0.2
 
 PROGRESS_BYTES_MIN: Final = 16 * 1024
 """A request that transfers this much in one interval makes progress. It is more than a TLS handshake and a check."""
-
-
-def in_thread(request: Callable[[], T]) -> Future[T]:
-    """Make a request in a daemon thread, so that Ctrl-C exits at once. For its name see ``tls_threads``."""
-    future: Future[T] = Future()
-
-    def run() -> None:
-        try:
-            future.set_result(request())
-        except Exception as error:
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="dkv-send", daemon=True).start()
-    return future
 
 
 def check_alive(client: Client, node: str | None, timeout_s: float) -> DkvError | None:

@@ -29,18 +29,20 @@ LINE = json.dumps({"key": "k", "val": VALUE}) + "\n"
 SMALL_FILE = "".join(json.dumps({"key": str(number), "val": "v" * 1000}) + "\n" for number in range(900))
 
 
-def relay(source, target, is_slow):
+def relay(source, target, is_slow, copy=None):
     with suppress(OSError):
         while data := source.recv(8192):
             if is_slow:
                 time.sleep(len(data) / BYTES_PER_S)
+            if copy is not None:
+                copy += data
             target.sendall(data)
     with suppress(OSError):
         target.shutdown(socket.SHUT_RDWR)
 
 
 @contextmanager
-def slow_link(node, direction):
+def slow_link(node, direction, uploaded=None):
     """Yield the address of a proxy to the node that is slow "up" or "down"."""
 
     class Handler(BaseRequestHandler):
@@ -48,7 +50,7 @@ def slow_link(node, direction):
             with socket.create_connection(tuple(node.ready["rest"].split(":"))) as to_node:
                 replies = threading.Thread(target=relay, args=(to_node, self.request, direction == "down"))
                 replies.start()
-                relay(self.request, to_node, direction == "up")
+                relay(self.request, to_node, direction == "up", uploaded)
                 replies.join()
 
     with ThreadingTCPServer(("127.0.0.1", 0), Handler) as server:
@@ -70,6 +72,17 @@ def test_an_import_waits_for_a_slow_link(start):
         result = dkv(address, "import")
     assert result.returncode == 0, result.stderr
     assert node.get("k") == VALUE
+
+
+def test_a_small_file_is_not_uploaded_to_a_follower(start):
+    nodes = cluster(start, 3)
+    leader = leading(nodes)
+    uploaded = bytearray()
+    with slow_link(next(node for node in nodes if node is not leader), "up", uploaded) as address:
+        result = dkv(address, "import", lines=SMALL_FILE)
+    assert result.returncode == 0, result.stderr
+    assert 0 < len(uploaded) < len(SMALL_FILE) / 10
+    assert leader.get("899") == "v" * 1000
 
 
 def test_an_export_waits_for_a_slow_link(start):

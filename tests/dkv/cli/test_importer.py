@@ -11,6 +11,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from dkv.api.routes.txn import parse_txn
 from dkv.cli import importer
 from dkv.cli.importer import Importer
 from dkv.client.requests.protocol import STORED
@@ -37,12 +38,14 @@ class Cluster:
         self.sizes.append(len(commands))
         if self.refusal and call.request.path != "/":
             raise self.refusal
+        if call.f == "txn":
+            parse_txn(call.request.body, has_replies=False)  # Refuses what a node refuses.
         if not all(command["key"] for command in commands):
             raise BadRequest("No.")
-        if any(command["val"] == self.refused for command in commands):
+        if any(command.get("val", "") == self.refused for command in commands):
             self.refused = None
             raise NoLeader("None.")
-        return [self._set(command) for command in commands]
+        return [self._set(command) for command in commands if command["cmd"] == "set"]
 
     def _set(self, command):
         if "cas" in command and command["key"] in self.state:
@@ -153,13 +156,13 @@ def test_a_file_that_fits_into_a_batch_is_one_request(monkeypatch, lines, line_b
     list(Importer(cluster, keep=False, first=1).run(io.BytesIO(text.encode())))
     assert len(cluster.state) == lines
     assert (cluster.paths == [TXN, TXN]) == is_atomic
-    assert (cluster.sizes == [0, lines]) == is_atomic  # An empty write comes first.
+    assert (cluster.sizes == [1, lines]) == is_atomic  # The probe for the leader comes first.
 
 
-def test_a_large_whole_file_follows_an_empty_write_and_asks_for_no_replies():
+def test_a_large_whole_file_follows_a_probe_and_asks_for_no_replies():
     cluster = Cluster(0)
     lines = "".join(json.dumps({"key": key, "val": "v" * 20_000}) + "\n" for key in "ab")
     list(Importer(cluster, keep=False, first=1).run(io.BytesIO(f"{lines}\n".encode())))
     assert cluster.paths == [TXN, TXN]
-    assert cluster.sizes == [0, 2]
+    assert cluster.sizes == [1, 2]
     assert sorted(cluster.state) == ["a", "b"]
