@@ -157,6 +157,8 @@ class SlowLeader:
         voters = self._home.voters
         before = self.slowness
         led = self._host.leaders()
+        if self._host.is_filling_links():
+            self._detector.note_own_queue(now)
         self._detector.observe(samples, voters, now, is_loaded=self.is_loaded())
         if (inquiry := self._detector.inquiry(samples, voters, now, leads=bool(led))) is not None:
             if inquiry.measures:

@@ -19,7 +19,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import Any, Protocol, TypeVar, cast
 
-from dkv.net.frames import LINK_GROUP, Frame, FrameDecoder, FrameError, encode
+from dkv.net.frames import LINK_GROUP, Frame, FrameDecoder, FrameError, encode, head_in
 from dkv.net.handshake import Acceptor, Dialler, HandshakeRefused, Refusal
 from dkv.net.options import Options
 from dkv.runtime import linux
@@ -285,6 +285,8 @@ class Inbound(Link):
         super().__init__(owner, handshake, options)
         self.received_bytes = 0
         self.received_frames = 0
+        self.on_arriving: OnFrame = lambda peer, group, head: None
+        """Called with the head of an incomplete frame, whenever more of it has arrived."""
         self._on_frame = on_frame
         self._acceptor = handshake
         self._decoder = FrameDecoder()
@@ -309,6 +311,14 @@ class Inbound(Link):
             self.abort(str(error))
             return
         self.take(frames)
+        head = self._decoder.unfinished()
+        if head is not None:
+            self.take_part(head)
+
+    def take_part(self, head: Frame) -> None:
+        """Report that more of an incomplete frame has arrived."""
+        assert self.peer is not None, "a frame began before the handshake was complete"
+        self.on_arriving(self.peer, *head)
 
     def take(self, frames: Sequence[Frame]) -> None:
         """Deliver the frames that some bytes have completed, if any, and acknowledge the bytes if that is due."""
@@ -317,6 +327,9 @@ class Inbound(Link):
         for group, body in frames:
             if group == LINK_GROUP:
                 pinged = True
+                announced = head_in(body)
+                if announced is not None:
+                    self.on_arriving(self.peer, *announced)
             else:
                 self.received_frames += 1
                 self._on_frame(self.peer, group, body)

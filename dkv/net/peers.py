@@ -281,6 +281,8 @@ class Peers:
         """Called at each dial that finds a node of another cluster at that peer's address."""
         self.on_reached: Callable[[NodeId], None] = lambda node: None
         """A second callback for a link that has come up, called after each ``on_up``."""
+        self.on_arriving: OnFrame = lambda node, group, head: None
+        """Called with the head of an incomplete frame, whenever more of it has arrived. Set it before ``start``."""
         self.on_caller: list[Callable[[NodeId], None]] = []
         """Called when any node, member or not, has dialled this one and passed the handshake."""
         self._on_up = on_up
@@ -463,6 +465,7 @@ class Peers:
                 return
 
     def _inbound_up(self, node: NodeId) -> None:
+        self._listener.inbound[node].on_arriving = self.on_arriving
         for on_caller in self.on_caller:
             on_caller(node)
         sender = self._senders.get(node)

@@ -22,7 +22,7 @@ from functools import partial
 
 from dkv.faults.links import Direction, LinkFaults, name_in
 from dkv.faults.pipe import Kind
-from dkv.net.frames import Frame, encode
+from dkv.net.frames import Frame, announcement, encode
 from dkv.net.handshake import Acceptor, Dialler
 from dkv.net.links import ACK, PING, Inbound, Link, OnFrame, Outbound, Owner
 from dkv.net.options import Options
@@ -203,7 +203,8 @@ class ShapedOutbound(_Shaped, Outbound):
             return False
         for frame in frames:
             name = self._faults.name_of(frame[1])
-            rest_bytes = self._shapers.send.put_leading_parts(self._write_sign, len(frame[1]) + _FRAME_BYTES)
+            announce = partial(self._write_sign, encode([announcement(frame)]))
+            rest_bytes = self._shapers.send.put_leading_parts(announce, len(frame[1]) + _FRAME_BYTES)
             self._shapers.send.put(partial(self._write_frame, frame), rest_bytes, Kind.MESSAGE, name)
         return True
 
@@ -225,13 +226,13 @@ class ShapedOutbound(_Shaped, Outbound):
         assert self._shapers is not None, "a ping on a link that has ended"
         self._shapers.send.put(self._write_ping, len(PING), Kind.SIGN)
 
-    def _write_sign(self) -> None:
+    def _write_sign(self, ping: bytes) -> None:
         """Ask for an acknowledgement that measures no round trip."""
-        self._wire(PING)
-        self.sent_bytes += len(PING)
+        self._wire(ping)
+        self.sent_bytes += len(ping)
 
     def _write_ping(self) -> None:
-        self._write_sign()
+        self._write_sign(PING)
         self._ping_end_bytes = min(self._ping_end_bytes, self.sent_bytes)
 
     def data_received(self, data: bytes) -> None:
@@ -285,15 +286,21 @@ class ShapedInbound(_Shaped, Inbound):
         else:
             self._arrive(partial(super().data_received, data), len(data), Kind.STREAM)
 
+    def take_part(self, head: Frame) -> None:
+        if self._shapers is None or self._shapers.receive.is_straight:
+            super().take_part(head)
+        else:
+            self._arrive(partial(super().take_part, head), 0, Kind.SIGN)
+
     def take(self, frames: Sequence[Frame]) -> None:
         if self._shapers is None or self._shapers.receive.is_straight:
             super().take(frames)
             return
         shaper = self._shapers.receive
-        take_part = partial(super().take, ())
         if not frames:
-            self._arrive(take_part, 0, Kind.SIGN)
+            self._arrive(partial(super().take, ()), 0, Kind.SIGN)
         for frame in frames:
             name = self._faults.name_of(frame[1])
-            rest_bytes = shaper.put_leading_parts(take_part, len(frame[1]) + _FRAME_BYTES)
+            announce = partial(super().take, [announcement(frame)])
+            rest_bytes = shaper.put_leading_parts(announce, len(frame[1]) + _FRAME_BYTES)
             self._arrive(partial(super().take, [frame]), rest_bytes, Kind.MESSAGE, name)

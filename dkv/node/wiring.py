@@ -250,6 +250,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             tls=self.certificates,
             faults=None if self.faults is None else self.faults.links,
         )
+        peers.on_arriving = host.arriving
         if self.faults is not None:
             self.faults.clock.on_change.append(host.clock_changed)
         return host, peers

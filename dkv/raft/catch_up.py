@@ -30,6 +30,15 @@ RETRY_SHARE: Final = 0.4
 otherwise hold up the heartbeats.
 """
 
+SHRINK_FACTOR: Final = 4
+"""Where even ``snapshot_chunk_bytes`` take longer, chunks shrink by up to this factor: to half a second at 1 Mbit/s."""
+
+LATENCY_FACTOR: Final = 1.5
+"""They may always take this multiple of the quickest chunk's time, since shrinking does not help against latency."""
+
+SENDING_S: Final = 5.0
+"""A transfer counts as running for this long after its last chunk, which takes two seconds at 1 Mbit/s."""
+
 
 @dataclass(slots=True)
 class _Peer:
@@ -62,6 +71,14 @@ class CatchUp:
         """For each peer, the index after which it needs the log."""
         return [peer.index for peer in self._peers.values()]
 
+    def is_sending(self, now: float) -> bool:
+        return any(now - peer.advanced_at < SENDING_S for peer in self._peers.values())
+
+    def backlog(self, node: NodeId) -> tuple[int, int] | None:
+        """Return the unsent bytes of the peer's snapshot, and the index after which it needs the log, if it has one."""
+        peer = self._peers.get(node)
+        return None if peer is None else (peer.size_bytes - peer.offset - peer.chunk_bytes, peer.index)
+
     def sent_share(self, node: NodeId) -> float:
         """How much of its snapshot the peer has been sent, or 0 if it pulls none."""
         peer = self._peers.get(node)
@@ -75,9 +92,19 @@ class CatchUp:
             return options.snapshot_chunk_bytes
         took_s = now - peer.advanced_at
         timely_bytes = int(peer.chunk_bytes * RETRY_SHARE * options.snapshot_retry_s / took_s)
+        if timely_bytes < options.snapshot_chunk_bytes:
+            return self._slow_link_bytes(peer, took_s, timely_bytes)
         lead_bytes = LEAD_FACTOR * (log_bytes - peer.log_bytes) - offset
         wanted_bytes = max(lead_bytes, self._long_link_bytes(peer, took_s))
         return max(options.snapshot_chunk_bytes, min(wanted_bytes, timely_bytes, options.append_bytes))
+
+    def _slow_link_bytes(self, peer: _Peer, took_s: float, timely_bytes: int) -> int:
+        """Return a size of at most the usual one. The second chunk is always smaller, to test whether that helps."""
+        usual_bytes = self._options.snapshot_chunk_bytes
+        if peer.quickest_s < NEVER:
+            allowed_s = LATENCY_FACTOR * min(peer.quickest_s, took_s)
+            timely_bytes = max(timely_bytes, int(peer.chunk_bytes * allowed_s / took_s))
+        return min(usual_bytes, max(timely_bytes, usual_bytes // SHRINK_FACTOR))
 
     def _long_link_bytes(self, peer: _Peer, took_s: float) -> int:
         """Return a size that makes up for the round trip, but holds the link at most a heartbeat's interval longer than

@@ -216,10 +216,10 @@ class Candidate:
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
         """Answer a pre-vote, without changing term or vote.
 
-        A pre-vote from the leader itself says that it is deaf, or has stepped down for want of a majority. Its
-        followers need not wait out the election timeout as well.
+        A pre-vote from the leader itself says that it is deaf, or has stepped down. Its followers need not wait out
+        the election timeout as well.
         """
-        if sender == self._library.leader and request.term == self._library.term and self.refuses_votes:
+        if sender == self._library.leader and request.term >= self._library.term and self.refuses_votes:
             self.elections.lost_leader(self._clock.now())
         theirs = LogPosition(request.last_term, request.last_index)
         ours = self._log.last_position

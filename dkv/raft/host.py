@@ -36,7 +36,18 @@ from dkv.errors import DkvError, ShuttingDown
 from dkv.faults.points import Hit, pass_by
 from dkv.raft.contracts import DiskFull, GroupId, NodeId, Ticket
 from dkv.raft.flush_times import FlushTimes
-from dkv.raft.messages import OF_READS, AppendEntries, BadMessage, Message, ReadProbe, ReadProbeReply, decode, encode
+from dkv.raft.link_rate import LinkRate
+from dkv.raft.messages import (
+    OF_READS,
+    AppendEntries,
+    BadMessage,
+    Message,
+    ReadProbe,
+    ReadProbeReply,
+    decode,
+    encode,
+    name_of,
+)
 from dkv.raft.pacing import Pacing
 from dkv.raft.storage.space import Disk, Room, Space, no_space
 from dkv.raft.threads import Threads
@@ -86,6 +97,10 @@ TURNLESS_S: Final = 0.3
 """An idle follower takes the heartbeats that it does not answer without a turn, which saves a fifth of its work. That
 delays the ``after_turn`` callbacks by at most this time and a heartbeat.
 """
+ARRIVING_INTERVAL_S: Final = 0.02
+"""A peer's arriving bytes are reported to the groups at most this often: a fraction of a heartbeat."""
+LARGE_FRAME_BYTES: Final = 4096
+"""A whole frame of this size counts as arriving bytes too, since a series of them delays the other groups."""
 
 
 class Durable(Disk, Protocol):
@@ -109,6 +124,10 @@ class Source(Protocol):
 
     def hand_over_reads(self, replica: Replica[Any]) -> None:
         """Pass on only the reads, between two turns or while a slow commit runs."""
+        ...
+
+    def has_large_writes(self) -> bool:
+        """Whether large writes are in flight."""
         ...
 
     def refuse(self, error: DkvError) -> None:
@@ -206,7 +225,8 @@ class Host:
         self._groups: dict[GroupId, _HostedGroup] = {}
         self._active: list[_HostedGroup] = []
         """The groups that take part in the current turn."""
-        self._up: dict[NodeId, None] = {}
+        self._up: dict[NodeId, LinkRate] = {}
+        self._arriving_at: dict[NodeId, float] = {}
         self.channels: dict[GroupId, Channel] = {}
         self._inbox: list[_Inbound | _Call] = []
         self._inbox_bytes = 0
@@ -244,12 +264,17 @@ class Host:
         """Add a group, which takes part from the next turn on."""
         assert replica.group not in self._groups, f"group {replica.group} is already on this node"
         self._groups[replica.group] = _HostedGroup(replica, source)
-        self._inbox += [_Call(replica.group, partial(replica.peer_up, node)) for node in self._up]
+        self._inbox += [_Call(replica.group, partial(replica.peer_up, node, rate)) for node, rate in self._up.items()]
         self.wake(replica.group)
 
     def leaders(self) -> list[Replica[Any]]:
         """The replicas that lead their groups."""
         return [hosted.replica for hosted in self._groups.values() if hosted.replica.is_leader]
+
+    def is_filling_links(self) -> bool:
+        """Whether this node replicates large writes or serves a catch-up, so that its pings may wait in a queue."""
+        led = [hosted for hosted in self._groups.values() if hosted.replica.is_leader]
+        return any(hosted.source.has_large_writes() or hosted.replica.is_filling_link() for hosted in led)
 
     async def between_turns(self) -> None:
         """Wait until no turn is running. Until the caller's next ``await``, all that the groups recorded is on disk."""
@@ -291,6 +316,8 @@ class Host:
         except BadMessage as error:
             self._refuse_frame("bad_message", f"from {sender}: {error}")
             return
+        if len(body) >= LARGE_FRAME_BYTES and len(self._groups) > 1:
+            self.arriving(sender, group, body)
         hosted = self._groups.get(group)
         if hosted is None:  # This is normal for a moment while a replica moves between nodes.
             self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
@@ -312,6 +339,21 @@ class Host:
             hosted.has_work = True
             self._inbox.append(_Inbound(hosted.replica, sender, message))
             self._schedule()
+
+    def arriving(self, sender: NodeId, group: GroupId, head: bytes) -> None:
+        """Note more bytes of a frame whose body begins with ``head``. Heartbeats of all groups may wait behind it.
+
+        Only appends and snapshots count, since only a turn sends them. A node whose disk hangs still sends the rest.
+        """
+        if group in self.channels or name_of(head) not in ("AppendEntries", "SnapshotChunk"):
+            return
+        now = self._clock.now()
+        if 0 <= now - self._arriving_at.get(sender, -NEVER) < ARRIVING_INTERVAL_S:
+            return
+        self._arriving_at[sender] = now
+        for hosted in self._groups.values():
+            if hosted.replica.awaits_contact(sender):
+                self._call(hosted.replica.group, partial(hosted.replica.bytes_arrived, sender))
 
     def _receive_between_turns(self, hosted: _HostedGroup, sender: NodeId, message: Message) -> None:
         replica = hosted.replica
@@ -348,15 +390,16 @@ class Host:
 
     def peer_up(self, node: NodeId) -> None:
         """Tell all groups that the sending link to ``node`` is established."""
-        self._up[node] = None
+        rate = self._up[node] = LinkRate()
         for group, hosted in self._groups.items():
-            self._call(group, partial(hosted.replica.peer_up, node))
+            self._call(group, partial(hosted.replica.peer_up, node, rate))
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
         """Tell all groups and channels that the sending link to ``node`` ended. ``reset`` says that the peer's process
         closed it.
         """
         self._up.pop(node, None)
+        self._arriving_at.pop(node, None)
         for group, hosted in self._groups.items():
             self._call(group, partial(hosted.replica.peer_down, node, reset=reset))
         for channel in self.channels.values():

@@ -17,11 +17,11 @@ from dkv.raft.guard import Guard
 from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.membership_change import Learners
-from dkv.raft.messages import AppendReply
+from dkv.raft.messages import AppendEntries, AppendReply, SnapshotNotice
 from dkv.raft.options import Options
 from dkv.raft.outbox import Outbox
 from dkv.raft.pysyncobj_engine import FAIL_REASON
-from dkv.raft.status import PeerProgress
+from dkv.raft.status import CAUGHT_UP_CONTACT_S, PeerProgress
 from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER, Clock
 
@@ -164,6 +164,17 @@ class Leader:
         """Note the end of this leadership. The next leader will announce the commit index."""
         self.owes_news = False
 
+    def send(self, node: NodeId, message: AppendEntries | SnapshotNotice) -> None:
+        """Queue a message of the library. The library goes on until it has offered the whole log, or is stopped."""
+        if isinstance(message, SnapshotNotice):
+            self._outbox.notify(node, message)
+        elif self._outbox.has_notice(node):  # The peer cannot use entries before it has the snapshot.
+            self._library.continue_after(node, self._log.last_index)
+        elif self._outbox.append(node, message, self._clock.now()):
+            # The peer's window is full. Reporting it as disconnected makes the library stop sending.
+            self._library.disconnected(node)  # Never as a learner, whose progress the library would forget.
+            self._library.continue_after(node, self._outbox.sent_index(node))
+
     def on_append_reply(self, sender: NodeId, reply: AppendReply) -> None:
         """Record a reply and pass it to the library, if it is of this term and from a connected voter or learner."""
         audience = [sender] if sender in self._up and (sender in self._log.voters or sender in self._learners) else []
@@ -175,7 +186,7 @@ class Leader:
         elif sender not in self._patient and sender in self._log.voters:
             self._patient.append(sender)
         if reply.success:
-            self._outbox.confirmed(sender, reply.next_index - 1)
+            self._outbox.confirmed(sender, reply.next_index - 1, self._replied_at[sender])
         if reply.success and reply.next_index > self._library.commit_index + 1:
             self._thrifty_quorum.answered(sender)
         if self._outbox.replied(sender, lost=reply.reset):
@@ -183,16 +194,38 @@ class Leader:
         if reply.success and reply.next_index > self._log.last_index:
             self._outbox.caught_up(sender, self._replied_at[sender])
         self._library.deliver(sender, reply)
+        if reply.success:
+            self._continue_sending(sender, reply.next_index - 1)
+
+    def _continue_sending(self, node: NodeId, acknowledged_index: int) -> None:
+        index = max(acknowledged_index, self._outbox.sent_index(node))
+        self._library.continue_after(node, index)
+        if self._outbox.is_waiting(node) and index < self._log.last_index and not self._has_full_window(node):
+            self._library.replicate_to(node)
+
+    def _has_full_window(self, node: NodeId) -> bool:
+        return self._outbox.window(node).is_full(self._library.commit_index)
+
+    def on_receiving(self, sender: NodeId) -> None:
+        """Note that a peer still follows this leader, although a large message to it delays its replies."""
+        if sender in self._up and (sender in self._log.voters or sender in self._learners):
+            self._replied_at[sender] = self._clock.now()
+            self._library.heard(sender)
+
+    def is_filling_link(self) -> bool:
+        """Whether a follower that answers has a full window."""
+        since = self._clock.now() - CAUGHT_UP_CONTACT_S
+        return any(replied_at > since and self._has_full_window(node) for node, replied_at in self._replied_at.items())
 
     def needs_no_tick(self, sender: NodeId, reply: AppendReply) -> bool:
         """Whether all that a tick could do for ``reply`` is to commit (``Library.may_commit``)."""
-        return reply.success and not self._outbox.is_paused(sender)
+        return reply.success and not self._outbox.is_waiting(sender)
 
     def majority_heard_at(self, me: NodeId, now: float) -> float:
         """Return the latest time T such that a majority of the voters have replied at T or later. This node counts as
         having replied at ``now``. T is never before the election, in which a majority replied with its votes.
         """
-        times = [now if node == me else self._contact_at(node) for node in self._log.voters]
+        times = [now if node == me else self.contact_at(node) for node in self._log.voters]
         return sorted(times)[(len(times) - 1) // 2]
 
     def progress(self) -> dict[NodeId, PeerProgress]:
@@ -201,12 +234,20 @@ class Leader:
             return {}
         now = self._clock.now()
         matches = self._library.match_indexes()
-        return {
-            node: PeerProgress(match, now - self._contact_at(node), has_answered=node in self._replied_at)
-            for node, match in matches.items()
-        }
+        return {node: self._progress_of(node, match_index, now) for node, match_index in matches.items()}
 
-    def _contact_at(self, node: NodeId) -> float:
+    def _progress_of(self, node: NodeId, match_index: int, now: float) -> PeerProgress:
+        lag_bytes = max(0, self._log.bytes_after(match_index) - self._log.bytes_after(self._library.commit_index))
+        return PeerProgress(
+            match_index,
+            now - self.contact_at(node),
+            has_answered=node in self._replied_at,
+            lag_bytes=lag_bytes,
+            lag_s=lag_bytes / self._outbox.window(node).rate.bytes_per_s,
+        )
+
+    def contact_at(self, node: NodeId) -> float:
+        """Return the time of the peer's last reply, or of the election if there was none."""
         return self._replied_at.get(node, self._elected_at)
 
 

@@ -231,9 +231,14 @@ class Library:
         """Begin the next append to ``node`` after ``index``.
 
         The library takes all that it has offered for sent. If a full window has withheld entries, the next append would
-        leave a gap, and the peer would refuse it and all that follow.
+        leave a gap, and the peer would refuse it and all that follow. And with each acknowledgement, the library goes
+        back to the acknowledged index, although the later entries are in flight.
         """
         self._engine._SyncObj__raftNextIndex[Peer(node)] = index + 1
+
+    def heard(self, node: NodeId) -> None:
+        """Count ``node`` as having answered now, in the check by which a leader without a majority steps down."""
+        self._engine._SyncObj__lastResponseTime[Peer(node)] = self._clock.now()
 
     def _send_appends(self, connected: set[object], hidden: list[object]) -> None:
         connected.difference_update(hidden)

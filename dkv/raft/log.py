@@ -8,8 +8,11 @@ thesis §4.1).
 
 from __future__ import annotations
 
+from array import array
+from bisect import bisect_left
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import accumulate
 from typing import Final
 
 from dkv.raft.configuration import is_change, voters_at
@@ -27,6 +30,10 @@ class LogPosition:
     index: int
 
 
+def _offsets_of(entries: Sequence[Entry]) -> array[int]:
+    return array("q", accumulate([len(entry.command) for entry in entries], initial=0))
+
+
 class Log:
     """A replica's entries ``first_index .. last_index``, without gaps, with its term, vote and commit index."""
 
@@ -39,10 +46,15 @@ class Log:
         self.vote = state.vote
         self.commit_index = state.commit_index
         self._base_voters = tuple(state.base_voters)
-        self.size_bytes = sum(len(entry.command) for entry in self.entries)
+        self._offsets = _offsets_of(self.entries)
+        """The running total of the entries' sizes: where each entry begins, and where the last one ends."""
         self.appended_bytes = 0
         """The size of all entries that this process has appended. Unlike ``size_bytes``, it never falls."""
         self.voters = self.voters_at(self.last_index)
+
+    @property
+    def size_bytes(self) -> int:
+        return self._offsets[-1] - self._offsets[0]
 
     @property
     def memory_bytes(self) -> int:
@@ -72,6 +84,20 @@ class Log:
         assert 0 <= offset < len(self.entries), f"{index} is not in {self.first_index}..{self.last_index}"
         return self.entries[offset]
 
+    def entries_from(self, index: int, size_bytes: int) -> list[Entry]:
+        """Return the entries from ``index`` on, up to the one with which they reach ``size_bytes``."""
+        begin = index - self.first_index
+        assert 0 <= begin < len(self.entries), f"{index} is not in {self.first_index}..{self.last_index}"
+        if begin == len(self.entries) - 1:  # Most calls ask for the newest entry.
+            return self.entries[begin:]
+        end = bisect_left(self._offsets, self._offsets[begin] + size_bytes, begin + 1)
+        return self.entries[begin:end]
+
+    def bytes_after(self, index: int) -> int:
+        """Return the size of the log's entries after ``index``."""
+        begin = min(max(index + 1 - self.first_index, 0), len(self.entries))
+        return self._offsets[-1] - self._offsets[begin]
+
     def voters_at(self, index: int) -> tuple[NodeId, ...]:
         """The voters as of ``index``, which must not lie before the log."""
         return voters_at(self._base_voters, self.entries, index)
@@ -80,7 +106,7 @@ class Log:
         """Append an entry, whose index must follow the last one's."""
         assert entry.index == self.last_index + 1, f"entry {entry.index} does not follow {self.last_index}"
         self.entries.append(entry)
-        self.size_bytes += len(entry.command)
+        self._offsets.append(self._offsets[-1] + len(entry.command))
         self.appended_bytes += len(entry.command)
         self._disk.append(entry)
         if is_change(entry.command):
@@ -93,7 +119,7 @@ class Log:
         assert index > self.commit_index, f"truncation at {index} would drop committed entries ({self.commit_index})"
         assert index >= self.first_index + 2, f"truncation at {index} would drop the base of {self.first_index}"
         cut = index - self.first_index
-        self.size_bytes -= sum(len(entry.command) for entry in self.entries[cut:])
+        del self._offsets[cut + 1 :]
         del self.entries[cut:]
         self._disk.truncate_from(index)
         self.voters = self.voters_at(self.last_index)
@@ -107,7 +133,7 @@ class Log:
         # The base voters already include the effect of the first remaining entry. That entry is applied to them again
         # at load, which changes nothing.
         self._base_voters = self.voters_at(index)
-        self.size_bytes -= sum(len(entry.command) for entry in self.entries[:cut])
+        del self._offsets[:cut]
         del self.entries[:cut]
         self._disk.trim_to(index, self._base_voters)
 
@@ -116,7 +142,7 @@ class Log:
         assert [entry.index - base[0].index for entry in base] == [0, 1], f"not a base: {[e[1:] for e in base]}"
         self.entries[:] = base  # In place, because pysyncobj keeps a reference to this list.
         self._base_voters = tuple(voters)
-        self.size_bytes = sum(len(entry.command) for entry in base)
+        self._offsets = _offsets_of(base)
         self._disk.reset(base, self._base_voters)
         self.voters = self.voters_at(self.last_index)
 

@@ -21,8 +21,8 @@ from dkv.raft.pysyncobj_engine import FAIL_REASON
 from dkv.raft.status import PeerProgress
 
 CAUGHT_UP_ENTRIES: Final = 8
-"""A learner counts as caught up within this many entries of the commit index. That is a few rounds of appends, so it
-gets the rest before its promotion is committed.
+"""A learner counts as caught up within this many entries of the commit index, unless they are large for its link.
+That is a few rounds of appends, so it gets the rest before its promotion is committed.
 """
 
 FOREVER: Final = float("inf")
@@ -239,7 +239,7 @@ class Changes:
         # While the log is short or idle, the distance alone would let a dead node pass.
         if not peer.match_index or not peer.answered_within(timeout_s):
             return False
-        return peer.match_index >= self._library.commit_index - CAUGHT_UP_ENTRIES or joiner.round_s(now) < timeout_s
+        return peer.is_near(self._library.commit_index - CAUGHT_UP_ENTRIES) or joiner.round_s(now) < timeout_s
 
     def _give_up(self, node: NodeId, why: str) -> None:
         self._finish(self._joiners.pop(node).ticket, MembershipRefused(why))

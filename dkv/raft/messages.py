@@ -165,6 +165,12 @@ Message = (
     | SnapshotChunk
 )
 
+RECEIVING: Final = 0
+"""The ``round`` of a ``ReadProbeReply`` that confirms no read, and only says that the leader's bytes are arriving.
+
+A leader of version 0.14 or older ignores it, whereas any ``AppendReply`` would make it send another window.
+"""
+
 OF_READS = (ReadProbe, ReadProbeReply, ReadIndexRequest, ReadIndexReply)
 """The messages of ReadIndex. Handling them changes neither log nor term, so they can be handled while the log is being
 flushed to disk.

@@ -37,7 +37,9 @@ class Options:
     and reassembles them wrongly, so every proposal stays below it.
     """
     window_bytes: int = 8 * 1024 * 1024
-    """Sending to a peer pauses when more than this many bytes of entries are unacknowledged: two full appends."""
+    """Sending to a peer pauses while this many bytes of entries are unacknowledged: two full appends. A catch-up over a
+    slow link uses less (``link_rate``).
+    """
     spare_s: float = 0.08
     busy_rounds: int = 16
     """A leader counts as busy after ``busy_rounds`` rounds of messages in a row, each within half a heartbeat of the
@@ -79,7 +81,7 @@ class Options:
     catch_up_bytes_min: int = 0
     """A node that is short of memory keeps less, but at least this. By default it is a file's ``catch_up_bytes``."""
     snapshot_chunk_bytes: int = 256 * 1024
-    """Chunks are larger on a long link, and while the log grows quickly (``catch_up``)."""
+    """Chunks are larger on a long link and while the log grows quickly, and smaller on a slow link (``catch_up``)."""
     snapshot_retry_s: float = 1.0
     snapshot_idle_s: float = 30.0
     """The sender of a snapshot closes its file when no peer has pulled from it for this long. A receiver that has

@@ -11,8 +11,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from dkv.raft.contracts import Entry, NodeId
+from dkv.raft.link_rate import LinkRate
 from dkv.raft.messages import EARLY, AppendEntries, Message, SnapshotNotice
 from dkv.raft.options import Options
+from dkv.raft.window import Window
 from dkv.runtime.clock import NEVER
 
 CONTACT_S: Final = 0.45
@@ -24,23 +26,23 @@ well below a second, because a leadership is handed over only to a follower that
 (``status.CAUGHT_UP_CONTACT_S``).
 """
 
+APPENDS_PER_WINDOW: Final = 4
+"""Merging leaves at least this many appends in a window, so that the link carries one while another is flushed."""
+
 
 @dataclass(slots=True)
 class Outflow:
-    """The leader's flow control for one peer: sends no entry twice on one link, and limits the bytes in flight.
+    """What the leader has sent to one peer, so that it sends no entry twice and keeps to the ``window``.
 
-    With every reply pysyncobj rewinds to the acknowledged index and sends all later entries again (measured: 13 times
-    the traffic on a link of 5 ms). On an ordered link that is waste, so entries that were sent already are cut off
-    here. The record of what was sent is cleared by a reply with ``reset``, by a new link and by a new term.
+    The record of what was sent is cleared by a reply with ``reset``, by a new link and by a new term.
     """
 
-    window_bytes: int
+    window: Window
     term: int = -1
     sent_index: int = -1
     """The last index that was sent on this link in ``term``."""
-    sent_term: int = -1
-    """The term of that entry."""
-    in_flight_bytes: int = 0
+    is_waiting: bool = False
+    """Whether the window was full at the last append, so that an acknowledgement should be followed by more."""
     told_commit_index: int = -1
     """The commit index that was last sent on this link."""
     paused_until: float | None = None
@@ -51,50 +53,34 @@ class Outflow:
     """Until this time heartbeats ask for no reply, because the peer has confirmed all that was sent."""
 
     def forget(self) -> None:
-        """Forget what was sent, as it may be lost. The next append goes out whole."""
+        """Forget what was sent, as it may be lost."""
+        self.window.refused()
         self.term = -1
         self.sent_index = -1
         self.told_commit_index = -1
         self.quiet_until = -NEVER
 
     def admit(self, message: AppendEntries, now: float) -> AppendEntries:
-        """Return ``message`` without the entries that were sent already, and count the rest as in flight.
+        """Return ``message`` and count it as in flight. While the window is full, return only a heartbeat.
 
         A message without entries is marked ``quiet`` if it carries a new commit index, or if the peer has just replied.
-        Any other heartbeat asks for a reply.
-
-        While the window is full, only a heartbeat goes out, whose reply opens it. Otherwise a slow follower would get
-        another append after each pause, and each of its turns would take more time and memory than the last.
+        Any other heartbeat asks for a reply. So does each at a full window, which lost messages would block otherwise.
         """
-        if message.term == self.term and self.is_full:
-            return AppendEntries(message.term, self.sent_index, self.sent_term, message.commit_index, [])
-        end = message.previous_index + len(message.entries)
-        if message.term == self.term and message.entries and message.previous_index < self.sent_index:
-            known = min(self.sent_index - message.previous_index, len(message.entries))
-            anchor = message.entries[known - 1]
-            message = AppendEntries(
-                message.term, anchor.index, anchor.term, message.commit_index, message.entries[known:]
-            )
-        if message.term != self.term or end > self.sent_index:
-            self.sent_index = end
-            self.sent_term = message.entries[-1].term if message.entries else message.previous_term
+        self.is_waiting = self.window.is_full(message.commit_index)
+        if self.is_waiting:
+            message = replace(message, entries=[])
+        self.sent_index = message.previous_index + len(message.entries)
         is_news = message.term == self.term and message.commit_index > self.told_commit_index
         self.term = message.term
         self.told_commit_index = message.commit_index
+        if self.is_waiting:
+            return message
         if not message.entries:
             return replace(message, quiet=True) if is_news or now < self.quiet_until else message
         self.quiet_until = -NEVER
-        self.in_flight_bytes += size_bytes(message.entries)
+        self.window.sent(self.sent_index, size_bytes(message.entries), now)
+        self.is_waiting = self.window.is_full(message.commit_index)
         return message
-
-    def acknowledged(self) -> None:
-        """Reopen the window on any reply, which shows that the peer has received most of what was in flight."""
-        self.in_flight_bytes = 0
-
-    @property
-    def is_full(self) -> bool:
-        """Whether more bytes are in flight than the window allows."""
-        return self.in_flight_bytes > self.window_bytes
 
 
 def size_bytes(entries: list[Entry]) -> int:
@@ -133,47 +119,55 @@ class Outbox:
         self._last_append.pop(node, None)
         self._messages.append((node, message))
 
-    def append(self, node: NodeId, message: AppendEntries | SnapshotNotice, now: float) -> bool:
-        """Queue the part of ``message`` that was not sent yet. True if the peer's window has just become full."""
+    def has_notice(self, node: NodeId) -> bool:
+        """Whether the last message that is queued for ``node`` is a ``SnapshotNotice``."""
+        position = self._last_append.get(node)
+        return position is not None and isinstance(self._messages[position][1], SnapshotNotice)
+
+    def notify(self, node: NodeId, notice: SnapshotNotice) -> None:
+        """Queue a notice, at most one per turn."""
+        if not self.has_notice(node):
+            self._place(node, notice)
+
+    def append(self, node: NodeId, message: AppendEntries, now: float) -> bool:
+        """Queue ``message``, or only a heartbeat. Return whether the window is full, which pauses the sending."""
         position = self._last_append.get(node)
         previous = self._messages[position][1] if position is not None else None
-        if isinstance(previous, SnapshotNotice):
-            return False  # At most one notice per turn, and no append after it, since the peer could not use that.
-        if isinstance(message, SnapshotNotice):
-            self._place(node, message)
-            return False
         flow = self._flow(node)
         is_first = flow.term != message.term
         message = flow.admit(message, now)
         if is_first and node in self._acknowledged:
             message = replace(message, acknowledged_index=self._acknowledged[node])
             previous = None
-        whole = merged(previous, message, self._options.append_bytes) if isinstance(previous, AppendEntries) else None
+        bytes_max = min(self._options.append_bytes, flow.window.rate.limit_bytes // APPENDS_PER_WINDOW)
+        whole = merged(previous, message, bytes_max) if isinstance(previous, AppendEntries) else None
         if whole is not None:
             assert position is not None, "a message was merged with one that is not in the outbox"
             self._messages[position] = (node, whole)
         else:
             self._place(node, message)
-        if flow.is_full and flow.paused_until is None:
+        if flow.is_waiting:
             flow.paused_until = now + self._options.heartbeat_s
-            return True
-        return False
+        return flow.is_waiting
 
     def replied(self, node: NodeId, *, lost: bool) -> bool:
         """Note a reply to an append, and return whether it ends a pause. ``lost`` says that ``node`` did not get or
         accept what was sent.
         """
         flow = self._flow(node)
-        flow.acknowledged()
         if lost:
             flow.forget()
         paused = flow.paused_until is not None
         flow.paused_until = None
         return paused
 
-    def confirmed(self, node: NodeId, index: int) -> None:
+    def confirmed(self, node: NodeId, index: int, now: float) -> None:
         """Note that ``node`` has the log up to ``index`` on its disk."""
         self._acknowledged[node] = index
+        self.window(node).acknowledged(index, now)
+
+    def window(self, node: NodeId) -> Window:
+        return self._flow(node).window
 
     def sent_index(self, node: NodeId) -> int:
         """The last index that the link to ``node`` has carried, or -1 if that is forgotten."""
@@ -188,10 +182,10 @@ class Outbox:
         """Note that ``node`` has just confirmed the whole log, so the next heartbeats need no reply."""
         self._flow(node).quiet_until = now + self._quiet_s
 
-    def is_paused(self, node: NodeId) -> bool:
+    def is_waiting(self, node: NodeId) -> bool:
         """Whether sending to ``node`` waits for a reply, because its window was full."""
         flow = self._flows.get(node)
-        return flow is not None and flow.paused_until is not None
+        return flow is not None and flow.is_waiting
 
     def take_resumed(self, now: float) -> list[NodeId]:
         """End the pauses that have timed out, since the awaited reply may have been lost. Return their peers."""
@@ -227,9 +221,9 @@ class Outbox:
         self._last_append = {}
         return messages
 
-    def link_up(self, node: NodeId) -> None:
+    def link_up(self, node: NodeId, rate: LinkRate) -> None:
         """Reset the flow control for a new link, on which nothing has been sent."""
-        self._flows[node] = Outflow(self._options.window_bytes)
+        self._flows[node] = Outflow(Window(self._options.window_bytes, rate))
 
     def link_down(self, node: NodeId) -> None:
         """Drop the flow control and the queued messages for ``node``."""
@@ -250,5 +244,5 @@ class Outbox:
     def _flow(self, node: NodeId) -> Outflow:
         flow = self._flows.get(node)
         if flow is None:
-            flow = self._flows[node] = Outflow(self._options.window_bytes)
+            flow = self._flows[node] = Outflow(Window(self._options.window_bytes, LinkRate()))
         return flow

@@ -28,6 +28,7 @@ from pysyncobj.version import VERSION
 
 from dkv.errors import FatalError
 from dkv.raft.contracts import CheckpointHeader, Entry, NodeId
+from dkv.raft.link_rate import LIMIT_BYTES_MIN
 from dkv.raft.log import Log
 from dkv.raft.options import Options
 from dkv.runtime.clock import Clock
@@ -196,7 +197,7 @@ class _Transport(Transport):
 
 
 class _Engine(SyncObj):
-    """``SyncObj``, changed to apply entries through ``Library`` and never to compact its log."""
+    """``SyncObj``, changed to apply entries through ``Library``, to send small appends, and never to compact."""
 
     def __init__(self, library: Library, *args: Any, **kwargs: Any) -> None:
         self._library = library
@@ -204,6 +205,13 @@ class _Engine(SyncObj):
 
     def _SyncObj__tryLogCompaction(self) -> None:
         pass  # dkv trims the log itself, so the library's compaction is never due.
+
+    def _SyncObj__getEntries(self, index: int, count: int | None = None, bytes_max: int | None = None) -> Any:
+        # Only an append has a size limit. Flow control needs small appends, but the library's setting for their size
+        # also makes it fragment entries. ``Outbox`` merges them again on a fast link.
+        if bytes_max is None:
+            return super()._SyncObj__getEntries(index, count)
+        return self.journal.log.entries_from(index, min(bytes_max, LIMIT_BYTES_MIN))
 
     def _checkCommandsToApply(self) -> None:
         # Test the queue first, because the library detects an empty queue by an exception, which would cost time in

@@ -24,6 +24,7 @@ from dkv.raft.follower import Follower
 from dkv.raft.guard import Guard
 from dkv.raft.leader import Handover, Leader, Proposals
 from dkv.raft.library import Library, LibraryMessage
+from dkv.raft.link_rate import LinkRate
 from dkv.raft.log import Log
 from dkv.raft.membership_change import Changes, Learners
 from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
@@ -32,9 +33,9 @@ from dkv.raft.pysyncobj_engine import LEADER
 from dkv.raft.read_index import TICKET_BITS, Readers, no_leader
 from dkv.raft.snapshots import Background
 from dkv.raft.state import State
-from dkv.raft.status import ReplicaStatus, Role
+from dkv.raft.status import CAUGHT_UP_LAG_S, PeerBacklog, ReplicaStatus, Role
 from dkv.raft.storage.recovery import recovery_point
-from dkv.raft.stragglers import Stragglers
+from dkv.raft.stragglers import SILENT_S, Stragglers
 from dkv.runtime.clock import NEVER, Clock
 
 
@@ -74,8 +75,7 @@ class Dispatch:
             case m.ReadProbe():
                 self._on_read_probe(sender, message)
             case m.ReadProbeReply():
-                if message.term == self._library.term and self._library.is_leader:
-                    self._readers.confirmed(sender, message.round)
+                self._on_read_probe_reply(sender, message)
             case m.ReadIndexRequest():
                 if self._library.is_leader:
                     self._readers.asked(sender, message, self._library.term)
@@ -104,8 +104,21 @@ class Dispatch:
         if not self._candidacy.refuses_old(sender, probe.term) and probe.term == self._library.term:
             self._send(sender, m.ReadProbeReply(probe.term, probe.round))
 
+    def _on_read_probe_reply(self, sender: NodeId, reply: m.ReadProbeReply) -> None:
+        if reply.term != self._library.term or not self._library.is_leader:
+            return
+        if reply.round == m.RECEIVING:
+            self._leading.on_receiving(sender)
+        else:
+            self._readers.confirmed(sender, reply.round)
+
 
 M = TypeVar("M", bound=StateMachine)
+
+ARRIVING_S_MAX: Final = 90.0
+"""Arriving bytes count as contact for at most this long after the group's last whole message. A full window and the
+largest entry take about that long at 1 Mbit/s.
+"""
 
 _REGULAR: Final = bytes([m.REGULAR])
 _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
@@ -230,10 +243,10 @@ class Replica(Generic[M]):
 
     # ---- links
 
-    def peer_up(self, node: NodeId) -> None:
-        """Note that the sending link to ``node`` is established. Nothing has been sent on it yet."""
+    def peer_up(self, node: NodeId, rate: LinkRate | None = None) -> None:
+        """Note that the sending link to ``node`` is established. Groups that share the link pass the same ``rate``."""
         self._up.add(node)
-        self._outbox.link_up(node)
+        self._outbox.link_up(node, rate or LinkRate())
         self._library.connected(node, learner=node in self._learners)
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
@@ -263,6 +276,34 @@ class Replica(Generic[M]):
         """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
         self._candidacy.has_heard = True
         self._dispatch.receive(sender, message)
+
+    def awaits_contact(self, node: NodeId) -> bool:
+        """Whether a heartbeat or a reply from ``node`` is overdue. It may be queued behind a large message."""
+        now = self._clock.now()
+        if self._library.is_leader:
+            silent_s = now - self._leading.contact_at(node)
+            is_counted = node in self._log.voters and node in self._up
+            return is_counted and self._options.check_quorum_s / 2 < silent_s < ARRIVING_S_MAX
+        is_overdue = now - self.elections.leader_heard_at > 1.5 * self._options.heartbeat_s
+        return is_overdue and node == self.leader and now - self._following.heard_at < ARRIVING_S_MAX
+
+    def bytes_arrived(self, node: NodeId) -> None:
+        """Count bytes of an append or a snapshot, of any group, as contact with ``node``.
+
+        That only postpones elections. It confirms no read, and does not make this replica's state count as fresher.
+        """
+        if not self.awaits_contact(node):
+            return
+        self._candidacy.has_heard = True
+        if self._library.is_leader:
+            self._library.heard(node)
+        else:
+            self._candidacy.heard_leader()
+            self._send(node, m.ReadProbeReply(self._library.term, m.RECEIVING))
+
+    def is_filling_link(self) -> bool:
+        """Whether this leader sends a snapshot or entries as fast as a follower takes them."""
+        return self._state.catch_up.is_sending(self._clock.now()) or self._leading.is_filling_link()
 
     # ---- requests
 
@@ -566,11 +607,8 @@ class Replica(Generic[M]):
     def _library_sends(self, node: NodeId, message: LibraryMessage) -> None:
         match message:
             case m.AppendEntries() | m.SnapshotNotice():
-                if not self._candidacy.is_deaf and self._outbox.append(node, message, self._clock.now()):
-                    # The peer's window is full. Reporting it as disconnected makes the library stop sending.
-                    self._library.disconnected(node)  # Never as a learner, whose progress the library would forget.
-                    if isinstance(message, m.AppendEntries):
-                        self._library.continue_after(node, max(message.previous_index, self._outbox.sent_index(node)))
+                if not self._candidacy.is_deaf:
+                    self._leading.send(node, message)
             case m.AppendReply():
                 reply = self._following.judge(message)
                 if reply is not None:
@@ -764,6 +802,18 @@ class Replica(Generic[M]):
     def is_committing_change(self) -> bool:
         """Whether this leader is committing a change of the voters, and would refuse a removal."""
         return self._changes.is_pending
+
+    def backlogs(self) -> list[PeerBacklog]:
+        """At a leader, return what is left to send to each peer that answers, and is a learner or far behind."""
+        found = []
+        for node, peer in self._leading.progress().items():
+            snapshot = self._state.catch_up.backlog(node)
+            if snapshot is not None:
+                unsent_bytes, index = snapshot
+                found.append(PeerBacklog(node, unsent_bytes + self._log.bytes_after(index), has_snapshot=True))
+            elif peer.answered_within(SILENT_S) and (node in self._learners or peer.lag_s > CAUGHT_UP_LAG_S):
+                found.append(PeerBacklog(node, peer.lag_bytes, has_snapshot=False))
+        return found
 
     def close(self, error: DkvError) -> Iterator[None]:
         """Fail waiting readers with ``error``, and return an iterator that frees the state in steps. The replica must

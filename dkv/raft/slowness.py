@@ -41,6 +41,11 @@ LOADED_SHARE: Final = 0.1
 then wait for its own work, and a handover would only move that work.
 """
 
+OWN_QUEUE_S: Final = 1.0
+"""Round trips are not held against a node for this long after it has filled its own links: two intervals of pings. The
+next leader would fill its links too.
+"""
+
 STEP_S_MAX: Final = 0.25
 """One comparison adds at most this much time towards ``CONFIRM_S``, so that a single comparison after a pause of the
 process cannot decide.
@@ -251,6 +256,7 @@ class SlownessDetector:
         self._slower_for_s = 0.0
         self._observed_at = now
         self._asked_at = -NEVER
+        self._own_queue_until = -NEVER
         self._limit_s = SLOWER_BY_S
         """The time of a commit beyond which this node is slower, by the last reports that it has had."""
         self._has_new_reports = False
@@ -273,6 +279,10 @@ class SlownessDetector:
             self._inherited = notice.cause, now + FOLLOWED_S
         elif self._latest is not None:
             self._tolerated = self._latest, now + TOLERATED_S
+
+    def note_own_queue(self, now: float) -> None:
+        """Note that this node sends so much that its pings may wait behind its own data."""
+        self._own_queue_until = now + OWN_QUEUE_S
 
     def inquiry(self, samples: Samples, voters: Collection[NodeId], now: float, *, leads: bool) -> Inquiry | None:
         """Decide whether to ask for reports now. In a healthy cluster at one site no node does."""
@@ -307,6 +317,8 @@ class SlownessDetector:
         self._reports = {node: each for node, each in self._reports.items() if now - each[0] < REPORT_KEPT_S}
         self._delays = {node: report.delays for node, (_, report) in self._reports.items()}
         found = self._compare(samples, voters) if self._reports else None
+        if found is not None and found.cause is Cause.NETWORK and now < self._own_queue_until:
+            found = None
         change_s = -2 * step_s if found is None else step_s * (LOADED_SHARE if is_loaded else 1.0)
         self._slower_for_s = min(max(0.0, self._slower_for_s + change_s), 2 * CONFIRM_S)
         self._latest = (found or self._latest) if self._slower_for_s else None

@@ -10,8 +10,10 @@ from dkv.raft.contracts import GroupId, NodeId
 
 CAUGHT_UP_CONTACT_S: Final = 1.0
 CAUGHT_UP_LAG_ENTRIES: Final = 256
-"""A voter counts as caught up if it has replied within ``CAUGHT_UP_CONTACT_S`` and is at most ``CAUGHT_UP_LAG_ENTRIES``
-behind the commit index. It gets the rest in a moment, once writes are held back for a transfer of leadership.
+CAUGHT_UP_LAG_S: Final = 0.5
+"""A voter counts as caught up if it has replied within ``CAUGHT_UP_CONTACT_S``, is at most ``CAUGHT_UP_LAG_ENTRIES``
+behind the commit index, and its link carries their bytes within ``CAUGHT_UP_LAG_S``. It then gets the rest before a
+transfer of leadership times out.
 """
 
 
@@ -30,14 +32,30 @@ class PeerProgress:
     """The leader's view of a peer.
 
     ``last_contact_s`` is the time since the peer's last reply, or since the election if it ``has_answered`` nothing.
+    ``lag_bytes`` is the size of the log's committed entries that it lacks, and ``lag_s`` their time on its link.
     """
 
     match_index: int
     last_contact_s: float
     has_answered: bool = True
+    lag_bytes: int = 0
+    lag_s: float = 0.0
+
+    def is_near(self, least_index: int) -> bool:
+        """Whether the peer has the log up to ``least_index``, and can get the other committed entries quickly."""
+        return self.match_index >= least_index and self.lag_s <= CAUGHT_UP_LAG_S
 
     def answered_within(self, duration_s: float) -> bool:
         return self.has_answered and self.last_contact_s < duration_s
+
+
+@dataclass(frozen=True, slots=True)
+class PeerBacklog:
+    """What a peer still needs to catch up: the rest of its snapshot if it has one, and the log after that."""
+
+    node: NodeId
+    remaining_bytes: int
+    has_snapshot: bool
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +100,6 @@ class ReplicaStatus:
         near = [
             node
             for node, peer in self.peers.items()
-            if peer.answered_within(CAUGHT_UP_CONTACT_S) and peer.match_index >= least
+            if peer.answered_within(CAUGHT_UP_CONTACT_S) and peer.is_near(least)
         ]
         return tuple(node for node in self.voters if node in near)

@@ -74,6 +74,9 @@ WRITE_BYTES_MAX = 64 * 1024 * 1024
 log.
 """
 
+SMALL_WRITE_BYTES_MAX: Final = 8 * 1024
+"""Writes are large beyond this mean size. Two copies then take over 10 ms at 10 Mbit/s, as on a slow link."""
+
 RETRY_AFTER_S: Final = 1.0
 """The retry delay that is suggested when a queue is full. Draining it takes about this long."""
 
@@ -517,6 +520,9 @@ class GroupStore:
             lengths = None if replica.machine.shard is None else payload.lengths
             batch = Batch(self._timekeeper.time_ms(replica, now), payload.commands, lengths)
             replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))
+
+    def has_large_writes(self) -> bool:
+        return self._writing_bytes > SMALL_WRITE_BYTES_MAX * self._writing
 
     def refuse(self, error: DkvError) -> None:
         writes, self._writes = self._writes, []

@@ -34,6 +34,7 @@ from dkv.raft.messages import CONFIGURATION
 from dkv.raft.read_index import Readers, ReadRounds
 from dkv.raft.replica import Replica
 from dkv.raft.storage import recovery
+from dkv.raft.window import Window
 from dkv.store.timekeeper import Timekeeper
 from tests.sim.disk import Disk, MemoryCheckpoint, MemorySink
 from tests.sim.node import Node
@@ -108,6 +109,11 @@ def _served_at_once(self: ReadRounds[Any], *_: Any) -> Any:
         return None
     done = self._running.pop(0)
     return done.commit_index, done.readers
+
+
+def _any_reply_frees_all(self: Window, index: int, now: float) -> None:
+    self._appends.clear()
+    self.in_flight_bytes = 0
 
 
 _HOLD = Tenure._hold
@@ -187,6 +193,7 @@ MUTANTS = (
         ((Readers, "take_served", lambda s, index: _READY(s, 1 << 60)),),
     ),
     Mutant("an answer is one to a question of this life", "chaos", ((replica, "TICKET_BITS", 0),)),
+    Mutant("only acknowledged bytes leave the window", "tcp", ((Window, "acknowledged", _any_reply_frees_all),)),
     Mutant("an id takes effect once", "tcp", ((KeyValue, "_execute_once", _execute_each_time),)),
     Mutant("an expired mark is refused", "tcp", ((IdempotencyTable, "has_expired", lambda s, i, m: False),)),
     Mutant("an id is kept with its mark", "tcp", ((IdempotencyTable, "note_mark", lambda s, mark: None),)),

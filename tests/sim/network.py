@@ -2,19 +2,31 @@
 
 A link can be up, stalled (bytes wait), or down. A new link carries nothing of the old one. In ``chaos`` messages are
 also lost, doubled, overtaken, and old ones come again, even from an earlier link, life or term: the guard must bear
-that too.
+that too. A link may also have a limited bandwidth, so that messages queue on it and arrive in parts.
 """
 
 from __future__ import annotations
 
 import random
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import partial
 
 from dkv.raft.contracts import NodeId
-from dkv.raft.messages import AppendReply, Message, ReadIndexReply, RequestVote, Vote, encode
+from dkv.raft.messages import (
+    AppendEntries,
+    AppendReply,
+    Message,
+    ReadIndexReply,
+    RequestVote,
+    SnapshotChunk,
+    Vote,
+    encode,
+)
+from dkv.raft.outbox import size_bytes
 from tests.sim.clock import VirtualClock
+from tests.sim.truth import Violation
 
 Link = tuple[NodeId, NodeId]
 OLD_MESSAGES_MAX = 400
@@ -22,6 +34,8 @@ OLD_ANSWERS_MAX = 12
 """Answers do most harm when they come late, so some of each link's are kept for seconds, and come again together."""
 OLD_ANSWERS_S = 0.06
 """So long does it take until all of them have arrived: about as long as a new link or life needs to find its place."""
+PART_S = 0.02
+"""On a limited link, the receiver notices a message's bytes this often."""
 
 
 @dataclass(slots=True)
@@ -29,6 +43,7 @@ class _State:
     epoch: int = 0
     up: bool = False
     last_arrival: float = 0.0
+    busy_until: float = 0.0
 
 
 class Network:
@@ -55,6 +70,11 @@ class Network:
         self.delay_s = 0.001
         self.extra_s: dict[Link, float] = {}
         """By how much single links are slower than the others."""
+        self.bytes_per_s: dict[Link, float] = {}
+        self.arriving: Callable[[NodeId, NodeId], None] = lambda sender, receiver: None
+        self.in_flight_bytes_max = float("inf")
+        """The most bytes of one leadership's entries that may be queued on a limited link."""
+        self._in_flight_bytes: Counter[tuple[Link, int, int]] = Counter()
 
     def connect(self, a: NodeId, b: NodeId) -> None:
         """Dial from ``a`` to ``b``, if there is no link yet."""
@@ -62,7 +82,7 @@ class Network:
         if not state.up and (a, b) not in self.stalled:
             state.up = True
             state.epoch += 1
-            state.last_arrival = self._clock.time
+            state.last_arrival = state.busy_until = self._clock.time
             self._link_up(a, b)
             if self.chaos and self._rng.random() < 0.5:
                 self._old_answers_come(a, b)
@@ -83,9 +103,32 @@ class Network:
         data = encode(message)
         if self.chaos and self._harmed(a, b, state.epoch, message, data):
             return
-        arrival = max(state.last_arrival, self._clock.time + self.delay_s * (0.2 + self._rng.expovariate(1.2)))
+        left_at = self._transmit(a, b, message, len(data)) if (a, b) in self.bytes_per_s else self._clock.time
+        arrival = max(state.last_arrival, left_at + self.delay_s * (0.2 + self._rng.expovariate(1.2)))
         state.last_arrival = arrival
         self._arrive_later(a, b, state.epoch, data, arrival + self.extra_s.get((a, b), 0.0))
+
+    def _transmit(self, a: NodeId, b: NodeId, message: Message, length: int) -> float:
+        """Queue a message on a limited link, and return when its last byte leaves."""
+        state = self._links[a, b]
+        begins_at = max(state.busy_until, self._clock.time)
+        takes_s = length / self.bytes_per_s[a, b]
+        state.busy_until = begins_at + takes_s
+        if isinstance(message, AppendEntries | SnapshotChunk):
+            for part in range(1, int(takes_s / PART_S) + 1):
+                self._clock.at(begins_at + part * PART_S, partial(self._part_arrives, a, b, state.epoch))
+        if isinstance(message, AppendEntries):
+            flow = (a, b), state.epoch, message.term
+            entries = {flow: size_bytes(message.entries)}
+            self._in_flight_bytes.update(entries)
+            self._clock.at(state.busy_until, partial(self._in_flight_bytes.subtract, entries))
+            if self._in_flight_bytes[flow] > self.in_flight_bytes_max:
+                raise Violation(f"{a} has {self._in_flight_bytes[flow]} bytes in flight to {b}, beyond its window")
+        return state.busy_until
+
+    def _part_arrives(self, a: NodeId, b: NodeId, epoch: int) -> None:
+        if epoch == self._links[a, b].epoch and (a, b) not in self.stalled:
+            self.arriving(a, b)
 
     def _harmed(self, a: NodeId, b: NodeId, epoch: int, message: Message, data: bytes) -> bool:
         """Chaos: old ones come again beside ``message``; True if it is lost, or comes by another way."""
@@ -129,6 +172,13 @@ class Network:
         for data in self._old_answers[a, b]:
             arrival = self._clock.time + self._rng.random() * OLD_ANSWERS_S
             self._arrive_later(a, b, self._links[a, b].epoch, data, arrival)
+
+    def lift_limits(self) -> None:
+        """End all limits of bandwidth. Links that still have a queue are closed, since its arrival is scheduled."""
+        self.bytes_per_s = {}
+        for link, state in list(self._links.items()):
+            if state.busy_until > self._clock.time:
+                self.disconnect(*link, reset=False)
 
     def stall(self, a: NodeId, b: NodeId) -> None:
         """Nothing arrives any more, and nobody notices."""

@@ -48,6 +48,7 @@ class Node:
         self._busy = False
         self._scheduled = self._needs_turn = False
         self._inbox: list[tuple[NodeId, bytes]] = []
+        self._arriving: list[NodeId] = []
         self._proposals: list[tuple[Sequence[Command], Ticket]] = []
         self._timekeeper, self._mark_clock = Timekeeper(world.clock, self.wall_ms), MarkClock()
         self.flush_times = FlushTimes()
@@ -96,6 +97,12 @@ class Node:
         else:
             self._inbox.append((sender, data))
         self.wake()
+
+    def arriving(self, sender: NodeId) -> None:
+        if self.alive and self.replica.awaits_contact(sender):
+            self._arriving.append(sender)
+            self._needs_turn = True
+            self.wake()
 
     def wake_reads(self) -> None:
         """Go on with the reads: without a turn, unless one is coming anyway."""
@@ -150,6 +157,8 @@ class Node:
         self._scheduled = self._needs_turn = False
         if not self.alive or self._busy or self.me in self.world.paused:
             return
+        while self._arriving:
+            self.replica.bytes_arrived(self._arriving.pop())
         inbox, self._inbox = self._inbox, []
         for sender, data in inbox:
             self.replica.receive(sender, decode(data))

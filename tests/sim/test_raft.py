@@ -99,3 +99,11 @@ def test_a_broken_rule_of_marks_is_found_where_the_table_of_ids_overflows(mutant
         assert any(caught_by(mutant, seed, 1) for seed in range(3, 12 * FEW_SEEDS, 12))  # The smallest table.
     finally:
         logging.disable(logging.NOTSET)
+
+
+@pytest.mark.plain
+@pytest.mark.slow
+def test_a_window_that_any_reply_frees_overfills_a_limited_link() -> None:
+    (mutant,) = (one for one in MUTANTS if one.rule.endswith("the window"))
+    found = (caught_by(mutant, seed, 1) for seed in range(4, 10 * FEW_SEEDS, 5))  # The worlds with limited links.
+    assert "beyond its window" in next(filter(None, found))[1]

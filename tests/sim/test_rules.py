@@ -147,7 +147,7 @@ def a_deposed_leader_comes_back_with_one_entry_too_many() -> None:
         stage.write(A, f"k{number}", padding=BIG)
     stage.run(0.5)
     stage.relink(A, C)
-    stage.reckon()
+    stage.reckon(2.0)  # Later, the refused appends fill the window, and a lone heartbeat ends the contradiction.
 
 
 def snapshot_older_than_the_log() -> tuple[Stage, Ask]:

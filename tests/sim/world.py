@@ -48,6 +48,8 @@ TRANSACTIONS = 0.15
 """Of all writes."""
 SMALL_TABLES = (2, 6, 20)
 """``IDS_MAX`` in every fourth world, so that ids are forgotten while their calls still try. Its calls carry marks."""
+LIMITED_BYTES_PER_S = (4_000, 15_000, 60_000)
+"""The bandwidths in every fifth world. Its clients write up to about 100 kB per second."""
 READS_AFTER_START_S = (0.0, 0.02, 0.05, 0.1)
 """A new life knows least in its first moments: that is when it must not answer from memory."""
 
@@ -140,6 +142,8 @@ class World:
         self.clock.after(0.3, self._fill_and_delete)
         if self.profile.damage:
             self.damages.begin()
+        elif seed % 5 == 4:
+            self._use_limited_links()
 
     # ---- nodes
 
@@ -253,6 +257,28 @@ class World:
     def _deliver(self, sender: NodeId, receiver: NodeId, data: bytes) -> None:
         if receiver in self.nodes:
             self.nodes[receiver].deliver(sender, data)
+
+    def _use_limited_links(self) -> None:
+        self.network.arriving = self._arriving
+        if not self.profile.chaos:  # Replies that are repeated or overtaken free the window too early.
+            # The last append overshoots the window, and its last entry the append. After a refusal, one window of
+            # repeated entries may still be on the link.
+            self.network.in_flight_bytes_max = 2 * (self.options.window_bytes + 2 * self.options.append_bytes)
+        self.clock.after(0.5, self._limit_links)
+
+    def _limit_links(self) -> None:
+        """Limit the links to and from one node, instead of those that were limited before."""
+        if self.calm:
+            return
+        me = self.any_node()
+        links = [(a, b) for a in self.nodes for b in self.nodes if me in (a, b)]
+        self.network.bytes_per_s = dict.fromkeys(links, self.rng.choice(LIMITED_BYTES_PER_S))
+        self.counts["limited links"] += 1
+        self.clock.after(1 + 2 * self.rng.random(), self._limit_links)
+
+    def _arriving(self, sender: NodeId, receiver: NodeId) -> None:
+        if receiver in self.nodes:
+            self.nodes[receiver].arriving(sender)
 
     def _link_up(self, a: NodeId, b: NodeId) -> None:
         if a in self.nodes:
@@ -405,6 +431,7 @@ class World:
         self.calm = True
         self.network.chaos = False
         self.network.heal()
+        self.network.lift_limits()
         self.network.delay_s = 0.001
         self.paused.clear()
         for me in list(self.disks):

@@ -230,7 +230,7 @@ def shortened_segment_deleted() -> bool:
     stage.write(A, "first", padding=SMALL_BYTES)
     stage.write(A, "second", padding=SMALL_BYTES)
     propose_keys(stage, A, 1)
-    stage.deliver(A, B, 1)
+    stage.deliver(A, B, 2)
     stage.elect(B, C)
     reconnect(stage)
     stage.run(1.0)

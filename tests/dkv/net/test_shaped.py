@@ -403,14 +403,32 @@ async def test_a_narrowed_link_stays_up_while_one_frame_outlasts_the_allowed_sil
         assert sender.events == [("up", receiver.me)]
 
 
+@pytest.mark.parametrize("direction", ["send", "receive"])
+@pytest.mark.asyncio
+async def test_a_frame_that_waits_for_bandwidth_is_reported_as_arriving(pair, direction) -> None:
+    pair = await pair()
+    sender, receiver = (pair.one, pair.other) if direction == "send" else (pair.other, pair.one)
+    heads = []
+    receiver.peers.on_arriving = lambda *head: heads.append(head)
+    await pair.up()
+    pair.faults.set({"n2": {direction: {"rate_bytes_s": 100_000}}})
+    sender.peers.send(receiver.me, [(7, b"ab" * 10_000)])
+    await pair.net.until(lambda: receiver.frames)
+    assert len(heads) >= 3
+    assert set(heads) == {(sender.me, 7, b"ab")}
+
+
 @pytest.mark.parametrize("delay_s", [None, 0.001], ids=["plain", "with a base delay"])
 @pytest.mark.asyncio
 async def test_the_first_bytes_of_a_frame_are_acknowledged(net, delay_s) -> None:
     faults = None if delay_s is None else LinkFaults(random.Random(1), base_delay_s=delay_s)
     node = await net.node(N1, options=Options(ping_interval_s=0.02), faults=faults)
+    heads = []
+    node.peers.on_arriving = lambda *head: heads.append(head)
     caller = await Caller.connect(node)
     await caller.shake_hands(N2, node)
     await asyncio.sleep(0.05)
     caller.writer.write(encode([(1, bytes(1000))])[:100])
     assert await asyncio.wait_for(caller.reader.readexactly(ACK.size), PATIENCE_S) == ACK.pack(100)
+    await net.until(lambda: heads == [(N2, 1, bytes(2))])
     await caller.close()

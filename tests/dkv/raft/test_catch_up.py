@@ -5,10 +5,8 @@ from dataclasses import replace
 import pytest
 
 from dkv.raft.catch_up import CatchUp
-from dkv.raft.contracts import Entry
-from dkv.raft.messages import AppendEntries, SnapshotChunk, decode
+from dkv.raft.messages import SnapshotChunk, decode
 from dkv.raft.options import Options
-from dkv.raft.outbox import Outflow
 from tests.sim.stage import OPTIONS, STEP_S, A, Ask, B, C, D, Stage, with_checkpoints
 
 
@@ -89,18 +87,8 @@ def test_a_learner_whose_window_fills_gets_each_entry_once():
     assert stage.bytes_sent[A, D] < 1.5 * stage.bytes_sent[A, B]
 
 
-def test_a_follower_that_does_not_answer_gets_one_window_and_then_only_heartbeats():
-    flow = Outflow(window_bytes=10)
-    entries = [Entry(bytes(20), index, index) for index in (2, 3, 4)]
-    appends = [AppendEntries(9, each.index - 1, each.term - 1, 1, [each]) for each in entries]
-    heartbeat = AppendEntries(9, 2, 2, 1, [])
-    assert [flow.admit(each, 0.0) for each in appends] == [appends[0], heartbeat, heartbeat]
-    flow.acknowledged()
-    assert flow.admit(appends[1], 0.0) == appends[1]
-
-
 def test_entries_that_a_full_window_has_withheld_are_the_next_to_be_sent():
-    """Replies arrive one at a time. Those to heartbeats open the window, but confirm nothing new."""
+    """Replies arrive one at a time. Those to heartbeats confirm nothing new."""
     stage = Stage(A, B, C, options=replace(OPTIONS, window_bytes=800))
     stage.elect(A, B, C)
     stage.run(0.2)
@@ -169,6 +157,16 @@ def test_chunks_fill_a_long_link_and_leave_room_on_a_narrow_one(trip_s, link_mb_
         catch_up.sent(C, SnapshotChunk(1, 20, offset, 10**9, bytes(size_bytes)), 0, now)
         offset, now = offset + size_bytes, now + trip_s + size_bytes / link_mb_per_s / 1e6
     assert offset / now / 1e6 > least_mb_per_s
+
+
+@pytest.mark.parametrize(("trip_s", "bytes_per_s", "kib"), [(0.001, 125e3, range(64, 100)), (0.6, 1e9, [256])])
+def test_chunks_shrink_on_a_slow_link_but_not_on_a_long_one(trip_s, bytes_per_s, kib):
+    catch_up, offset, now = CatchUp(Options()), 0, 0.0
+    for _ in range(10):
+        size_bytes = catch_up.chunk_bytes(C, offset, 0, now)
+        catch_up.sent(C, SnapshotChunk(1, 20, offset, 10**9, bytes(size_bytes)), 0, now)
+        offset, now = offset + size_bytes, now + trip_s + size_bytes / bytes_per_s
+    assert size_bytes // 1024 in kib
 
 
 @pytest.mark.parametrize("is_sender_dead", [False, True])

@@ -17,7 +17,18 @@ from dkv.raft import flush_times
 from dkv.raft import host as host_module
 from dkv.raft.contracts import DiskFull, NodeId
 from dkv.raft.host import LINGER_PASSES_MAX, Host, Phase
-from dkv.raft.messages import OF_READS, AppendReply, HigherTerm, Message, ReadProbe, ReadProbeReply, Vote, encode
+from dkv.raft.messages import (
+    OF_READS,
+    AppendEntries,
+    AppendReply,
+    HigherTerm,
+    Message,
+    ReadProbe,
+    ReadProbeReply,
+    SnapshotChunk,
+    Vote,
+    encode,
+)
 from dkv.raft.storage import space as disk_space
 from dkv.raft.storage.space import Room, room_on
 from dkv.raft.waiters import FutureTicket
@@ -43,11 +54,17 @@ class FakeReplica:
         self.answers = True
         self.broken: BaseException | None = None
 
-    def peer_up(self, node: NodeId) -> None:
+    def peer_up(self, node: NodeId, rate: object) -> None:
         self.diary.append(f"up {node}")
 
     def peer_down(self, node: NodeId, *, reset: bool) -> None:
         self.diary.append(f"down {node} {reset}")
+
+    def awaits_contact(self, node: NodeId) -> bool:
+        return True
+
+    def bytes_arrived(self, node: NodeId) -> None:
+        self.diary.append(f"bytes {node}")
 
     def peer_lost(self, node: NodeId) -> None:
         self.diary.append(f"lost {node}")
@@ -717,3 +734,21 @@ async def test_who_need_not_hear_of_each_entry_hears_of_a_turn_that_was_asked_fo
     scene.host.wake()
     await scene.wait(lambda: "now and then" in scene.diary)
     assert scene.diary == [*TURN, "settle", "now and then"]
+
+
+@pytest.mark.parametrize(
+    ("group", "message", "counts"),
+    [
+        pytest.param(GROUP, AppendEntries(1, 1, 1, 1, []), True, id="an append"),
+        pytest.param(GROUP + 1, SnapshotChunk(1, 1, 0, 1, b""), True, id="another group's snapshot"),
+        pytest.param(GROUP, ReadProbe(1, 1), False, id="a probe, which a hung disk does not stop"),
+        pytest.param(99, AppendEntries(1, 1, 1, 1, []), False, id="a forwarded request that looks like an append"),
+    ],
+)
+@pytest.mark.asyncio
+async def test_which_unfinished_frames_count_as_contact(scene, group, message, counts):
+    scene.host.channels[99] = SimpleNamespace()
+    scene.host.arriving("n2", group, encode(message)[:2])
+    scene.host.wake()
+    await scene.wait(lambda: "settle" in scene.diary)
+    assert ("bytes n2" in scene.diary) == counts

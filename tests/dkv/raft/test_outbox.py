@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 
+from dkv.raft.link_rate import LinkRate
 from dkv.raft.messages import AppendEntries, AppendReply, SnapshotNotice, Vote
 from dkv.raft.options import Options
 from dkv.raft.outbox import Outbox
@@ -52,34 +53,27 @@ def test_another_message_keeps_its_place_behind_what_was_said_before_it():
     assert outbox.take() == [(B, append(1, 3)), (B, Vote(TERM)), (C, Vote(TERM)), (B, append(3, 5))]
 
 
-def test_what_went_in_an_earlier_turn_does_not_go_again():
-    outbox = outbox_with(append(1, 5))
-    outbox.take()
-    outbox.append(B, append(1, 6), NOW)
-    assert outbox.take() == [(B, append(5, 6))]
-
-
-def test_a_notice_swallows_what_follows_it_in_the_turn():
-    outbox = Outbox(OPTIONS)
-    pauses = [outbox.append(B, message, NOW) for message in (NOTICE, append(3, 5), NOTICE, append(5, 6))]
-    assert pauses == [False] * 4
-    assert outbox.take() == [(B, NOTICE)]
-    outbox.append(B, append(3, 5), NOW)
-    assert outbox.take() == [(B, append(3, 5))], "what was swallowed is not under way"
-
-
-def test_a_notice_comes_behind_the_appends_before_it():
-    outbox = outbox_with(append(1, 3), NOTICE, append(3, 5))
+def test_one_notice_per_turn_comes_behind_the_appends_before_it():
+    outbox = outbox_with(append(1, 3))
+    outbox.notify(B, NOTICE)
+    outbox.notify(B, NOTICE)
+    assert outbox.has_notice(B)
     assert outbox.take() == [(B, append(1, 3)), (B, NOTICE)]
+    assert not outbox.has_notice(B)
 
 
-def test_a_full_window_pauses_the_sender_once_and_an_answer_lets_it_go_on():
+def test_any_reply_ends_a_pause_but_only_an_acknowledgement_opens_the_window():
     outbox = Outbox(OPTIONS)
-    pauses = [outbox.append(B, append(previous, previous + 3), NOW) for previous in (1, 4, 7, 10, 13, 16)]
-    assert pauses == [False, False, False, False, True, False], "60 bytes are under way with the entry at 14"
-    assert outbox.replied(B, lost=False), "it was paused"
-    assert not outbox.append(B, append(19, 20), NOW), "the window is open again"
-    assert not outbox.replied(B, lost=False), "it is no longer"
+    pauses = [outbox.append(B, append(previous, previous + 3), NOW) for previous in (1, 4, 7, 10, 13)]
+    assert pauses == [False, False, False, False, True]
+    outbox.take()
+    assert outbox.replied(B, lost=False)
+    assert outbox.append(B, append(16, 17), NOW)
+    assert outbox.take() == [(B, append(16, 16))]
+    outbox.confirmed(B, 7, NOW)
+    assert outbox.replied(B, lost=False)
+    assert not outbox.append(B, append(16, 17), NOW)
+    assert outbox.take() == [(B, append(16, 17))]
     assert outbox.take_resumed(NOW + 100) == []
 
 
@@ -91,20 +85,10 @@ def test_a_pause_without_an_answer_ends_after_a_heartbeat():
     assert not outbox.replied(B, lost=False)
 
 
-def test_an_answer_that_lacks_something_reopens_what_was_sent():
-    outbox = outbox_with(append(1, 5))
-    outbox.replied(B, lost=False)
-    outbox.append(B, append(1, 5), NOW)
-    outbox.replied(B, lost=True)
-    outbox.take()
-    outbox.append(B, append(1, 5), NOW)
-    assert outbox.take() == [(B, append(1, 5))]
-
-
 def test_a_new_link_carries_nothing_and_is_not_paused():
     outbox = outbox_with(*(append(previous, previous + 3) for previous in (1, 4, 7, 10, 13)))
     outbox.take()
-    outbox.link_up(B)
+    outbox.link_up(B, LinkRate())
     outbox.append(B, append(1, 5), NOW)
     assert outbox.take() == [(B, append(1, 5))]
     assert not outbox.replied(B, lost=False)
@@ -121,19 +105,11 @@ def test_a_link_that_broke_takes_its_messages_along_and_those_to_others_stay():
     assert outbox.take() == [(C, Vote(TERM)), (C, append(1, 3)), (C, append(3, 5)), (B, append(1, 5))]
 
 
-def test_a_new_leadership_has_nothing_under_way():
-    outbox = outbox_with(append(1, 5))
-    outbox.take()
-    outbox.forget_sent()
-    outbox.append(B, append(1, 5), NOW)
-    assert outbox.take() == [(B, append(1, 5))]
-
-
 def test_only_what_promises_nothing_leaves_early_and_only_in_a_durable_term():
     outbox = outbox_with(append(1, 3))
     outbox.put(C, Vote(TERM))
     outbox.put(C, AppendReply(TERM, 3, success=True, reset=False))
-    outbox.append(C, NOTICE, NOW)
+    outbox.notify(C, NOTICE)
     assert outbox.take_early(TERM - 1) == []
     assert outbox.take_early(TERM) == [(B, append(1, 3)), (C, NOTICE)]
     assert outbox.take() == [(C, Vote(TERM)), (C, AppendReply(TERM, 3, success=True, reset=False))]
@@ -155,9 +131,9 @@ def test_a_peer_is_reminded_of_what_it_confirmed_on_a_new_link_and_after_a_refus
         return [message.acknowledged_index for _, message in outbox.take()]
 
     outbox.take()
-    outbox.confirmed(B, 5)
+    outbox.confirmed(B, 5, NOW)
     assert reminders() == [0]
-    outbox.link_up(B)
+    outbox.link_up(B, LinkRate())
     assert reminders() == [5]
     outbox.replied(B, lost=True)
     assert reminders() == [5]

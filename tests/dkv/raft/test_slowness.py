@@ -233,3 +233,17 @@ def test_reports_pass_to_and_from_versions_that_always_measure():
     older = msgspec.defstruct("Older", fields, array_like=True, tag=1)
     received = msgspec.msgpack.decode(msgspec.msgpack.encode(Report(QUICK, True, True, False)), type=older)
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(received), type=Report) == Report(QUICK, True, True, True)
+
+
+@pytest.mark.parametrize(
+    ("flush_s", "trip_s", "has_queue", "cause"),
+    [(0.001, 0.2, False, Cause.NETWORK), (0.001, 0.2, True, None), (0.2, 0.001, True, Cause.DISK)],
+)
+def test_a_leaders_own_queue_excuses_only_its_round_trips(flush_s, trip_s, has_queue, cause):
+    detector = SlownessDetector("a", 0.0)
+    for tenth in range(20):
+        detector.receive("b", Report(QUICK, can_lead=True, asks=False), tenth / 10)
+        if has_queue:
+            detector.note_own_queue(tenth / 10)
+        detector.observe(Samples([flush_s], [0.0], [0.0], {"b": [trip_s], "c": [trip_s]}), VOTERS, tenth / 10)
+    assert (detector.slowness and detector.slowness.cause) == cause
