@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from dkv.cli.commands import Options, client_command, exit_code, print_line, rows_of
+from dkv.cli.removal import TIMEOUT_HELP, Removal
 from dkv.cli.shards import shard_commands
 from dkv.cli.tolerance import ask_tolerance
 from dkv.cli.views import informed_client, rank, warn_of_view
@@ -216,7 +217,7 @@ def _leader(options: Options) -> None:
         options.show(client.leader())
 
 
-@client_command("leave")
+@client_command("leave", timeout_help=TIMEOUT_HELP)
 @click.argument("name")
 def _leave(options: Options, name: str) -> None:
     """Let the node NAME leave the cluster gracefully. It must be alive; for a dead one see "dkv remove".
@@ -226,10 +227,11 @@ def _leave(options: Options, name: str) -> None:
       dkv leave n4
     """
     with options.changing() as client:
-        options.say(f"ok, {name} leaves", client.leave(name, timeout=options.change_timeout))
+        reply = Removal(options, name).run(lambda timeout_s: client.leave(name, timeout=timeout_s), {"left": True})
+        options.say(f"ok, {name} leaves", reply)
 
 
-@client_command("remove")
+@client_command("remove", timeout_help=TIMEOUT_HELP)
 @click.argument("name")
 def _remove(options: Options, name: str) -> None:
     """Remove the node NAME, which may be dead, from the cluster. It no longer counts towards a quorum.
@@ -239,7 +241,9 @@ def _remove(options: Options, name: str) -> None:
       dkv remove n4
     """
     with options.changing() as client:
-        options.say(f"ok, {name} is removed", client.remove(name, timeout=options.change_timeout))
+        success = {"node": name, "removed": True}
+        reply = Removal(options, name).run(lambda timeout_s: client.remove(name, timeout=timeout_s), success)
+        options.say(f"ok, {name} is removed", reply)
 
 
 @client_command("transfer")

@@ -6,7 +6,7 @@ is well, so a command prefers another node, and otherwise says whose view it sho
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from functools import partial
@@ -36,10 +36,15 @@ def informed_client(options: Options) -> Client:
     """Return a client of the best informed of ``--nodes``, or of all of them if none hears a leader."""
     if len(options.nodes) == 1:
         return options.client()
-    with ThreadPoolExecutor(THREADS_MAX) as threads:
-        statuses = dict(zip(options.nodes, threads.map(partial(_status, options), options.nodes), strict=True))
+    statuses = ask_statuses(options, options.nodes)
     best = max(statuses, key=lambda node: rank(statuses[node]))
     return replace(options, nodes=[best]).client() if statuses[best].get("leader") else options.client()
+
+
+def ask_statuses(options: Options, addresses: Sequence[str]) -> dict[str, dict[str, Any]]:
+    """Return the ``/status`` at each address. It is empty for a node that does not answer within ``ASK_S``."""
+    with ThreadPoolExecutor(THREADS_MAX) as threads:
+        return dict(zip(addresses, threads.map(partial(_status, options), addresses), strict=True))
 
 
 def _status(options: Options, node: str) -> dict[str, Any]:

@@ -418,8 +418,17 @@ class Membership:
                     progress.took_effect("An earlier attempt may yet remove this node; GET /nodes lists the members.")
                 log.info("leaving takes another attempt: %s", error)
             if self._clock.now() + RETRY_S > deadline:
-                raise Timeout("This node timed out waiting for a leader to remove it; retry.")
+                raise Timeout(self._why_still_member())
             await asyncio.sleep(RETRY_S)
+
+    def _why_still_member(self) -> str:
+        others = [placement for group, placement in self.groups().items() if group != self._group]
+        if self._replica.leader is not None and any(self._replica.me in placement.hosts for placement in others):
+            return (
+                "This node's replicas have not moved to other nodes yet; dkv shards shows them. Retry within a minute "
+                "to finish, or the node stays a member and gets them back."
+            )
+        return "This node timed out waiting for a leader to remove it; retry."
 
     async def _step_down_to_leave(self, deadline: float) -> None:
         """Hand over after the removals that were requested earlier. Keep leading while all other voters leave too."""

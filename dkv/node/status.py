@@ -41,6 +41,7 @@ from dkv.node.mending import Mending
 from dkv.node.scrubbing import Scrubber
 from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.protocol.addresses import Address
+from dkv.protocol.backlogs import Backlog
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import NodeId
 from dkv.raft.host import Host
@@ -236,6 +237,7 @@ class NodeOperations:
             "voters": [name_in(voter) for voter in status.voters],
             "learners": [name_in(learner) for learner in status.learners],
             "peers": self._peers(components, status),
+            "backlogs": to_builtins(_backlogs(components)),
             "turns": components.host.turns,
             "writes_pending": components.store.pending,
             "refused_frames": components.host.refused_frames,
@@ -512,6 +514,15 @@ def _holdings(components: Components) -> dict[str, Any]:
     """Return the part of ``/status`` about this node's replicas."""
     groups = [overview.replica_status(local) for local in components.sharding.groups()]
     return {name: sum(group[name] for group in groups) for name in ("keys", "state_bytes")} | {"groups": groups}
+
+
+def _backlogs(components: Components) -> list[Backlog]:
+    """Return the followers that are catching up, in the groups that this node leads."""
+    return [
+        Backlog(name_in(peer.node), replica.group, name_in(replica.me), peer.remaining_bytes, peer.has_snapshot)
+        for replica in components.host.leaders()
+        for peer in replica.backlogs()
+    ]
 
 
 def _resources(components: Components) -> dict[str, Any]:

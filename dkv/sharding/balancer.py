@@ -241,10 +241,13 @@ class Balancer:
 
         if self._routing.table.version:
             self.wake()
-            await self._until(is_empty, f"A replica of {name_in(node)}", deadline)
+            advice = "retry within a minute to finish, or the node stays a member"
+            await self._until(is_empty, f"A replica of {name_in(node)}", deadline, advice)
 
-    async def _until(self, is_done: Callable[[], bool], what: str, deadline: float) -> None:
+    async def _until(
+        self, is_done: Callable[[], bool], what: str, deadline: float, advice: str = "retry to finish"
+    ) -> None:
         while not is_done():
             if self._clock.now() + BUSY_POLL_INTERVAL_S > deadline:
-                raise Timeout(f"{what} is still being moved. dkv shards shows the progress; retry to finish.")
+                raise Timeout(f"{what} is still being moved. dkv shards shows the progress; {advice}.")
             await asyncio.sleep(BUSY_POLL_INTERVAL_S / 2)

@@ -30,6 +30,7 @@ from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select_t
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
 from dkv_harness.interfaces import Ability
 from dkv_harness.runtime.awake_clock import AwakeDeadline
+from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
 from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_runs
 
 LOG_LINES = 50
@@ -41,7 +42,7 @@ POLL_PER_NODE_S = 0.01
 STARTING_SURVEY_S = 0.5
 """The pause between two surveys while a node starts. Surveys at POLL_S would cost a quarter as much as the start."""
 READY_S = 60.0
-"""The timeout for a started node to be ready.
+"""The timeout for a started node to be ready, counted from the last progress of its catch-up.
 
 Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is for a busy machine.
 """
@@ -175,8 +176,9 @@ class Cluster:
         self.say(f"waiting until {', '.join(names)} can serve")
         self.operator.ports.restore_links(names, READY_S)
         what = f"{', '.join(names)} to be ready"
-        survey = self.wait(
-            lambda now: not quorum_runs(now) or _soon_ready(now, names, self.credentials), READY_S, what, names
+        deadline = CatchUpDeadline(READY_S)
+        survey = self.wait_until(
+            lambda now: not quorum_runs(now) or _soon_ready(now, names, self.credentials), deadline, what, names
         )
         self.raise_if_dead(survey, names)
         if not quorum_runs(survey):
@@ -195,9 +197,8 @@ class Cluster:
 
         Unlike ``start_named``, it keeps waiting while no majority runs.
         """
-        self.wait(
-            lambda now: _all_ready(now, names, self.credentials), READY_S, f"{', '.join(names)} to be ready", names
-        )
+        what = f"{', '.join(names)} to be ready"
+        self.wait_until(lambda now: _all_ready(now, names, self.credentials), CatchUpDeadline(READY_S), what, names)
 
     def wait(
         self,
@@ -211,7 +212,12 @@ class Cluster:
         Raises NodeDied if a node in ``watched`` ends first, and Undecided on timeout. ``what`` describes the condition
         in the timeout's message.
         """
-        deadline = AwakeDeadline(timeout_s)
+        return self.wait_until(condition, CatchUpDeadline(timeout_s, is_fixed=True), what, watched)
+
+    def wait_until(
+        self, condition: Callable[[Survey], bool], deadline: CatchUpDeadline, what: str, watched: Iterable[str] = ()
+    ) -> Survey:
+        """Like ``wait``, but with a deadline that the progress of catch-ups may extend."""
         names = list(watched)
         with closing(KeptConnections()) as kept:
             while True:
@@ -219,10 +225,17 @@ class Cluster:
                 if condition(survey):
                     return survey
                 self.raise_if_dead(survey, names)
+                self.follow_progress(deadline, survey, what)
                 if deadline.is_over:
-                    raise Undecided(f"waited {timeout_s:g} s for {what}: not yet. {self._advice()}")
+                    raise Undecided(f"{deadline.describe_timeout(what)}. {self._advice()}")
                 if self.cancelled.wait(_pause_s(survey)):
                     raise Undecided(f"the test ended while it waited for {what}")
+
+    def follow_progress(self, deadline: CatchUpDeadline, survey: Survey, what: str) -> None:
+        """Pass the survey to the deadline, and show how far the nodes have caught up."""
+        deadline.observe(survey)
+        if deadline.progress:
+            self.say(f"waiting for {what} ({deadline.progress})")
 
     def _advice(self) -> str:
         """Say what to do after a wait has timed out. A node behind a cut never becomes ready, so cuts are named."""

@@ -31,6 +31,7 @@ from dkv_harness.cluster.verbs import moves
 from dkv_harness.errors import Refused, Undecided, UsageError
 from dkv_harness.runtime import linux
 from dkv_harness.runtime.awake_clock import AwakeDeadline
+from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
 from dkv_harness.survey.survey import Survey, quorum
 from dkv_harness.survey.wording import causes
 
@@ -240,11 +241,10 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
 
     ``began`` is ``time.time()`` at the start of the command. Raises NodeDied as soon as any node ends.
     """
-    deadline = AwakeDeadline(SERVE_S)
-    wait_supervisor(cluster.run_dir, supervisor, deadline)
+    wait_supervisor(cluster.run_dir, supervisor, AwakeDeadline(SERVE_S))
     cluster.say("waiting for the first write")
     try:
-        writer = _first_write(cluster, deadline)
+        writer = _first_write(cluster, CatchUpDeadline(SERVE_S))
     except Refused:
         if supervisor.poll() is not None:  # Report the supervisor's end, of which the refusal is only a consequence.
             raise Refused(_with_supervisor_log(cluster.run_dir, "the supervisor ended")) from None
@@ -252,16 +252,19 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
     first_write_s = time.time() - began
     ask(cluster.run_dir, "founded")
     names = [node["name"] for node in ask(cluster.run_dir, "state")["nodes"]]
+    deadline = CatchUpDeadline(max(VOTERS_S, VOTER_S * len(names)))
 
     def all_vote(survey: Survey) -> bool:
         started = {name for name in names if survey.member(name).status}
         voters = started.intersection(survey.voters)
-        cluster.say(f"serves after {first_write_s:.2f} s; of {len(names)} nodes {len(started)} run, {len(voters)} vote")
+        if not deadline.progress:
+            counts = f"of {len(names)} nodes {len(started)} run, {len(voters)} vote"
+            cluster.say(f"serves after {first_write_s:.2f} s; {counts}")
         return len(voters) == len(names)
 
     all_voters_s = settled_s = None
     try:
-        cluster.wait(all_vote, max(VOTERS_S, VOTER_S * len(names)), counted(len(names), "voter"), names)
+        cluster.wait_until(all_vote, deadline, counted(len(names), "voter"), names)
         all_voters_s = time.time() - began
         known = cluster.run_dir.load()
         moves.settle(cluster, known.layout.groups_for(len(names)) if known else 1, names)
@@ -293,14 +296,18 @@ def _answers(run_dir: RunDir, pid: int) -> bool:
         return False
 
 
-def _first_write(cluster: Cluster, deadline: AwakeDeadline) -> str:
+def _first_write(cluster: Cluster, deadline: CatchUpDeadline) -> str:
     """Try a write on each node until one acknowledges it, and return that node's address.
 
     Raises Refused if a node keeps giving a non-retryable error, and Undecided at the deadline.
     """
     refusals = Refusals()
     credentials = cluster.credentials
+    next_survey = AwakeDeadline(WRITE_S)
     while not deadline.is_over:
+        if next_survey.is_over:  # The majority may need a node that is still catching up.
+            cluster.follow_progress(deadline, cluster.survey(), "the first write")
+            next_survey = AwakeDeadline(WRITE_S)
         for node in ask(cluster.run_dir, "state")["nodes"]:
             if node["exit_code"] is not None:
                 cluster.raise_if_dead(observe.survey(cluster.run_dir), [node["name"]])

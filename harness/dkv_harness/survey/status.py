@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 
+from dkv.protocol.backlogs import Backlog
 from dkv.slots import HOME
 from dkv_harness.survey.shards import Leader, Replica
 
@@ -86,6 +87,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     groups: tuple[Replica, ...] = ()
     peers: dict[str, Peer] = {}
     troubles: tuple[Trouble, ...] = ()
+    backlogs: tuple[Backlog, ...] = ()
     damage: Damage | None = None
     speed: Speed = Speed()
     unstable: tuple[str, ...] = ()

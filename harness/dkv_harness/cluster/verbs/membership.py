@@ -6,9 +6,12 @@ through ``DkvSystem``. The *roster* is the testbed's own list of the cluster's n
 
 from __future__ import annotations
 
+from concurrent.futures import wait
+from functools import partial
 from typing import Any
 
 from dkv.notation import counted
+from dkv.runtime.daemon_thread import in_thread
 from dkv_harness.cluster.access import security
 from dkv_harness.cluster.access.exchange import Reply, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
@@ -16,11 +19,19 @@ from dkv_harness.cluster.configuration.roster import HERE, Place
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, Undecided
+from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
 from dkv_harness.survey.gossip import described
 from dkv_harness.survey.survey import Member, Survey
 
 CHANGE_S = 30.0
-"""The timeout for a change of members. A new node first catches up, and a leader that leaves first hands over."""
+"""The timeout for a change of members, counted from the last progress of the data that it copies. A ``timeout_s`` that
+the caller gives is not extended.
+"""
+PROGRESS_S = 0.5
+"""How often the progress of a removal is polled."""
+ANSWER_S = 2.0
+"""How much longer than the node's own timeout we wait, so that the node itself says what it was waiting for."""
+
 
 NO_MEMBER = 404
 """The HTTP status of a removal if the node is no longer a member, perhaps because the leader's autopilot removed it.
@@ -29,7 +40,7 @@ The node's process must still be stopped.
 """
 
 
-def add(cluster: Cluster, place: Place | None = None, timeout_s: float = CHANGE_S) -> list[str]:
+def add(cluster: Cluster, place: Place | None = None, timeout_s: float | None = None) -> list[str]:
     """Start a new node under the next unused name, and wait until it is a voter."""
     roster = cluster.run_dir.load()
     place = place or (cluster.places(roster.next_number) if roster else HERE)
@@ -37,7 +48,8 @@ def add(cluster: Cluster, place: Place | None = None, timeout_s: float = CHANGE_
         name = start_joiner(cluster.run_dir, place)
         added.append(name)
         cluster.say(f"waiting until {name} is a voter")
-        survey = cluster.wait(lambda s: _votes(s, name), timeout_s, f"{name} to become a voter", [name])
+        deadline = _deadline(timeout_s, name)
+        survey = cluster.wait_until(lambda s: _votes(s, name), deadline, f"{name} to become a voter", [name])
     member = survey.member(name)
     return [f"added {name} (pid {member.pid}, {member.url}): {counted(len(survey.voters), 'voter')} now"]
 
@@ -48,15 +60,17 @@ def start_joiner(run_dir: RunDir, place: Place) -> str:
         return str(ask(run_dir, "add", host=place.host, entry=place.entry)["name"])
 
 
-def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[str]:
+def leave(cluster: Cluster, selector: str, timeout_s: float | None = None) -> list[str]:
     """Ask one node to leave, wait until its process has ended by itself, and drop it from the roster."""
     member = _one(cluster, selector)
     with cluster.operator.acting("leave", [member.name]):
-        reply = _call(cluster, member, "POST", "/leave", timeout_s=timeout_s)
+        reply = _request_removal(cluster, member.name, member, "POST", "/leave", _deadline(timeout_s))
         if reply is not None and reply.status >= 300:
             raise Refused(f"{member.name} does not leave: {reply.error}")
         cluster.say(f"waiting until {member.name} has left")
-        cluster.wait(lambda s: s.member(member.name).pid is None, timeout_s, f"{member.name} to leave and end")
+        cluster.wait(
+            lambda s: s.member(member.name).pid is None, timeout_s or CHANGE_S, f"{member.name} to leave and end"
+        )
     ended = cluster.survey().member(member.name)
     if ended.exit_code != 0:
         cluster.raise_if_dead(cluster.survey(), [member.name])
@@ -66,7 +80,7 @@ def leave(cluster: Cluster, selector: str, timeout_s: float = CHANGE_S) -> list[
     return [f"{member.name} left and ended by itself{gossip}; its files stay until `clean`"]
 
 
-def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str]:
+def remove(cluster: Cluster, name: str, timeout_s: float | None = None) -> list[str]:
     """Have the leader remove a node, whether it runs or not. Then stop its process and drop it from the roster.
 
     A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped.
@@ -75,11 +89,13 @@ def remove(cluster: Cluster, name: str, timeout_s: float = CHANGE_S) -> list[str
     gone = survey.member(_known(survey, name))
     leader = _leader(survey)
     with cluster.operator.acting("remove", [name]):
-        reply = _call(cluster, leader, "DELETE", f"/nodes/{name}", timeout_s=timeout_s)
+        reply = _request_removal(cluster, name, leader, "DELETE", f"/nodes/{name}", _deadline(timeout_s))
         if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:
             raise Refused(f"{leader.name} does not remove {name}: {reply.error}")
         cluster.say(f"waiting until {name} is no voter any more")
-        cluster.wait(lambda s: s.leader is not None and not _votes(s, name), timeout_s, f"{name} to be removed")
+        cluster.wait(
+            lambda s: s.leader is not None and not _votes(s, name), timeout_s or CHANGE_S, f"{name} to be removed"
+        )
     stopped = cluster.stop(name) if cluster.survey().member(gone.name).pid is not None else []
     ask(cluster.run_dir, "drop", name=name)
     done = f"removed {name} from the cluster"
@@ -104,6 +120,30 @@ def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) ->
             lambda s: s.leader is not None and s.leader.name == target.name, timeout_s, f"{target.name} to lead"
         )
     return [f"{leader.name} handed the leadership to {target.name} (term {survey.term} → {after.term})"]
+
+
+def _deadline(timeout_s: float | None, *nodes: str) -> CatchUpDeadline:
+    return CatchUpDeadline(timeout_s or CHANGE_S, nodes, is_fixed=timeout_s is not None)
+
+
+def _request_removal(
+    cluster: Cluster, name: str, asked: Member, method: str, path: str, deadline: CatchUpDeadline
+) -> Reply | None:
+    """Like ``_call``, but repeat a request that timed out while the replicas of ``name`` keep moving to other nodes."""
+    what = f"the replicas of {name} to move"
+    while True:
+        timeout_s = min(deadline.remaining_s, CHANGE_S)
+        reply = in_thread(partial(_call, cluster, asked, method, path, timeout_s=timeout_s))
+        while wait([reply], PROGRESS_S).not_done:
+            cluster.follow_progress(deadline, cluster.survey(), what)
+        try:
+            return reply.result()
+        except Undecided:
+            survey = cluster.survey()
+            if survey.leader is not None and name not in survey.voters and survey.member(name).pid is None:
+                return None  # It was removed just as the request timed out.
+            if not deadline.has_progressed or deadline.remaining_s < ANSWER_S or cluster.cancelled.is_set():
+                raise
 
 
 def _votes(survey: Survey, name: str) -> bool:
@@ -142,8 +182,9 @@ def _call(
     cluster: Cluster, member: Member, method: str, path: str, body: Any = None, *, timeout_s: float
 ) -> Reply | None:
     """Send a request to a node. Return None if it was sent but not answered, as when a leaving node exits first."""
+    headers = {"X-DKV-Timeout": f"{min(timeout_s, CHANGE_S):.3f}"}
     try:
-        reply = exchange(member.rest, method, path, body, timeout_s=timeout_s, credentials=cluster.credentials)
+        reply = exchange(member.rest, method, path, body, timeout_s + ANSWER_S, headers, cluster.credentials)
     except Unanswered as error:
         if error.sent:
             return None

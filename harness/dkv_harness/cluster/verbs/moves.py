@@ -14,6 +14,7 @@ from dkv_harness.cluster.access.exchange import Credentials, Unanswered, exchang
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.survey import shards
+from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
 from dkv_harness.survey.shards import Table
 from dkv_harness.survey.survey import Survey
 
@@ -23,7 +24,7 @@ MOVE_S = 30.0
 ANSWER_S = 2.0
 """How much longer than the node's own timeout we wait, so that the node itself reports an unfinished move."""
 SETTLE_S = 120.0
-"""The timeout for the groups to settle. A new cluster needs seconds, and one with data has to copy them."""
+"""The timeout for the groups to settle, counted from the last progress of a new replica."""
 
 
 def move_slots(cluster: Cluster, slots: Sequence[int], group: int) -> list[str]:
@@ -115,12 +116,14 @@ def is_settled(survey: Survey, groups_min: int = 1) -> bool:
 def settle(cluster: Cluster, groups_min: int = 1, watched: Sequence[str] = ()) -> Survey:
     """Wait until ``is_settled`` holds, and report the moves in progress meanwhile. Raises as ``Cluster.wait`` does."""
 
+    deadline = CatchUpDeadline(SETTLE_S)
+
     def is_done(survey: Survey) -> bool:
-        if survey.table is not None and (moving := survey.table.moving()):
+        if survey.table is not None and not deadline.progress and (moving := survey.table.moving()):
             cluster.say(f"waiting until the groups have settled: {moving[0]}")
         return is_settled(survey, groups_min)
 
-    return cluster.wait(is_done, SETTLE_S, "the groups to settle", watched)
+    return cluster.wait_until(is_done, deadline, "the groups to settle", watched)
 
 
 def after_change(cluster: Cluster) -> list[str]:

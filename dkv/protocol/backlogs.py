@@ -1,0 +1,65 @@
+"""What leaders report of followers that are catching up, and a deadline that this progress extends. Does no I/O.
+
+A join or a leave copies data, so no fixed timeout suits it. Commands wait while a backlog shrinks instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+_MIB = 1024 * 1024
+
+
+class Backlog(msgspec.Struct, frozen=True):
+    """An element of ``backlogs`` in ``GET /status``: what ``node`` still needs from the ``leader`` of ``group``."""
+
+    node: str
+    group: int
+    leader: str
+    remaining_bytes: int
+    has_snapshot: bool = False
+
+
+class ProgressDeadline:
+    """A deadline ``timeout_s`` after the last progress, or after the start if it ``is_fixed``.
+
+    Progress is a new transfer, or a backlog that is smaller than ever before. So a follower that falls further behind,
+    or starts over and over, extends nothing.
+    """
+
+    def __init__(self, timeout_s: float, now: float, *, is_fixed: bool = False) -> None:
+        self.timeout_s = timeout_s
+        self.ends_at = now + timeout_s
+        self.progress_at = now
+        self.progress = ""
+        """The running transfers, such as ``n4: 68.0 of 240.0 MiB``, or "" if there are none."""
+        self._is_fixed = is_fixed
+        self._least_bytes: dict[Backlog, int] = {}
+        self._most_bytes: dict[Backlog, int] = {}
+
+    def observe(self, backlogs: Iterable[Backlog], now: float) -> None:
+        """Take the backlogs that all leaders report now."""
+        done_bytes: dict[str, int] = {}
+        total_bytes: dict[str, int] = {}
+        for backlog in backlogs:
+            size_bytes = self._record(backlog, now)
+            done_bytes[backlog.node] = done_bytes.get(backlog.node, 0) + size_bytes - backlog.remaining_bytes
+            total_bytes[backlog.node] = total_bytes.get(backlog.node, 0) + size_bytes
+        self.progress = ", ".join(
+            f"{node}: {done_bytes[node] / _MIB:.1f} of {size_bytes / _MIB:.1f} MiB"
+            for node, size_bytes in sorted(total_bytes.items())
+            if size_bytes >= _MIB / 10
+        )
+
+    def _record(self, backlog: Backlog, now: float) -> int:
+        """Extend the deadline if ``backlog`` shows progress. Return the largest size that it has had."""
+        transfer = msgspec.structs.replace(backlog, remaining_bytes=0)
+        if transfer not in self._least_bytes or backlog.remaining_bytes < self._least_bytes[transfer]:
+            self._least_bytes[transfer] = backlog.remaining_bytes
+            self.progress_at = now
+            if not self._is_fixed:
+                self.ends_at = now + self.timeout_s
+        self._most_bytes[transfer] = max(self._most_bytes.get(transfer, 0), backlog.remaining_bytes)
+        return self._most_bytes[transfer]
