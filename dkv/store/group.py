@@ -351,7 +351,7 @@ class GroupStore:
         pacing = self._host.pacing
         if not self._is_urgent and pacing.holds(now, self._host.turns):
             return pacing.until
-        return self._batch_delay.until if self._batch_delay.holds(now) else 0.0
+        return self._batch_delay.held_until(now, len(self._writes), is_urgent=self._is_urgent)
 
     @property
     def _is_near_quota(self) -> bool:
@@ -516,7 +516,8 @@ class GroupStore:
             start += len(sharing)
             for write in sharing:
                 write.appended = True
-            self._batch_delay.proposed(now, len(self._replica.voters), self._host.flush_times.quickest_s)
+            flush_s = self._host.flush_times.quickest_s
+            self._batch_delay.proposed(now, len(replica.voters), flush_s, self._writing, self._writing_bytes)
             lengths = None if replica.machine.shard is None else payload.lengths
             batch = Batch(self._timekeeper.time_ms(replica, now), payload.commands, lengths)
             replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))
@@ -543,7 +544,7 @@ class GroupStore:
         self.committed_count += len(writes)
         now = self._clock.now()
         self._commit_duration.observe(now - began)
-        self._batch_delay.applied(now - began, now)
+        self._batch_delay.applied(now - began, now, self._writing)
         self._ended(writes)
 
     def failed(self, writes: list[Write], error: DkvError) -> None:

@@ -28,6 +28,7 @@ ROWS = {
     "lone-get-mean": "Read latency, 1 client (mean, ms)",
     "get-among-sets-mean": "Read latency under 8 writers (mean, ms)",
     "get-among-sets-p99": "Read latency under 8 writers (p99, ms)",
+    "few-set-rate": "Write throughput, 4 clients (requests/s)",
     "busy-set-rate": "Write throughput (requests/s)",
     "busy-set-p99": "Write latency (p99, ms)",
     "busy-get-rate": "Read throughput (requests/s)",

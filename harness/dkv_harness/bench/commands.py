@@ -98,7 +98,7 @@ class FigureGroup:
 
 
 GROUPS: Mapping[str, FigureGroup] = {
-    "overview": FigureGroup(overview.measure, 5, 9, "one client, 64 clients, and reads under write load"),
+    "overview": FigureGroup(overview.measure, 5, 10, "1, 4 and 64 clients, and reads under write load"),
     "failover": FigureGroup(failovers.failovers, 20, 4, "kill -9 of the leader to the next acknowledged write", False),
     "first-write": FigureGroup(
         failovers.first_writes, 5, 4, "start of 3 and of 5 nodes to the first acknowledged write", False

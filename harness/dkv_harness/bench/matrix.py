@@ -22,6 +22,8 @@ BUSY = 64
 """The number of requests in flight where only one number is measured. With this many or more, the rate is limited by
 the CPU and not by the disk.
 """
+FEW = 4
+"""The number of writers that stands for a typical application. Their throughput depends on how commits are shared."""
 KEYS = 1_000
 MANY_KEYS = 1_000_000
 KIB = 1_024
@@ -118,8 +120,8 @@ def full() -> tuple[Cell, ...]:
 
 
 def builds() -> tuple[Cell, ...]:
-    """Return the cells in which builds are compared: a write's latency, and the throughput of the three main paths."""
-    return _set(1), _set(BUSY), _get("leader", BUSY), _set(BUSY, "follower")
+    """Return the cells in which builds are compared: one writer, a few, and the three main paths under load."""
+    return _set(1), _set(FEW), _set(BUSY), _get("leader", BUSY), _set(BUSY, "follower")
 
 
 MATRICES: dict[str, Callable[[], tuple[Cell, ...]]] = {

@@ -1,4 +1,4 @@
-"""``bench --figures overview``: what one client waits, what 64 clients get done, and what writers cost a reader.
+"""``bench --figures overview``: what one client waits, what 4 and 64 get done, and what writers cost a reader.
 
 A client has a connection of its own, and one request in flight. Unlike in a matrix, no system pipelines or multiplexes.
 """
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from dkv_harness.bench import matrix, traffic
 from dkv_harness.bench.contenders import Contender, Unmeasurable
-from dkv_harness.bench.matrix import BUSY, KEYS, KIB
+from dkv_harness.bench.matrix import BUSY, FEW, KEYS, KIB
 from dkv_harness.bench.run import WARM_UP, Block, BlockResult, described, load_of, load_settled, sample
 from dkv_harness.bench.runner import Runner, in_turn
 from dkv_harness.generators.dialects import LINEARIZABLE
@@ -45,6 +45,7 @@ LOADS = {
     "lone-set": Load(_sets(1), ("mean",)),
     "lone-get": Load(_gets(1), ("mean",)),
     "get-among-sets": Load(_gets(1), ("mean", "p99"), beside=_sets(WRITERS)),
+    "few-set": Load(_sets(FEW), ("rate",)),
     "busy-set": Load(_sets(BUSY), ("rate", "p99")),
     "busy-get": Load(_gets(BUSY), ("rate", "p99")),
     "follower-set": Load(_sets(BUSY, "follower"), ("rate", "p99")),

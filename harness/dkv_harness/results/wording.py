@@ -213,6 +213,7 @@ OVERVIEW = {
     "lone-set": "Writes, 1 client",
     "lone-get": "Reads, 1 client",
     "get-among-sets": "Reads under 8 writers",
+    "few-set": "Writes, 4 clients",
     "busy-set": "Writes, 64 clients",
     "busy-get": "Reads, 64 clients",
     "follower-set": "Writes via a follower, 64 clients",

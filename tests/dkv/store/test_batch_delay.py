@@ -5,18 +5,22 @@ import pytest
 from dkv.store.batch_delay import BatchDelay
 
 
+def held_until(batch_delay, now):
+    return batch_delay.held_until(now, 1, is_urgent=False)
+
+
 def delay_ms_after(entries, flush_ms, voters=3):
     """``entries`` has the time, the duration in ms and the voters of each earlier entry."""
     batch_delay = BatchDelay()
     for now, duration_ms, earlier_voters in entries:
-        batch_delay.proposed(now, earlier_voters, flush_ms / 1000)
-        batch_delay.applied(duration_ms / 1000, now)
+        batch_delay.proposed(now, earlier_voters, flush_ms / 1000, 1, 100)
+        batch_delay.applied(duration_ms / 1000, now, 1)
         batch_delay.ended()
-    assert not batch_delay.holds(100.0)
-    batch_delay.proposed(100.0, voters, flush_ms / 1000)
-    assert batch_delay.holds(100.0)
-    assert not batch_delay.holds(batch_delay.until)
-    return round(1000 * (batch_delay.until - 100.0), 3)
+    assert not held_until(batch_delay, 100.0)
+    batch_delay.proposed(100.0, voters, flush_ms / 1000, 1, 100)
+    assert held_until(batch_delay, 100.0)
+    assert not held_until(batch_delay, held_until(batch_delay, 100.0))
+    return round(1000 * (held_until(batch_delay, 100.0) - 100.0), 3)
 
 
 @pytest.mark.parametrize(
@@ -42,18 +46,38 @@ def test_only_a_recent_entry_of_the_same_voters_shows_a_near_majority(entries, d
 
 def test_writes_go_when_the_last_entry_has_ended():
     batch_delay = BatchDelay()
-    batch_delay.proposed(0.0, 3, 0.0)
-    batch_delay.proposed(0.0, 3, 0.0)
+    batch_delay.proposed(0.0, 3, 0.0, 1, 100)
+    batch_delay.proposed(0.0, 3, 0.0, 1, 100)
     batch_delay.ended()
-    assert batch_delay.holds(0.0)
+    assert held_until(batch_delay, 0.0)
     batch_delay.ended()
-    assert not batch_delay.holds(0.0)
+    assert not held_until(batch_delay, 0.0)
 
 
 def test_a_large_group_waits_longer_for_its_entry_in_flight():
     for voters, holds in ((9, False), (25, True)):
         batch_delay = BatchDelay()
-        batch_delay.proposed(0.0, voters, 0.0)
-        assert batch_delay.holds(0.1) == holds
+        batch_delay.proposed(0.0, voters, 0.0, 1, 100)
+        assert bool(held_until(batch_delay, 0.1)) == holds
         batch_delay.ended()
-        assert not batch_delay.holds(0.1)
+        assert not held_until(batch_delay, 0.1)
+
+
+@pytest.mark.parametrize(
+    ("flush_s", "entry_s", "size_bytes", "is_urgent", "is_held"),
+    [
+        pytest.param(0.002, 0.003, 4000, False, True, id="between zones"),
+        pytest.param(0.002, 0.003, 4000, True, False, id="an urgent write"),
+        pytest.param(0.002, 0.003, 400_000, False, False, id="large values"),
+        pytest.param(0.0002, 0.001, 4000, False, False, id="a very quick disk"),
+        pytest.param(0.002, 0.04, 4000, False, False, id="between regions"),
+    ],
+)
+def test_when_a_write_waits_for_other_clients(flush_s, entry_s, size_bytes, is_urgent, is_held):
+    batch_delay = BatchDelay()
+    for now in (1.0, 2.0):
+        batch_delay.proposed(now - entry_s, 3, flush_s, 4, size_bytes)
+        batch_delay.applied(entry_s, now, 4)
+        batch_delay.ended()
+    assert batch_delay.held_until(2.0, 3, is_urgent=is_urgent) == (2.0 + entry_s if is_held else 0)
+    assert not batch_delay.held_until(2.0, 4, is_urgent=is_urgent)
