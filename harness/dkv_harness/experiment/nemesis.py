@@ -12,7 +12,9 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 
 import msgspec
@@ -20,8 +22,9 @@ import msgspec
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Family, Fault, Injection, Kind
+from dkv_harness.faults.life_cycle import LifeCycle
 from dkv_harness.faults.world import World, resolve
-from dkv_harness.history.records import FaultRecord, Phase
+from dkv_harness.history.records import FaultRecord
 from dkv_harness.systems.adapter import Role
 
 RECOVERY_TIMEOUT_S = 12.0
@@ -97,8 +100,9 @@ class Nemesis:
         kind = self.own_kinds.get(fault.kind) or KINDS[fault.kind]
         self.active[fault.number] = f"{fault.kind} {','.join(fault.targets)}"
         self._begun[fault.number] = kind
+        life = LifeCycle(fault.number, fault.kind, self.clock, self.record)
         try:
-            injection = await self._inject(kind, fault)
+            injection = await self._inject(life, kind, fault)
             if injection is None:
                 return
             hit = injection.nodes or tuple(sorted({name for link in injection.links for name in link}))
@@ -107,8 +111,8 @@ class Nemesis:
             await self._until_failover(fault, injection)
             if self.prolong is not None:
                 await self.prolong(fault)
-            await self._probe(kind, fault, injection)
-            await self._heal(kind, fault, injection)
+            await life.probe(partial(kind.probe, self.world, fault, injection))
+            await self._heal(life, kind, fault, injection)
         finally:
             del self.active[fault.number], self._begun[fault.number]
             self._release(fault)
@@ -145,32 +149,23 @@ class Nemesis:
             has_waited = True
             await self.world.sleep(POLL_S)
 
-    async def _inject(self, kind: Kind, fault: Fault) -> Injection | None:
+    async def _inject(self, life: LifeCycle, kind: Kind, fault: Fault) -> Injection | None:
         rng = random.Random(f"dkv-fault {self.seed} {fault.number}")
         if obstacle := await self._wait_unobstructed(kind, fault):
-            self._record_phase(fault, Phase.INJECT, self.clock(), fired=False, detail=obstacle)
+            life.skip(obstacle)
             return None
         nodes = await self._chosen(kind, fault, rng)
-        began = self.clock()
         if fault.targets and not nodes:
-            self._record_phase(fault, Phase.INJECT, began, fired=False, detail="other faults are using every node")
+            life.skip("other faults are using every node")
             return None
         if kind.claims:
             self.world.claims |= dict.fromkeys(nodes, fault.number)
         try:
-            injection = await kind.inject(self.world, fault, nodes, rng)
-        except (HarnessError, NotImplementedError) as refusal:
-            self._record_phase(fault, Phase.INJECT, began, fired=False, nodes=nodes, detail=str(refusal))
+            return await life.inject(nodes, kind.inject(self.world, fault, nodes, rng))
+        except (HarnessError, NotImplementedError):
             # Heal it anyway: the fault may have been injected in part, or may still take effect.
-            await self._heal(kind, fault, Injection(nodes, at_s=self.world.clock()))
+            await self._heal(life, kind, fault, Injection(nodes, at_s=self.world.clock()))
             return None
-        except asyncio.CancelledError as interruption:
-            # A fault of several steps often causes the violation before its last step, so the report must show it.
-            details = ["the run stopped while it was being injected", *getattr(interruption, "__notes__", ())]
-            self._record_phase(fault, Phase.INJECT, began, nodes=nodes, detail="; ".join(details))
-            raise
-        self._record_phase(fault, Phase.INJECT, began, injection=injection)
-        return injection
 
     async def _wait_unobstructed(self, kind: Kind, fault: Fault) -> str:
         """Wait until the fault can start without overlapping damage to files or a change of voters, if it must not.
@@ -215,49 +210,10 @@ class Nemesis:
         roles = {sample.role for sample in self.world.survey.samples.values()}
         return roles == {Role.MEMBER} or (Role.LEADER in roles and "" not in roles)
 
-    async def _probe(self, kind: Kind, fault: Fault, injection: Injection) -> None:
-        began = self.clock()
-        try:
-            fired = await kind.probe(self.world, fault, injection)
-        except HarnessError as silence:
-            self._record_phase(fault, Phase.PROBE, began, injection=replace(injection, detail=str(silence)))
-            return
-        self._record_phase(fault, Phase.PROBE, began, injection=injection, fired=fired)
-
-    async def _heal(self, kind: Kind, fault: Fault, injection: Injection) -> None:
-        began = self.clock()
-        try:
-            await kind.heal(self.world, fault, injection)
-            self._record_phase(fault, Phase.HEAL, began, injection=injection)
-        except HarnessError as refusal:
-            self._record_phase(fault, Phase.HEAL, began, injection=replace(injection, detail=f"not healed: {refusal}"))
+    async def _heal(self, life: LifeCycle, kind: Kind, fault: Fault, injection: Injection) -> None:
+        with suppress(HarnessError):  # It is recorded, and ``World.heal_all`` tries again after the last fault.
+            await life.heal(kind.heal(self.world, fault, injection))
 
     def _release(self, fault: Fault) -> None:
         for name in [name for name, number in self.world.claims.items() if number == fault.number]:
             del self.world.claims[name]
-
-    def _record_phase(
-        self,
-        fault: Fault,
-        phase: Phase,
-        began_s: float,
-        *,
-        injection: Injection | None = None,
-        nodes: tuple[str, ...] = (),
-        fired: bool | None = None,
-        detail: str = "",
-    ) -> None:
-        recorded = injection or Injection(nodes, detail=detail)
-        self.record(
-            FaultRecord(
-                fault=fault.number,
-                kind=fault.kind,
-                phase=phase,
-                began_s=began_s,
-                ended_s=self.clock(),
-                nodes=recorded.nodes,
-                links=recorded.links if phase is Phase.INJECT else (),
-                fired=fired,
-                detail=recorded.detail,
-            )
-        )

@@ -6,9 +6,9 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Collection
 
-from msgspec.structs import replace
-
-from dkv_harness.history.records import FaultRecord, Phase
+from dkv_harness.faults.fault import Injection
+from dkv_harness.faults.life_cycle import LifeCycle
+from dkv_harness.history.records import FaultRecord
 
 
 class FaultLog:
@@ -18,22 +18,18 @@ class FaultLog:
         self._clock = clock
         self._record = record
         self._numbers = itertools.count(1)
-        self._active: dict[int, FaultRecord] = {}
+        self._active: dict[int, LifeCycle] = {}
         self.fired = Counter[str]()
 
     def begin(self, kind: str, nodes: Collection[str], detail: str) -> int:
         """Record that a fault is injected now, and return its number."""
-        now = self._clock()
-        number = next(self._numbers)
-        self._active[number] = FaultRecord(
-            fault=number, kind=kind, phase=Phase.INJECT, began_s=now, ended_s=now, nodes=tuple(nodes), detail=detail
-        )
-        self._record(self._active[number])
-        return number
+        life = LifeCycle(next(self._numbers), kind, self._clock, self._record)
+        life.note_injected(Injection(tuple(nodes), detail=detail))
+        self._active[life.number] = life
+        return life.number
 
     def end(self, number: int, *, fired: bool = True) -> None:
-        now = self._clock()
-        record = replace(self._active.pop(number), began_s=now, ended_s=now)
-        self._record(replace(record, phase=Phase.PROBE, fired=fired))
-        self._record(replace(record, phase=Phase.HEAL))
-        self.fired[record.kind] += fired
+        life = self._active.pop(number)
+        life.note_probed(fired)
+        life.note_healed()
+        self.fired[life.kind] += fired
