@@ -19,7 +19,7 @@ from __future__ import annotations
 import asyncio
 import random
 import re
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterator
 from enum import StrEnum
 from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
@@ -127,6 +127,9 @@ descriptors.
 PART_S = 0.05
 PART_BYTES_MIN = 4096
 """On a narrowed link a message passes in parts of this duration. The least size bounds the parts of a full queue."""
+
+RESEND_S = 0.2
+"""A lost HTTP request or reply is sent again after this time, which is TCP's least retransmission timeout on Linux."""
 
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,64}")
 
@@ -253,6 +256,7 @@ class LinkFaults:
         self._rules: dict[str, _Rules] = {}
         self._shapers: dict[Shaper, tuple[str, Direction]] = {}
         self._effects: dict[str, dict[str, int]] = {}
+        self._http_turns: dict[tuple[str, Direction], asyncio.Lock] = defaultdict(asyncio.Lock)
         self._held_open: deque[tuple[str, Transport]] = deque()
         self._watchers: dict[Callable[[], None], None] = {}
         self._changed = asyncio.Event()
@@ -319,17 +323,37 @@ class LinkFaults:
         while self.is_cut(name):
             await self._changed.wait()
 
-    async def cross(self, name: str) -> None:
+    async def cross(self, name: str, size_bytes: int = 0, *, is_reply: bool = False) -> None:
         """Wait as long as an HTTP request of this node to ``name``, or the reply, takes to cross the link.
 
-        The other node applies no rules to HTTP, so the longer delay of this node's two directions stands for both.
+        The other node applies no rules to HTTP, so the worse of this node's two directions stands for both. The
+        caller's timeout limits the wait, and a change of the rules applies to what has not crossed yet.
         """
         rules = self._rules.get(name, _NONE)
         delay_s = self.base_delay_s(Direction.RECEIVE) + max(rules.send.delay_s, rules.receive.delay_s)
         if delay_s:
             await self.timers.sleep(delay_s)
         if rules is not _NONE:
+            await self._wait_bandwidth(name, size_bytes, Direction.RECEIVE if is_reply else Direction.SEND)
+            await self._resend_while_lost(name)
             await self.passage(name)
+
+    async def _wait_bandwidth(self, name: str, size_bytes: float, direction: Direction) -> None:
+        """Concurrent requests share the bandwidth, by sending their parts in turn."""
+        while size_bytes > 0 and self._least_rate_bytes_s(name):
+            async with self._http_turns[name, direction]:
+                if rate_bytes_s := self._least_rate_bytes_s(name):
+                    part_bytes = min(size_bytes, rate_bytes_s * PART_S)
+                    await self.timers.sleep(part_bytes / rate_bytes_s)
+                    size_bytes -= part_bytes
+
+    def _least_rate_bytes_s(self, name: str) -> float | None:
+        rates = [self.shape(name, direction).rate_bytes_s for direction in Direction]
+        return min(filter(None, rates), default=None)
+
+    async def _resend_while_lost(self, name: str) -> None:
+        while self._rng.random() < max(self.shape(name, direction).loss for direction in Direction):
+            await self.timers.sleep(RESEND_S)
 
     def shaper(self, name: str, direction: Direction) -> Shaper:
         """Create a shaper. Release it with ``close_shaper``."""

@@ -55,7 +55,7 @@ async def test_a_way_that_is_cut_is_waited_for_within_the_deadline() -> None:
     seen: list[str | None] = []
     way = asyncio.Event()
 
-    async def passage(rest: str) -> None:
+    async def passage(rest: str, size_bytes: int, is_reply: bool) -> None:
         await way.wait()
 
     async with peer(seen) as rest:
@@ -72,7 +72,7 @@ async def test_a_way_that_is_cut_is_waited_for_within_the_deadline() -> None:
 async def test_an_answer_is_held_by_a_cut_that_came_meanwhile() -> None:
     seen: list[str | None] = []
 
-    async def passage(rest: str) -> None:
+    async def passage(rest: str, size_bytes: int, is_reply: bool) -> None:
         if seen:
             await asyncio.Event().wait()
 
