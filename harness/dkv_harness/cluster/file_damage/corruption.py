@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import random
+import re
+from collections.abc import Iterable
 
 from dkv.notation import counted
 from dkv_harness.cluster.access import observe
@@ -49,9 +51,18 @@ def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> 
 
 def damage_node(run_dir: RunDir, name: str, aim: Aim, rng: random.Random) -> Damage:
     """Damage a file of a stopped dkv node, and record that in its ``stdout.log`` for later commands. Raises Refused."""
-    damage = data_files.corrupt(run_dir.data(name), aim, rng, data_files.SET_ASIDE)
+    directory = run_dir.data(name)
+    unread = [] if aim.file else _unread_checkpoints(path.name for path in directory.glob("checkpoint-*"))
+    damage = data_files.corrupt(directory, aim, rng, (*data_files.SET_ASIDE, *unread))
     damage_log.note_corrupted(run_dir.out(name), damage.sentence)
     return damage
+
+
+def _unread_checkpoints(names: Iterable[str]) -> list[str]:
+    """Return the checkpoints that a starting node deletes unread: all but the newest complete one of each group."""
+    oldest_first = sorted(names, key=lambda name: (len(name), name))
+    newest = {match[1]: name for name in oldest_first if (match := re.fullmatch(r"checkpoint-(\d+)-\d+", name))}
+    return [name for name in oldest_first if name not in newest.values()]
 
 
 def _danger(roster: Roster, survey: Survey | None, name: str, unmended: set[str]) -> str:

@@ -20,7 +20,10 @@ def corrupt(directory: Path, aim: Aim, rng: random.Random, spared: Collection[st
     """Damage one file that matches no pattern in ``spared``, and return the damage. Raises Refused if that fails."""
     with in_words():
         damage = choose(scan(directory, spared), aim, rng)
+        before = _damaged_part(directory, damage)
         apply(directory, damage)
+        if _damaged_part(directory, damage) == before:
+            raise Refused(f"{damage.file.name} reads the same after the damage; nothing was changed")
     return damage
 
 
@@ -54,6 +57,16 @@ def apply(directory: Path, damage: Damage) -> None:
         else:
             file.write(damage.data or bytes([old[0] ^ (1 << damage.bit)]))
     os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+
+def _damaged_part(directory: Path, damage: Damage) -> bytes | None:
+    """Read the bytes that the damage changes first. Return None if the file is gone."""
+    try:
+        with (directory / damage.file.name).open("rb") as file:
+            file.seek(damage.offset)
+            return file.read(BLOCK_BYTES)
+    except FileNotFoundError:
+        return None
 
 
 def _extents(path: Path) -> Iterator[range]:
