@@ -19,6 +19,7 @@ All of a node's writes pass through ``FaultyFiles``. The faults are the fields o
 from __future__ import annotations
 
 import errno
+import logging
 import os
 import random
 import threading
@@ -32,6 +33,8 @@ import msgspec
 from dkv.faults.points import Points
 from dkv.runtime.files import OS_FILES, NameCheckTimer, Overwritable, Readable, Writable, is_named, write_all_at
 from dkv.runtime.linux import sync_data
+
+_log = logging.getLogger("dkv.faults")
 
 
 class Renames:
@@ -426,6 +429,8 @@ FSYNC_DELAY_S_MAX = 60.0
 port itself have to wait for the fsync.
 """
 
+STALL_S_MIN = 1.0
+"""A torn write whose flush is delayed for this long is logged, so that the testbed can cut the power meanwhile."""
 SECTOR_BYTES = 512
 
 
@@ -522,6 +527,8 @@ class DiskFaults:
         fault_s = self.state.fsync_delay_s
         if fault_s:
             self.effects += 1
+        if fault_s >= STALL_S_MIN and self._torn is not None:
+            _log.warning("a flush of a torn write is delayed")
         if delay_s := self._base_delay_s + fault_s:
             self._sleep(delay_s)
         self.points.hit("fsync")
@@ -535,7 +542,7 @@ class DiskFaults:
         if self._torn is not None and self._rng.random() < 0.5:
             former, rest_at, rest = self._torn
             former.write_at(rest_at, rest)
-        length = _torn_length(self._rng, len(data))
+        length = _torn_length(self._rng, len(data.rstrip(b"\0")))  # A tear in its padding would leave a record whole.
         raw.write_at(offset, data[:length])
         self._torn = raw, offset + length, data[length:]
 

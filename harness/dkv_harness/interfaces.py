@@ -228,6 +228,10 @@ class System(Protocol):
         """
         ...
 
+    async def throttled_s(self) -> Mapping[str, float]:
+        """Return, for each node that is throttled now, for how long it has been stopped in total."""
+        ...
+
     async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
         """Give a node's disk exactly these faults (Ability.DISK), as ``Operator.set_disks`` does."""
         ...

@@ -10,12 +10,14 @@ import asyncio
 import hashlib
 import itertools
 import random
+from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from dkv_harness.errors import Refused
 from dkv_harness.experiment.target import Target
+from dkv_harness.faults.evidence import effects_of
 from dkv_harness.history.records import NodeSample
 from dkv_harness.interfaces import Ability, Link, Mismatch, NotApplied, Shape, Unknown, Version
 from dkv_harness.survey.survey import Survey
@@ -41,6 +43,8 @@ class FakeNode:
     term: int = 1
     fault: dict[str, Any] = field(default_factory=dict)
     hits: int = 0
+    cpu_share: float = 1.0
+    effects: dict[str, Counter[str]] = field(default_factory=lambda: defaultdict(Counter))
     incarnation: int = 1
     damaged: bool = False
     refused: bool = False
@@ -68,6 +72,7 @@ class FakeSystem:
         self.log: list[Entry] = []
         self.cuts: frozenset[Link] = frozenset()
         self.shapes: dict[Link, Shape] = {}
+        self.dropped = Counter[Link]()
         self.strangers: set[str] = set()
         self.wrong: list[str] = []
         self.told: list[str] = []
@@ -147,6 +152,7 @@ class FakeSystem:
         for name in names:
             if self.members[name].process == "running":
                 self.members[name].process = "paused"
+                self.members[name].cpu_share = 1.0
 
     async def resume(self, names: Sequence[str]) -> None:
         for name in names:
@@ -157,6 +163,13 @@ class FakeSystem:
 
     async def throttle(self, names: Sequence[str], share: float) -> None:
         self.told.append(f"throttle {','.join(names)} {share:g}")
+        for name in set(names) & self.members.keys():
+            if self.members[name].process != "dead":
+                self.members[name].cpu_share = share
+
+    async def throttled_s(self) -> Mapping[str, float]:
+        now_s = asyncio.get_running_loop().time()
+        return {name: now_s for name, node in self.members.items() if node.cpu_share < 1}
 
     async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
         self.at_fault_port(name).fault["disk"] = dict(faults)
@@ -176,6 +189,15 @@ class FakeSystem:
 
     async def set_links(self, verb, names, cuts, shapes) -> None:
         self.cuts, self.shapes = cuts, dict(shapes)
+        self.send()
+
+    def send(self) -> None:
+        """Every node that has a process sends a message of each kind on each link, and the faults count them."""
+        living = {name for name, node in self.members.items() if node.process != "dead"}
+        self.dropped.update(link for link in self.cuts if link[0] in living)
+        for (source, target), shape in self.shapes.items():
+            if source in living:
+                self.members[source].effects[target].update(f"send {effect}" for effect in effects_of(shape))
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         return {link: link not in self.cuts for link in links}
@@ -255,6 +277,8 @@ class FakeSystem:
 
     def die(self, node: FakeNode) -> None:
         node.process, node.leads, node.fault, node.hits = "dead", 0, {}, 0
+        node.cpu_share = 1.0
+        node.effects.clear()
         if self.leader == node.name:  # it may be back before anybody looks
             self.leader, self._leaderless_s = None, asyncio.get_running_loop().time()
 

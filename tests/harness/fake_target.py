@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
-from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from dkv_harness.cluster.file_damage.damage import Aim
@@ -21,7 +20,6 @@ class FakeFaultHooks:
 
     def __init__(self, system: FakeSystem) -> None:
         self.system = system
-        self._looks = 0
         self._node = system.at_fault_port
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None:
@@ -40,9 +38,14 @@ class FakeFaultHooks:
         for (source, target), shape in self.system.shapes.items():
             if source == name:
                 links[target] = {"send": {"delay_s": shape.delay_s}}
-        self._looks += 1
-        effects = {peer: {"send late": self._looks} for peer in links}
-        return {"links": links, "effects": effects, "disk_effects": self._looks, **self._node(name).fault}
+        self.system.send()
+        node = self._node(name)
+        disk = node.fault.get("disk", {})
+        disk_effects = int(bool(disk.get("full") or disk.get("fsync_delay_s")))
+        return {"links": links, "effects": node.effects, "disk_effects": disk_effects, **node.fault}
+
+    def watch_tears(self, name: str) -> Callable[[], bool]:
+        return lambda: {"torn", "fsync_delay_s"} <= self.system.members[name].fault.get("disk", {}).keys()
 
     async def heal(self, name: str) -> None:
         self._node(name).fault.clear()
@@ -53,11 +56,10 @@ class FakeKernel:
 
     def __init__(self, system: FakeSystem) -> None:
         self.system = system
-        self._dropped = Counter[Link]()
 
     async def dropped(self, links: Iterable[Link]) -> Mapping[Link, int]:
-        self._dropped.update(link for link in self.system.cuts if self._lives(link[0]))
-        return {link: self._dropped[link] for link in links}
+        self.system.send()
+        return {link: self.system.dropped[link] for link in links}
 
     async def reset(self, name: str, *, of_clients: bool) -> int:
         return int(self._lives(name))

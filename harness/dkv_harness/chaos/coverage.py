@@ -21,6 +21,7 @@ NEW_LEADER = "new leader"
 SNAPSHOT = "installed snapshot"
 REPEAT = "repeated write"
 MOVE = "moved slot"
+TEAR = "torn write"
 
 
 class Covered(msgspec.Struct, frozen=True, kw_only=True):

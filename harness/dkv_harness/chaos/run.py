@@ -31,6 +31,7 @@ from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.experiment.online_checker import OnlineChecker
 from dkv_harness.experiment.target import Target
 from dkv_harness.faults.fault import Fault, Kind
+from dkv_harness.faults.kinds.power import TornWrite
 from dkv_harness.faults.plan.operations import keys_of
 from dkv_harness.faults.plan.plan import Plan, PlannedOperation
 from dkv_harness.faults.plan.workloads import CLIENT
@@ -314,7 +315,8 @@ class Run:
     def _verdict(self) -> Verdict:
         experiment = self._experiment
         punctuality = self._clients.punctuality
-        due = assumptions.due(self._plan.faults, experiment.faults, experiment.elapsed_s)
+        faults = self._episodes.faults if self._episodes else self._plan.faults
+        due = assumptions.due(faults, experiment.faults, experiment.elapsed_s)
         if self._plan.is_steady:
             planned = len(due)
             due = [each for each in due if each[0].number not in self._nemesis.skipped]
@@ -323,14 +325,13 @@ class Run:
             experiment.record_fault(record)
         own = [check for side_client in self._side_clients for check in side_client.checks()]
         # A stopped run has found a violation already, and was too short to inject all its faults.
-        if not experiment.is_stopped and self._episodes is None:
+        if not experiment.is_stopped:
             reasons = [reason for _, reason in due if reason is not None]
             own.append(checks.harmed(len(reasons), reasons.count("")))
             if self._plan.nodes > 1:
                 leaders = (name for name, _ in experiment.observer.invariants.leaders.values())
                 self._assumptions += assumptions.failover(due, leaders)
-        if self._episodes is None:
-            self._assumptions.append(assumptions.fired(due))
+        self._assumptions.append(assumptions.fired(due))
         if self._plan.rate:
             self._assumptions.append(assumptions.rate(self._plan.rate, punctuality.succeeded, experiment.elapsed_s))
         statistics = experiment.figures() | {
@@ -362,11 +363,14 @@ class Run:
         fired = Counter[str]()
         for fault, why_not in due:
             fired[fault.kind] += why_not == ""
+        if TornWrite.name in fired:
+            states[coverage.TEAR] = sum(len(record.torn) for record in experiment.faults)
         workloads = coverage.tested_workloads(self._plan.workloads, [*experiment.checks, experiment.work, *own])
         if CLIENT.name in workloads and self._default_clients is None:
             workloads[CLIENT.name] = 0  # Among very few clients, the rough callers have taken its places.
         return msgspec.structs.replace(
-            self._episodes.covered() if self._episodes else coverage.Covered(faults=dict(fired)),
+            self._episodes.covered() if self._episodes else coverage.Covered(),
+            faults=dict(fired),
             workloads=workloads,
             operations=dict(succeeded),
             states=states,

@@ -1,7 +1,7 @@
 """The ``Nemesis`` (Jepsen's term) carries out the faults of a plan, for chaos runs and pytest fixtures.
 
-It injects each fault at its planned time, probes whether it fired (had an effect), heals it, and records each of these
-steps. A fault that cannot be injected (no node is free, or the cluster refuses) is recorded as not fired, and the run
+It takes each fault through its ``LifeCycle`` at the planned times, and keeps one that has had no effect a little
+longer. A fault that cannot be injected (no node is free, or the cluster refuses) is recorded as not fired, and the run
 continues.
 
 Invariant: each fault is undone by its own ``heal`` or, if the run was stopped, by ``World.heal_all``.
@@ -22,7 +22,7 @@ import msgspec
 from dkv_harness.errors import HarnessError
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import FAILOVER_S, ClusterShape, Family, Fault, Injection, Kind
-from dkv_harness.faults.life_cycle import LifeCycle
+from dkv_harness.faults.life_cycle import HOLD_S, LifeCycle
 from dkv_harness.faults.world import World, resolve
 from dkv_harness.history.records import FaultRecord
 from dkv_harness.systems.adapter import Role
@@ -111,7 +111,8 @@ class Nemesis:
             await self._until_failover(fault, injection)
             if self.prolong is not None:
                 await self.prolong(fault)
-            await life.probe(partial(kind.probe, self.world, fault, injection))
+            hold_s = HOLD_S if injection.was_felt is None else 0.0
+            await life.probe(partial(kind.probe, self.world, fault, injection), hold_s=hold_s)
             await self._heal(life, kind, fault, injection)
         finally:
             del self.active[fault.number], self._begun[fault.number]

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from enum import StrEnum
@@ -55,6 +55,10 @@ node leads. The parameter's value limits that wait, in seconds from the fault's 
 """
 UNTIL_SERVED = "until_served"
 """The parameter of a fault that is healed only after the liveness check."""
+
+
+Evidence = Callable[[], Awaitable[bool | None]]
+"""Returns whether a fault has had an effect so far, or None if that cannot be seen. See ``faults.evidence``."""
 
 
 @contextmanager
@@ -111,7 +115,7 @@ class ClusterShape:
 class Injection:
     """The result of injecting a fault: which nodes and links it hit, and when. Probing, healing and the records use it.
 
-    ``facts`` holds numbers by node or link that the kind needs later, such as a counter's value before the fault.
+    ``facts`` holds numbers by node that the kind needs later.
     """
 
     nodes: tuple[str, ...] = ()
@@ -119,6 +123,12 @@ class Injection:
     detail: str = ""
     facts: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
     at_s: float = 0.0
+    evidence: Evidence | None = None
+    """For a fault that is still active: how to look for its effect."""
+    was_felt: bool | None = None
+    """For a fault that has done all its work during the injection: whether an effect was seen."""
+    torn: tuple[str, ...] = ()
+    """The nodes at which a power loss has torn a write."""
 
 
 class Kind(ABC):
@@ -170,13 +180,13 @@ class Kind(ABC):
         ``rng`` is the fault's own generator, for choices that a plan cannot make in advance.
         """
 
-    @abstractmethod
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
         """Return whether the fault has had an effect, or None if that is unknown. Called just before ``heal``.
 
         Only on True is the fault recorded as having fired. Being configured is not enough: a rule that no packet has
         matched has had no effect.
         """
+        return await injection.evidence() if injection.evidence else injection.was_felt
 
     @abstractmethod
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

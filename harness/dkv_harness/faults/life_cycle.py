@@ -2,6 +2,8 @@
 
 The faults of a plan, of a test's ``with`` blocks and of episodes all go through it. Their callers decide only what is
 done, and when.
+
+Invariant: a fault is recorded as fired only if its ``Evidence`` has shown an effect.
 """
 
 from __future__ import annotations
@@ -11,8 +13,12 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
 from dkv_harness.errors import HarnessError
-from dkv_harness.faults.fault import Injection
+from dkv_harness.faults.fault import Evidence, Injection
 from dkv_harness.history.records import FaultRecord, Phase
+
+HOLD_S = 1.5
+"""How much longer chaos keeps a fault that has had no effect yet. Even an idle link carries a ping in that time."""
+POLL_S = 0.05
 
 
 @dataclass
@@ -24,6 +30,9 @@ class LifeCycle:
     clock: Callable[[], float]
     record: Callable[[FaultRecord], None]
     injection: Injection = field(default_factory=Injection, init=False)
+    fired: bool | None = field(default=None, init=False)
+    """Whether an effect was seen so far, or None if that is unknown."""
+    _why_unknown: str = field(default="", init=False)
 
     async def inject(self, nodes: tuple[str, ...], injecting: Awaitable[Injection]) -> Injection:
         """Await the injection into ``nodes``. If it fails, the fault has not fired, and the error is raised again."""
@@ -51,16 +60,24 @@ class LifeCycle:
         """Record that the fault is not injected at all."""
         self._record(Phase.INJECT, self.clock(), fired=False, detail=reason)
 
-    async def probe(self, evidence: Callable[[], Awaitable[bool | None]]) -> None:
-        """Record whether the fault has had an effect."""
-        began_s = self.clock()
-        try:
-            self._record(Phase.PROBE, began_s, fired=await evidence())
-        except HarnessError as silence:
-            self._record(Phase.PROBE, began_s, detail=str(silence))
+    async def look(self, evidence: Evidence) -> bool:
+        """Look for an effect, and remember one. Call this before anything that erases evidence, such as a restart."""
+        if not self.fired:
+            try:
+                self.fired = await evidence()
+                self._why_unknown = ""
+            except HarnessError as silence:
+                self.fired = None
+                self._why_unknown = str(silence)
+        return bool(self.fired)
 
-    def note_probed(self, fired: bool) -> None:
-        self._record(Phase.PROBE, self.clock(), fired=fired)
+    async def probe(self, evidence: Evidence, *, hold_s: float) -> bool:
+        """Wait at most ``hold_s`` for an effect. Record and return whether the fault has fired."""
+        began_s = self.clock()
+        while not await self.look(evidence) and self.clock() < began_s + hold_s:  # noqa: ASYNC110 - nodes are polled
+            await asyncio.sleep(POLL_S)
+        self._record(Phase.PROBE, began_s, fired=self.fired, detail=self._why_unknown)
+        return bool(self.fired)
 
     async def heal(self, healing: Awaitable[object]) -> None:
         """Await the healing. A HarnessError is recorded, and raised again."""
@@ -88,5 +105,6 @@ class LifeCycle:
                 links=self.injection.links if phase is Phase.INJECT else (),
                 fired=fired,
                 detail=detail or self.injection.detail,
+                torn=self.injection.torn if phase is Phase.PROBE else (),
             )
         )

@@ -22,7 +22,7 @@ from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.disk.operations import Loss
 from dkv_harness.faults.links import Links
-from dkv_harness.interfaces import CLIENTS, Link, Members, System
+from dkv_harness.interfaces import Link, Members, System
 from dkv_harness.survey.shards import Table
 from dkv_harness.survey.survey import Survey
 
@@ -95,6 +95,10 @@ class FaultHooks(Clocks, Protocol):
 
     async def points(self, name: str, kill_at: Mapping[str, int]) -> None: ...
 
+    def watch_tears(self, name: str) -> Callable[[], bool]:
+        """Return a function that tells whether the node has since stalled in the flush of a torn write."""
+        ...
+
 
 class Disks(Protocol):
     """The testbed's FUSE file systems for the nodes' data. They outlive a node's process, and need no fault hook."""
@@ -160,13 +164,6 @@ class Kernel(Protocol):
         """Reset the node's TCP connections with clients, or else with the other nodes. Returns how many there were."""
         ...
 
-
-Effects = Mapping[str, Mapping[str, float]]
-"""Two counters for each link, which is written as ``n1>n2``. ``count`` is the number of packets or messages that faults
-have affected. ``life`` is how often the sender has been restarted, since a restart resets its hook's count.
-"""
-HELD = "send held"
-"""The name under which a fault hook counts the messages that a cut holds back."""
 
 ReadAt = Callable[[Sequence[str]], Awaitable[None]]
 """Sends reads to these nodes, recorded in the history, and returns when they are under way."""
@@ -254,57 +251,6 @@ class World:
             return None
         known = {passed for passed in (await self.links.network.passes(links)).values() if passed is not None}
         return not known.pop() if len(known) == 1 else None
-
-    async def effects(self, links: Collection[Link], *, of_cuts: bool = False) -> Effects:
-        """Count the packets or messages that shaping has affected on these links so far. ``of_cuts`` counts for cuts.
-
-        A link is left out if its count must come from the sender's fault hook, and the hook does not answer.
-        """
-        if of_cuts and self.kernel is not None:
-            return {f"{a}>{b}": {"count": n, "life": 0} for (a, b), n in (await self.kernel.dropped(links)).items()}
-        if not of_cuts and self.packet_effects is not None and self._are_relayed(links):
-            return {f"{a}>{b}": {"count": self.packet_effects((a, b)), "life": 0} for a, b in links}
-        states = await self._states({source for source, _ in links})
-        return {
-            f"{a}>{b}": {"count": _sent(states[a].get("effects", {}).get(b, {}), of_cuts), "life": self.lives[a]}
-            for a, b in links
-            if a in states
-        }
-
-    async def has_hit(self, links: Collection[Link], before: Effects, *, of_cuts: bool = False) -> bool | None:
-        """Whether a fault has affected any traffic on these links since ``before``, an earlier result of ``effects``.
-
-        Returns None if no effect was seen, but some link's count is missing or was reset by a restart.
-        """
-        now = await self.effects(links, of_cuts=of_cuts)
-        compared = 0
-        for link, counted in now.items():
-            former = before.get(link)
-            if former is not None and former["life"] == counted["life"]:
-                compared += 1
-                if counted["count"] > former["count"]:
-                    return True
-            elif former is not None and counted["count"] > 0:
-                # The sender has restarted, so its count began again at 0.
-                return True
-        return False if compared == len(links) else None
-
-    def _are_relayed(self, links: Iterable[Link]) -> bool:
-        """Whether the counts for these links come from ``packet_effects`` rather than from the fault hooks.
-
-        A hook shapes only what its node sends to other nodes, so it cannot count for links to or from clients.
-        """
-        return self.packet_effects is not None and (self.hooks is None or any(CLIENTS in link for link in links))
-
-    async def _states(self, names: Collection[str]) -> dict[str, Mapping[str, Any]]:
-        """Return the fault port's state of each node that answers."""
-        states: dict[str, Mapping[str, Any]] = {}
-        for name in sorted(names):
-            try:
-                states[name] = await self.ports.state(name)
-            except HarnessError:
-                continue
-        return states
 
     async def launch(self, names: Sequence[str]) -> None:
         """Start these nodes. Once their hooks answer, resend the link faults, which a new process does not know."""
@@ -416,11 +362,3 @@ class World:
                     await control.heal(name)
         await self.launch([sample.node for sample in samples])
         self.claims.clear()
-
-
-def _sent(effects: Mapping[str, int], of_cuts: bool) -> int:
-    """Sum a fault hook's counts of affected sends to one peer: those held by a cut if ``of_cuts``, else all others.
-
-    The keys of ``effects`` are names such as ``send lost``.
-    """
-    return sum(n for effect, n in effects.items() if effect.startswith("send ") and (effect == HELD) == of_cuts)

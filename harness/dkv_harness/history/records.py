@@ -23,7 +23,8 @@ class FaultRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     """A line of faults.jsonl: one phase of one fault, which took from ``began_s`` to ``ended_s``.
 
     ``fault`` is the fault's number in the plan. ``links`` has the directed links that are cut or slowed. For a probe,
-    ``fired`` says whether the fault was seen to have an effect, and is None if that cannot be observed.
+    ``fired`` says whether the fault was seen to have an effect, and is None if that cannot be observed. ``torn`` has
+    the nodes at which a power loss has torn a write.
     """
 
     fault: int
@@ -35,6 +36,7 @@ class FaultRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     links: tuple[tuple[str, str], ...] = ()
     fired: bool | None = None
     detail: str = ""
+    torn: tuple[str, ...] = ()
 
 
 class ReplicaSample(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

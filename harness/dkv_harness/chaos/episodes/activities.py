@@ -79,11 +79,11 @@ class ActivityRun:
         limit_s = ELECTIONS_MAX * self._election_s
         performing = asyncio.ensure_future(self._perform(limit_s))
         try:
-            has_hit = await self._wait_for_stage(obstruction, performing, limit_s + (JOIN_S if self.joiner else 0))
+            await self._wait_for_stage(obstruction, performing, limit_s + (JOIN_S if self.joiner else 0))
             await self._injector.apply(replace(self._injector.faults, is_frozen=True))
         finally:
             performing.cancel()
-        await obstruction.end(has_hit=has_hit)
+        has_hit = await obstruction.end()
         context.story.interrupted[interruption(step.activity, step.obstacle)] += has_hit
         context.story.say("all links fail" if has_hit else "that had no effect; all links fail")
         context.show()
@@ -108,8 +108,8 @@ class ActivityRun:
             return Faults()
         return Faults(self._injector.faults.nodes)
 
-    async def _wait_for_stage(self, obstruction: Obstruction, performing: asyncio.Future[None], limit_s: float) -> bool:
-        """Wait until the activity has reached the step's stage, or is over. Return whether the obstacle has hit it."""
+    async def _wait_for_stage(self, obstruction: Obstruction, performing: asyncio.Future[None], limit_s: float) -> None:
+        """Wait until the activity has reached the step's stage, or is over."""
         context = self._context
         give_up_s = context.experiment.clock() + limit_s
         states = {self._state()}
@@ -119,10 +119,9 @@ class ActivityRun:
             states.add(self._state())
             is_at_stage = len(states) > self._step.stage and not obstruction.can_hit
             if is_at_stage or performing.done() or context.experiment.clock() > give_up_s:
-                return not obstruction.can_hit
+                return
             await self._view.poll_again()
         await asyncio.sleep((self._step.stage - 1) * 2 * POLL_S)
-        return True
 
     def _state(self) -> frozenset[tuple[object, ...]]:
         """The state of the healthy nodes, without what every write changes. A joiner counts once it has the voters."""
@@ -204,7 +203,7 @@ class ActivityRun:
     async def _start_joiner(self) -> None:
         if self.joiner is None:
             return
-        self._record(Add.name, self.joiner)
+        self._record(Add.name, self.joiner, lambda status: self.joiner in status.voters)
         await self._context.dkv.start_joiner()
         await self._injector.started([self.joiner])
         await self._view.poll()
@@ -229,7 +228,7 @@ class ActivityRun:
             case Activity.REMOVAL:
                 await self._remove(self.leader, self.subject, within_s)
             case Activity.LEAVE:
-                self._record(Leave.name, self.subject)
+                self._record_removal(Leave.name, self.subject)
                 self._context.experiment.world.leaving.add(self.subject)
                 await self._context.dkv.ask_leave(self.subject, within_s)
             case Activity.REPLACEMENT:
@@ -249,11 +248,18 @@ class ActivityRun:
         await self._until(joiner, lambda status: joiner in status.voters)
 
     async def _transfer(self, within_s: float) -> None:
-        self._record(Transfer.name, self.subject)
+        view = self._view
+        term = view.known[self.leader].term
+
+        async def has_stood() -> bool:
+            status = view.known.get(self.subject)
+            return status is not None and status.term == term + 1 and status.role in ("candidate", "leader")
+
+        self._context.log.request(Transfer.name, self.subject, has_stood)
         await self._context.dkv.ask_transfer(self.leader, self.subject, within_s)
 
     async def _remove(self, at: str, node: str, within_s: float) -> None:
-        self._record(Remove.name, node)
+        self._record_removal(Remove.name, node)
         self._context.experiment.world.leaving.add(node)
         await self._context.dkv.ask_removal(at, node, within_s)
 
@@ -266,6 +272,15 @@ class ActivityRun:
             if leader not in self._view.known or self._view.known[leader].first_index > last_index + 2:
                 return
 
-    def _record(self, kind: str, node: str) -> None:
-        log = self._context.log
-        log.end(log.begin(kind, [node], "requested"))
+    def _record_removal(self, kind: str, node: str) -> None:
+        self._record(kind, node, lambda status: bool(status.voters) and node not in status.voters)
+
+    def _record(self, kind: str, node: str, shows_change: Callable[[NodeStatus], bool]) -> None:
+        """Record a request. It has fired if the status of some node, which did not show the change, now does."""
+        view = self._view
+        witnesses = [name for name, status in view.known.items() if not shows_change(status)]
+
+        async def has_changed() -> bool:
+            return any(shows_change(view.known[name]) for name in witnesses if name in view.known)
+
+        self._context.log.request(kind, node, has_changed)

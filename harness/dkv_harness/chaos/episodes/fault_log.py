@@ -1,35 +1,43 @@
-"""``FaultLog`` writes the episodes' faults to faults.jsonl, in the form of planned faults, and counts them."""
+"""``FaultLog`` numbers the episodes' faults, which no plan lists, and keeps the ``LifeCycle`` of each."""
 
 from __future__ import annotations
 
-import itertools
-from collections import Counter
 from collections.abc import Callable, Collection
 
-from dkv_harness.faults.fault import Injection
+from dkv_harness.faults.fault import Evidence, Fault, Injection
 from dkv_harness.faults.life_cycle import LifeCycle
 from dkv_harness.history.records import FaultRecord
 
 
 class FaultLog:
-    """``fired`` counts, by kind, the faults that have ended and had an effect."""
+    """``faults`` are those that were begun, in the form of planned faults. So a run is judged as one with a plan."""
 
     def __init__(self, clock: Callable[[], float], record: Callable[[FaultRecord], None]) -> None:
         self._clock = clock
         self._record = record
-        self._numbers = itertools.count(1)
-        self._active: dict[int, LifeCycle] = {}
-        self.fired = Counter[str]()
+        self._requests: list[tuple[LifeCycle, Evidence]] = []
+        self.faults: list[Fault] = []
 
-    def begin(self, kind: str, nodes: Collection[str], detail: str) -> int:
-        """Record that a fault is injected now, and return its number."""
-        life = LifeCycle(next(self._numbers), kind, self._clock, self._record)
+    def begin(self, kind: str, nodes: Collection[str], detail: str) -> LifeCycle:
+        """Record that a fault is injected now. The caller probes and heals it."""
+        fault = Fault(number=len(self.faults) + 1, kind=kind, start_s=round(self._clock(), 3), duration_s=0.0)
+        self.faults.append(fault)
+        life = LifeCycle(fault.number, kind, self._clock, self._record)
         life.note_injected(Injection(tuple(nodes), detail=detail))
-        self._active[life.number] = life
-        return life.number
+        return life
 
-    def end(self, number: int, *, fired: bool = True) -> None:
-        life = self._active.pop(number)
-        life.note_probed(fired)
+    def request(self, kind: str, node: str, evidence: Evidence) -> None:
+        """Record a request to change the members or the leader. It may take effect until ``probe_requests``."""
+        life = self.begin(kind, [node], "requested")
         life.note_healed()
-        self.fired[life.kind] += fired
+        self._requests.append((life, evidence))
+
+    async def look_at_requests(self) -> None:
+        """Note the changes that have begun. A new leader may undo them."""
+        for life, evidence in self._requests:
+            await life.look(evidence)
+
+    async def probe_requests(self) -> None:
+        while self._requests:
+            life, evidence = self._requests.pop(0)
+            await life.probe(evidence, hold_s=0.0)

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from collections.abc import Collection
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from dkv_harness.chaos.episodes.fault_log import FaultLog
-from dkv_harness.chaos.episodes.faults import Faults
+from dkv_harness.chaos.episodes.faults import DROPPED, Faults
 from dkv_harness.chaos.episodes.view import View
+from dkv_harness.faults import evidence
+from dkv_harness.faults.fault import Evidence, Injection
 from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
 from dkv_harness.faults.kinds.power import PowerLoss, TornWrite, cut_power
 from dkv_harness.faults.kinds.process import Kill
+from dkv_harness.faults.life_cycle import HOLD_S, LifeCycle
 from dkv_harness.faults.plan.step_drawing import NODE_FAULT_KINDS
 from dkv_harness.faults.plan.steps import NodeFault
 from dkv_harness.faults.world import World
@@ -39,7 +44,7 @@ class Injector:
         """The nodes that are about to be started, whose links need their faults in advance."""
         self.tolerated_s: dict[str, float] = {}
         """For each faulty node, when a majority first served without it. From then a leader can notice the fault."""
-        self._records: dict[str, int] = {}
+        self._active: dict[str, tuple[LifeCycle, Evidence]] = {}
         self._disks: dict[str, dict[str, Any]] = {}
         self._slow_clocks: set[str] = set()
 
@@ -48,26 +53,56 @@ class Injector:
         former = self.faults
         begun = {node: fault for node, fault in faults.nodes.items() if former.nodes.get(node) is not fault}
         ended = {node: fault for node, fault in former.nodes.items() if faults.nodes.get(node) is not fault}
+        await asyncio.gather(*map(self._end, ended))
         self.faults = faults
-        for node in ended:
-            self.tolerated_s.pop(node, None)
-            if node in self._records:
-                self._log.end(self._records.pop(node))
-        for node, fault in begun.items():
-            self._records[node] = self._log.begin(self._kind_of(node, fault), [node], f"{node} {fault}")
+        lives = {node: self._log.begin(self._kind_of(node, it), [node], f"{node} {it}") for node, it in begun.items()}
         # A flush that hangs cannot be ended, and a node may be about to exit after an I/O error.
         spoilt = [node for node, fault in ended.items() if fault in (NodeFault.HUNG_DISK, NodeFault.FAILING_DISK)]
-        await self._kill({*restarted, *spoilt, *(node for node in begun if begun[node] is NodeFault.KILLED)})
+        killed = [node for node in begun if begun[node] is NodeFault.KILLED]
+        restart = self._log.begin(self._kill_kind, restarted, "restarted at once") if restarted else None
+        kill = await self._kill({*restarted, *spoilt, *killed})
+        for node, life in lives.items():
+            self._active[node] = life, _share_of(kill, life) if node in killed else await self._watch(node, begun[node])
         if resumed := [node for node in ended if ended[node] is NodeFault.PAUSED]:
             await self._world.system.resume(resumed)
         await self._set_links()
         await self._set_disks_and_clocks()
         if paused := [node for node in begun if begun[node] is NodeFault.PAUSED]:
             await self._world.system.pause(paused)  # Last, since a paused node delays each request to its fault port.
-        number = self._log.begin(self._kill_kind, restarted, "restarted at once") if restarted else None
+        if restart is not None:
+            await restart.probe(_share_of(kill, restart), hold_s=0.0)
         await self.start_dead(restarted)
-        if number is not None:
-            self._log.end(number)
+        if restart is not None:
+            restart.note_healed()
+
+    async def watch_links(self, faults: Faults) -> Evidence:
+        """Return the evidence that the links which ``faults`` break have stopped any traffic from now on."""
+        cuts, shapes = faults.links(self._view.nodes, can_drop=self._world.hooks is not None)
+        if cuts:
+            return await evidence.watch_cuts(self._world, cuts)
+        return await evidence.watch_links(self._world, shapes, DROPPED)
+
+    async def _watch(self, node: str, fault: NodeFault) -> Evidence:
+        alone = Faults({node: fault})
+        if fault is NodeFault.PAUSED:
+            return partial(evidence.all_are, "paused", self._world, [node])
+        if fault is NodeFault.LATE:
+            return partial(self._has_slow_clock, node)
+        if disk := alone.disk(node):
+            return partial(evidence.disks_were_hit, self._world, [node], disk)
+        return await self.watch_links(alone)
+
+    async def _has_slow_clock(self, node: str) -> bool:
+        clocks = (await self._world.ports.state(node)).get("clock", {})
+        return bool(clocks.get("monotonic", {}).get("rate") == SLOW_CLOCK_RATE)
+
+    async def _end(self, node: str) -> None:
+        """Keep the node's fault until it has had an effect, within a limit, and record its end."""
+        self.tolerated_s.pop(node, None)
+        if node in self._active:
+            life, was_felt = self._active.pop(node)
+            await life.probe(was_felt, hold_s=HOLD_S)
+            life.note_healed()
 
     def note_crashed(self, nodes: Collection[str]) -> None:
         """Keep these nodes down, as if they had been killed. The crash point is their recorded fault."""
@@ -103,17 +138,19 @@ class Injector:
             return IsolateFollower.name
         return self._kill_kind if fault is NodeFault.KILLED else kind
 
-    async def _kill(self, nodes: set[str]) -> None:
+    async def _kill(self, nodes: set[str]) -> Injection:
         running = [node for node in self._view.nodes if node in nodes and node not in self._view.dead]
         if not running:
-            return
+            return Injection()
         if self._loses_power:
-            await cut_power(self._world, running, self._tearing)
+            kill = await cut_power(self._world, running, self._tearing)
         else:
             await self._world.system.kill(running)
+            kill = Injection(tuple(running), was_felt=await evidence.all_are("dead", self._world, running))
         self._view.dead.update(running)
         for node in running:
             self._view.fresh.pop(node, None)
+        return kill
 
     async def _set_links(self) -> None:
         """Add the new cuts before the old shapes go, and the new shapes before the old cuts, so that no link opens."""
@@ -150,3 +187,14 @@ class Injector:
         self._slow_clocks ^= {node}
         clock = {"monotonic": {"rate": SLOW_CLOCK_RATE if is_slow else 1.0}}
         await self._world.tell(node, lambda name: self._world.ports.clock(name, clock))
+
+
+def _share_of(kill: Injection, life: LifeCycle) -> Evidence:
+    """Give a fault the tears at its own nodes, and return its evidence. One kill serves several faults."""
+    own = set(life.injection.nodes)
+    life.injection = replace(life.injection, torn=tuple(node for node in kill.torn if node in own))
+
+    async def has_killed() -> bool:
+        return bool(kill.was_felt) and not own.isdisjoint(kill.nodes)
+
+    return has_killed

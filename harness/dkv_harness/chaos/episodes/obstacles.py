@@ -6,11 +6,15 @@ import asyncio
 import itertools
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from dkv_harness.chaos.episodes.context import Context
 from dkv_harness.chaos.episodes.faults import DROPPED, HELD, Faults
 from dkv_harness.errors import HarnessError
+from dkv_harness.faults import evidence
+from dkv_harness.faults.fault import Evidence
 from dkv_harness.faults.kinds.disks import HANGS
+from dkv_harness.faults.life_cycle import HOLD_S
 from dkv_harness.faults.plan.step_drawing import OBSTACLE_KINDS
 from dkv_harness.faults.plan.steps import Activity, Obstacle, Step
 from dkv_harness.interfaces import Link, MessageKind, Shape
@@ -35,7 +39,6 @@ class Obstruction:
         is_at_subject = step.activity in (Activity.ELECTION, Activity.SNAPSHOT, Activity.TRANSFER) or step.is_narrow
         can_be_hit = step.activity is Activity.SNAPSHOT or subject in context.healthy
         self._victim = subject if is_at_subject and can_be_hit else leader
-        self._number = 0
         self._hits_before = 0
 
     @property
@@ -61,8 +64,9 @@ class Obstruction:
         context = self._context
         is_at_node = self._obstacle in (Obstacle.SLOW_DISK, Obstacle.CRASH)
         nodes = [self._victim] if is_at_node else [self._subject] if self._step.is_narrow else context.view.nodes
-        self._number = context.log.begin(OBSTACLE_KINDS[self._obstacle][0], nodes, self.description)
+        self._life = context.log.begin(OBSTACLE_KINDS[self._obstacle][0], nodes, self.description)
         disks = {self._victim: SLOW_DISK} if self._obstacle is Obstacle.SLOW_DISK else {}
+        self._evidence = await self._watch()
         self._hits_before = await self._hits(faults)
         if self._obstacle is Obstacle.CRASH:
             # A node that has yet to start gets its crash point below, and one that runs must have it before its links.
@@ -77,9 +81,13 @@ class Obstruction:
             return self._victim in self._context.view.dead
         return await self._hits(self._context.injector.faults) > self._hits_before
 
-    async def end(self, *, has_hit: bool) -> None:
-        """Take the obstacle away, except for messages that are held back. A node that has crashed stays down."""
+    async def end(self) -> bool:
+        """Take the obstacle away, except for messages that are held back, and return whether it has had an effect.
+
+        All links are broken by now, so only the cut itself can still have one. A node that has crashed stays down.
+        """
         context = self._context
+        fired = await self._life.probe(self._evidence, hold_s=HOLD_S if self._obstacle is Obstacle.CUT else 0.0)
         if self._obstacle is Obstacle.CRASH:
             await self._set_crash_point({})
         await context.view.poll()
@@ -88,7 +96,18 @@ class Obstruction:
         shapes = faults.shapes if self._obstacle is Obstacle.HOLD else {}
         context.injector.note_crashed(crashed)
         await context.injector.apply(replace(context.injector.faults, shapes=shapes, disks={}))
-        context.log.end(self._number, fired=has_hit)
+        self._life.note_healed()
+        return fired
+
+    async def _watch(self) -> Evidence:
+        if self.can_hit:
+            return self.has_hit
+        if self._obstacle is Obstacle.CUT:
+            return await self._context.injector.watch_links(Faults(is_frozen=True))
+        if self._obstacle is Obstacle.SLOW_DISK:
+            return partial(evidence.disks_were_hit, self._world, [self._victim], SLOW_DISK)
+        shapes = self._shapes()
+        return await evidence.watch_links(self._world, shapes, *shapes.values())
 
     def _shapes(self) -> dict[Link, Shape]:
         step = self._step

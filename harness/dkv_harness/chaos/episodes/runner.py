@@ -25,6 +25,7 @@ from dkv_harness.chaos.episodes.story import Story, names
 from dkv_harness.chaos.episodes.view import POLL_S, View
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.experiment import Experiment
+from dkv_harness.faults.fault import Fault
 from dkv_harness.faults.kinds.process import Kill
 from dkv_harness.faults.plan.steps import Episodes, NodeFault, Restart, Step
 from dkv_harness.history.records import Check, Validity
@@ -101,6 +102,7 @@ class EpisodeRunner(SideClient):
             self._story.begin(step)
             self._last_step = step.number
             await self._run_step(step)
+            await self._context.log.probe_requests()
             if not self._has_time():
                 break
         is_at_rest = await self._heal()
@@ -127,8 +129,9 @@ class EpisodeRunner(SideClient):
             wanted = [*self._injector.faults.nodes, *filter(None, [activity.joiner])]
         elif activity is not None:
             await activity.interrupt()
-            if step.recovers_unaided:
-                await self._check_unaided_recovery()
+        await self._context.log.look_at_requests()
+        if activity is not None and step.obstacle is not None and step.recovers_unaided:
+            await self._check_unaided_recovery()
         first = [leader, activity and activity.subject, *self._injector.faults.nodes]
         majority = self._choose_majority(step, [node for node in first if node], wanted)
         if majority is None:
@@ -245,10 +248,14 @@ class EpisodeRunner(SideClient):
     def requests(self) -> Requests:
         return self._requests
 
+    @property
+    def faults(self) -> Sequence[Fault]:
+        """The faults that were begun."""
+        return self._context.log.faults
+
     def covered(self) -> Covered:
         story = self._story
         return Covered(
-            faults=dict(self._context.log.fired),
             episodes={
                 "steps": story.steps,
                 "majorities that served": story.checks,

@@ -7,6 +7,10 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from dkv_harness.cluster.access.fault_ports import FaultPorts
+from dkv_harness.cluster.configuration.rundir import RunDir
+
+TORN = b"a flush of a torn write is delayed"
+"""What a node logs as it stalls with a torn write on its disk. Its fault port cannot answer then."""
 
 
 class DkvHooks:
@@ -15,7 +19,8 @@ class DkvHooks:
     Invariant: ``arm`` (see ``Supervised.arm``) is called before a kill point is sent, so that the exit is no crash.
     """
 
-    def __init__(self, ports: FaultPorts, arm: Callable[[str, str], None]) -> None:
+    def __init__(self, ports: FaultPorts, arm: Callable[[str, str], None], run_dir: RunDir) -> None:
+        self._run_dir = run_dir
         self._ports = ports
         self._arm = arm
 
@@ -32,6 +37,17 @@ class DkvHooks:
             self._arm(name, "points")
         points = {point: {"kill_at": count} for point, count in kill_at.items()}
         await asyncio.to_thread(self._ports.put, "points", {name: points})
+
+    def watch_tears(self, name: str) -> Callable[[], bool]:
+        log = self._run_dir.log(name)
+        start = log.stat().st_size
+
+        def has_torn() -> bool:
+            with log.open("rb") as file:
+                file.seek(start)
+                return TORN in file.read()
+
+        return has_torn
 
     async def heal(self, name: str) -> None:
         await asyncio.to_thread(self._ports.heal, [name])

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import msgspec
 
 from dkv_harness.cluster.definitions.simple_faults import CLOCK_JUMP, WALL_JUMP
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability, Shape
@@ -29,8 +30,6 @@ HASTY_S = (2.0, 4.0)
 Measured by so fast a clock, a request that takes two link delays exceeds a short client deadline (0.3 s), and it
 completes soon after. The leader still hears from a majority within 1.2 s by its own clock, so it does not step down.
 """
-ROUNDED_S = 0.05
-"""Tolerance between the jump that was requested and the change of offset that the node reports."""
 
 
 class ClockKind(Kind):
@@ -52,21 +51,10 @@ class ClockKind(Kind):
         return 0
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        facts = {}
+        has_changed = await evidence.watch_clocks(world, nodes, self.which, fault.parameters)
         for name in nodes:
-            facts[name] = await self._clock_state(world, name)
             await world.require(name, lambda n: world.node_clocks.clock(n, {self.which: dict(fault.parameters)}))
-        return Injection(nodes, at_s=world.clock(), facts=facts)
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        words = [
-            self.holds(fault, injection.facts[name], await self._clock_state(world, name)) for name in injection.nodes
-        ]
-        return bool(words) and all(words)
-
-    def holds(self, fault: Fault, before: Mapping[str, float], now: Mapping[str, float]) -> bool:
-        """Whether the fault is in effect, given the node's ``rate`` and ``offset_s`` before the fault and now."""
-        return bool(now.get("rate") == fault.parameters["rate"])
+        return Injection(nodes, at_s=world.clock(), evidence=has_changed)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         for name in injection.nodes:
@@ -74,16 +62,6 @@ class ClockKind(Kind):
 
     def cure(self, fault: Fault) -> Mapping[str, Any]:
         return {}
-
-    async def _clock_state(self, world: World, name: str) -> Mapping[str, float]:
-        states: list[Mapping[str, Any]] = []
-
-        async def ask(node: str) -> None:
-            states.append(await world.node_clocks.state(node))
-
-        await world.require(name, ask)
-        clock: Mapping[str, float] = states[-1].get("clock", {}).get(self.which, {})
-        return clock
 
 
 class ClockJump(ClockKind):
@@ -95,10 +73,6 @@ class ClockJump(ClockKind):
 
     def value(self, rng: random.Random) -> float:
         return rng.uniform(0.3, 10.0)
-
-    def holds(self, fault: Fault, before: Mapping[str, float], now: Mapping[str, float]) -> bool:
-        gained_s = now.get("offset_s", 0.0) - before.get("offset_s", 0.0)
-        return bool(abs(gained_s - fault.parameters["jump_s"]) < ROUNDED_S)
 
 
 class ClockRate(ClockKind):

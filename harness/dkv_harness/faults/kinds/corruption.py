@@ -125,10 +125,8 @@ class Corruption(Kind):
             raise Refused(f"{', '.join(nodes)} would not be a minority in some group: nothing was damaged")
         aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"), preferred)
         await (world.system.terminate if fault.parameters.get("stopped") else world.system.kill)(names)
-        return Injection(tuple(names), detail=await damage(world, names, aim, rng), at_s=world.clock())
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # ``damage`` raises unless a file has changed
+        detail = await damage(world, names, aim, rng)  # It raises unless a file was seen to have changed.
+        return Injection(tuple(names), detail=detail, at_s=world.clock(), was_felt=True)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         claimed = [name for name, number in world.claims.items() if number == fault.number]

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from dkv_harness.cluster.definitions.simple_faults import DISK_FULL
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import UNTIL_SERVED, ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability
@@ -42,20 +44,8 @@ class DiskKind(Kind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         for name in nodes:
             await world.require_disk(name, self.state(fault))
-        return Injection(nodes, at_s=world.clock())
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        if world.disks is not None:
-            return any([await world.disks.disk_effects(name) for name in injection.nodes])
-        counts: list[int | None] = []
-
-        async def ask(name: str) -> None:
-            counts.append((await world.ports.state(name)).get("disk_effects"))
-
-        for name in injection.nodes:
-            if not await world.tell(name, ask):
-                return True  # The node has exited because of the fault.
-        return None if None in counts else any(counts)  # The fault hooks of older dkv versions report no count.
+        was_hit = partial(evidence.disks_were_hit, world, nodes, self.state(fault))
+        return Injection(nodes, at_s=world.clock(), evidence=was_hit)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         if world.disks is None:
@@ -104,16 +94,12 @@ class SlowFsync(DiskKind):
         if "hangs_after_s" not in fault.parameters:
             return injection
         await world.sleep(fault.parameters["hangs_after_s"])
-        if not await super().probe(world, fault, injection):
+        was_felt = await self.probe(world, fault, injection)  # Once its disk hangs, the node may no longer answer.
+        if not was_felt:
             raise Refused("the node was not seen to flush, so a hung disk would have no effect")
         for name in nodes:
             await world.require_disk(name, HUNG)
-        return Injection(nodes, detail="its disk hangs", at_s=world.clock())
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        if "hangs_after_s" in fault.parameters:
-            return True  # ``inject`` has probed, because the node may no longer answer now.
-        return await super().probe(world, fault, injection)
+        return Injection(nodes, detail="its disk hangs", at_s=world.clock(), was_felt=was_felt)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         if "hangs_after_s" in fault.parameters and world.disks is None:

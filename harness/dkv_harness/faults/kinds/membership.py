@@ -68,6 +68,14 @@ def agreed_voters(world: World) -> tuple[str, ...]:
     return leader.voters if leader is not None and leader.term == survey.term else ()
 
 
+async def _are_voters(world: World, names: Collection[str], *, expected: bool) -> bool | None:
+    """Whether some node reports that ``names`` are voters, or that they are not. None if no node reports any."""
+    reports = [sample.voters for sample in (await world.system.survey()).samples.values() if sample.voters]
+    if not reports:
+        return None
+    return any(all((name in voters) == expected for name in names) for voters in reports)
+
+
 async def replace_removed(world: World, names: Iterable[str]) -> None:
     """Clean up after removals of unknown outcome: replace each of ``names`` that is no longer a voter by a new node."""
     await poll_until(world, WHOLE_S, lambda: bool(agreed_voters(world)))
@@ -113,9 +121,6 @@ class MembersKind(Kind):
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*CHANGED_S)), (rng.choice(("leader", "follower")),))
 
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # Each change returns only when it was seen to take effect, and raises otherwise.
-
 
 class Add(MembersKind):
     """Adds a node. Healing makes it leave.
@@ -140,7 +145,10 @@ class Add(MembersKind):
         absent = _absentees(world, fault)
         name = await _change_without(world, fault, absent, partial(retry_refused, world, world.changes.add))
         detail = f"{absent[0]} is cut off while it joins, and another follower while it leaves" if absent else ""
-        return Injection((name,), detail=detail, facts={each: {} for each in absent}, at_s=world.clock())
+        has_joined = partial(_are_voters, world, [name], expected=True)
+        return Injection(
+            (name,), detail=detail, facts={each: {} for each in absent}, at_s=world.clock(), evidence=has_joined
+        )
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         for name in injection.nodes:
@@ -157,7 +165,7 @@ class Remove(MembersKind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         for name in nodes:
             await self.take_out(world, name)
-        return Injection(nodes, at_s=world.clock())
+        return Injection(nodes, at_s=world.clock(), evidence=partial(_are_voters, world, nodes, expected=False))
 
     async def take_out(self, world: World, name: str) -> None:
         await take_out_member(world, name, world.changes.remove)
@@ -225,8 +233,10 @@ class Transfer(MembersKind):
         return 0
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        former = world.survey.claimant
         await retry_refused(world, partial(world.changes.transfer, nodes[0]))
-        return Injection(nodes, at_s=world.clock())
+        leader = (await world.system.survey()).claimant
+        return Injection(nodes, at_s=world.clock(), was_felt=leader == nodes[0] and leader != former)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         return None

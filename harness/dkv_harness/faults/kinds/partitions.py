@@ -9,10 +9,10 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.access.links import both_ways
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability, Link
-from dkv_harness.survey.survey import Survey
 
 if TYPE_CHECKING:
     import random
@@ -40,30 +40,12 @@ class Partition(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         links = tuple(sorted(self.cuts(fault, nodes, world.survey.names)))
-        facts = await world.effects(links, of_cuts=True)
+        was_hit = await evidence.watch_cuts(world, links)
         await world.links.cut(fault.number, links)
-        return Injection(nodes, links, facts=facts, at_s=world.clock())
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        if (has_hit := await world.has_hit(injection.links, injection.facts, of_cuts=True)) is not None:
-            return has_hit
-        return shows_a_cut(await world.seen_since(injection.at_s), injection) or None
+        return Injection(nodes, links, evidence=was_hit, at_s=world.clock())
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
-
-
-def shows_a_cut(survey: Survey, injection: Injection) -> bool:
-    """Whether a target is seen to be cut off: it has no leader, or its commit index is behind another node's.
-
-    This is the probe for a network that cannot count what it drops.
-    """
-    samples = [survey.samples[name] for name in injection.nodes if name in survey.samples]
-    return any(
-        sample.role not in ("leader", "follower") or not sample.leader or sample.commit < survey.commit
-        for sample in samples
-        if sample.role
-    )
 
 
 class Halves(Partition):

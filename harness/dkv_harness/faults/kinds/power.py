@@ -9,16 +9,19 @@ writes in memory until they are synced ("volatile"), and is killed a while later
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar
 
 from dkv.notation import counted
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import HarnessError
+from dkv_harness.faults import evidence
 from dkv_harness.faults.disk.operations import Loss
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, if_interrupted, milli
-from dkv_harness.faults.kinds.process import OUTAGE_S, all_dead, draw_targets, poll_for, slow_down
+from dkv_harness.faults.kinds.process import OUTAGE_S, draw_targets, poll_for, slow_down
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability
 
@@ -64,18 +67,56 @@ comes later still, the flushes finish and their data survives.
 """
 
 
+TEAR_S = 0.5
+"""How long ``torn-write`` waits for its nodes to begin a flush. It is less than an election timeout."""
+TEAR_POLL_S = 0.02
+TORN_WRITE_BYTES = 100
+
+
 async def cut_power(world: World, nodes: Sequence[str], tearing: random.Random | None = None) -> Injection:
     """Kill these nodes and discard what they have not flushed. With ``tearing`` a part of that data survives."""
     if world.disks is None:
+        torn = await _stall_torn_writes(world, nodes) if tearing else ()
         await world.system.kill(nodes)
-        return Injection(tuple(nodes), at_s=world.clock())
-    for name in nodes:
-        await world.system.set_disk(name, STALLED)
-    await world.sleep(STALL_S)
-    losses = await world.disks.cut_power(nodes, tearing)
-    facts = {name: {"is_used": loss.is_used} for name, loss in losses.items()}
-    detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
-    return Injection(tuple(nodes), detail=detail, facts=facts, at_s=world.clock())
+        detail = f"a write was torn at {', '.join(torn) or 'no node'}" if tearing else ""
+        were_used = True
+    else:
+        for name in nodes:
+            await world.system.set_disk(name, STALLED)
+        await world.sleep(STALL_S)
+        losses = await world.disks.cut_power(nodes, tearing)
+        torn = tuple(name for name, loss in losses.items() if loss.torn)
+        detail = "; ".join(f"{name} {_in_words(loss)}" for name, loss in losses.items())
+        were_used = any(loss.is_used for loss in losses.values())  # Otherwise this was a plain kill.
+    at_s = world.clock()
+    was_felt = were_used and await evidence.all_are("dead", world, nodes)
+    return Injection(tuple(nodes), detail=detail, at_s=at_s, was_felt=was_felt, torn=torn)
+
+
+async def _stall_torn_writes(world: World, nodes: Sequence[str]) -> tuple[str, ...]:
+    """Stop these nodes in their next flush, by their fault hooks. Return those that have a torn write on disk now.
+
+    A write is incomplete only until its flush, so a kill at a random moment would hardly ever tear one. The leader is
+    stalled last, because it sends no more entries then. It gets one write, in case the clients send none.
+    """
+    has_torn = {}
+
+    async def stall(name: str) -> None:
+        with suppress(HarnessError):  # The node has died, or its disk hangs already.
+            watch = world.ports.watch_tears(name)
+            await world.system.set_disk(name, {"volatile": True, "torn": True, **STALLED})
+            has_torn[name] = watch
+
+    leader = world.survey.claimant
+    await asyncio.gather(*(stall(name) for name in nodes if name != leader))
+    if leader in nodes:
+        await stall(leader)
+    give_up_s = world.clock() + TEAR_S
+    if leader in world.system.nodes:
+        await world.press(leader, 1, TORN_WRITE_BYTES)
+    while not all(watch() for watch in has_torn.values()) and world.clock() < give_up_s:
+        await world.sleep(TEAR_POLL_S)
+    return tuple(name for name in nodes if name in has_torn and has_torn[name]())
 
 
 def _in_words(loss: Loss) -> str:
@@ -88,14 +129,6 @@ def _in_words(loss: Loss) -> str:
 
 def _with_detail(injection: Injection, detail: str) -> Injection:
     return replace(injection, detail="; ".join(filter(None, (detail, injection.detail))))
-
-
-def _were_used(injection: Injection) -> bool:
-    """Whether any of the nodes ever wrote to the testbed's disks; if none did, the power loss was a plain kill.
-
-    Always true if the fault hook was used instead of these disks.
-    """
-    return not injection.facts or any(facts["is_used"] for facts in injection.facts.values())
 
 
 class PowerLoss(Kind):
@@ -138,17 +171,16 @@ class PowerLoss(Kind):
         await world.system.kill([leader])
         await poll_for(world, fault.parameters["voting_s"])
 
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        """Whether the nodes lost power, even if no write was torn. The record's detail lists what was lost."""
-        return await all_dead(world, injection) and _were_used(injection)
-
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)
         await world.launch(injection.nodes)
 
 
 class TornWrite(PowerLoss):
-    """A power loss in which a part of the last unflushed write does reach the disk."""
+    """A power loss in which a part of the last unflushed write does reach the disk.
+
+    It has fired once its nodes have lost power, even if no write was torn. ``Injection.torn`` has the tears.
+    """
 
     name = "torn-write"
     torn = True
@@ -241,11 +273,6 @@ class SlowDiskPowerLoss(PowerLoss):
                 return True
             await world.sleep(POLL_S)
         return False
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        # ``all_dead`` cannot be used, because the followers have restarted already. The kill was complete when it
-        # returned.
-        return _were_used(injection)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.launch(await world.dead(injection.nodes))

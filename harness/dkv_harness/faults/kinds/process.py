@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability, Shape
@@ -262,16 +263,18 @@ class PauseBlink(Pause):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         end = world.clock() + fault.duration_s
         blinks = 0
+        was_paused = False
         while world.clock() < end:
             await world.system.pause(nodes)
+            was_paused = was_paused or await evidence.all_are("paused", world, nodes)
             await world.sleep(fault.parameters["frozen_s"])
             await world.system.resume(nodes)
             await world.sleep(fault.parameters["running_s"])
             blinks += 1
-        return Injection(nodes, detail=f"{blinks} times", at_s=world.clock())
+        return Injection(nodes, detail=f"{blinks} times", at_s=world.clock(), was_felt=was_paused)
 
     async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return len(await world.dead(injection.nodes)) < len(injection.nodes)
+        return injection.was_felt
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.system.resume(injection.nodes)

@@ -49,10 +49,7 @@ class ResetPeers(Kind):
                 break
             await world.sleep(fault.parameters["every_s"])
         detail = "; ".join(f"{name} lost {counted(count, 'connection')}" for name, count in counts.items())
-        return Injection(nodes, detail=detail, facts={name: {"count": n} for name, n in counts.items()}, at_s=at_s)
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return any(facts["count"] for facts in injection.facts.values())
+        return Injection(nodes, detail=detail, was_felt=any(counts.values()), at_s=at_s)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         return None

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import msgspec
 
 from dkv_harness.cluster.definitions.simple_faults import BANDWIDTH, LOSS
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.world import World
 from dkv_harness.interfaces import Ability, Link, MessageKind, Shape
@@ -55,12 +56,9 @@ class Shaping(Kind):
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         shape = msgspec.convert(fault.parameters["shape"], Shape)
         links = {link: shape for node in nodes for link in self.links(node, world.survey.names)}
-        facts = await world.effects(links)
+        was_hit = await evidence.watch_links(world, links, shape)
         await world.links.shape(fault.number, links)
-        return Injection(nodes, tuple(sorted(links)), at_s=world.clock(), facts=facts)
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return await world.has_hit(injection.links, injection.facts)
+        return Injection(nodes, tuple(sorted(links)), at_s=world.clock(), evidence=was_hit)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

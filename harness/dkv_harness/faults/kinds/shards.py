@@ -85,9 +85,6 @@ class ShardsKind(Kind):
     def draw(self, rng: random.Random, cluster: ClusterShape) -> Draft:
         return Draft(milli(rng.uniform(*MOVING_S)))
 
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return any(not part.endswith(UNSEEN) for part in injection.detail.split("; ")) or None
-
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         return None
 
@@ -99,14 +96,23 @@ class Moves(ShardsKind):
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         """Draw the next move. Raises Refused if there is nothing to move just now."""
 
+    @abstractmethod
+    async def has_moved(self, world: World, body: dict[str, Any]) -> bool:
+        """Whether the cluster shows the result of the request ``body``. Raises Refused if it cannot be asked."""
+
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        was_felt = False
+
         async def move() -> str:
+            nonlocal was_felt
             table = await _sharded_table(world)
             request = self.draw_move(world, table, rng)
             try:
                 await world.sharding.move(table.node, request.body)
             except Undecided:  # Another fault has interfered, which is what a run is meant to test.
                 return f"{request.words} {UNSEEN}"
+            with suppress(Refused):
+                was_felt = was_felt or await self.has_moved(world, request.body)
             return request.words
 
         end = world.clock() + fault.duration_s
@@ -115,7 +121,7 @@ class Moves(ShardsKind):
             await world.sleep(REST_S)
             with suppress(Refused):
                 done.append(await move())
-        return Injection(detail="; ".join(done), at_s=world.clock())
+        return Injection(detail="; ".join(done), at_s=world.clock(), was_felt=was_felt)
 
 
 class MoveSlots(Moves):
@@ -125,6 +131,10 @@ class MoveSlots(Moves):
 
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
         return _draw_slot_move(world, table, rng)
+
+    async def has_moved(self, world: World, body: dict[str, Any]) -> bool:
+        table = await _table(world)
+        return any(table.slots[slot] == body["group"] for slot in body["slots"])
 
 
 class MoveReplica(Moves):
@@ -142,6 +152,10 @@ class MoveReplica(Moves):
         body = {"group": group.id, "from": source, "to": target}
         return MoveRequest(body, f"group {group.id} from {source} to {target}", (group.id,))
 
+    async def has_moved(self, world: World, body: dict[str, Any]) -> bool:
+        table = await _table(world)
+        return any(group.id == body["group"] and body["to"] in group.replicas for group in table.groups)
+
 
 class MoveLeader(Moves):
     """Transfers the leaderships of groups to other replicas."""
@@ -157,6 +171,10 @@ class MoveLeader(Moves):
         target = rng.choice(able)
         return MoveRequest({"group": group.id, "leader": target}, f"group {group.id} to {target}", (group.id,))
 
+    async def has_moved(self, world: World, body: dict[str, Any]) -> bool:
+        survey = await world.system.survey()
+        return bool(survey.group_claimants.get(body["group"]) == body["leader"])
+
 
 class AddGroup(ShardsKind):
     """Adds a group, which takes its share of the slots. This shards a cluster that had only one group."""
@@ -165,13 +183,17 @@ class AddGroup(ShardsKind):
     changes_voters = True
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        async def add() -> int:
-            table = await _table(world)
-            groups = min(GROUPS_MAX, max(1, len(table.groups)) + 1)
-            await world.sharding.set_groups(table.node, groups)
-            return groups
+        before = max(1, len((await retry_refused(world, lambda: _table(world))).groups))
+        groups = min(GROUPS_MAX, before + 1)
 
-        return Injection(detail=f"{await retry_refused(world, add)} groups", at_s=world.clock())
+        async def add() -> None:
+            await world.sharding.set_groups((await _table(world)).node, groups)
+
+        async def has_grown() -> bool:
+            return len((await _table(world)).groups) > before
+
+        await retry_refused(world, add)
+        return Injection(detail=f"{groups} groups", at_s=world.clock(), evidence=has_grown)
 
 
 class KillGroupLeader(Kill):

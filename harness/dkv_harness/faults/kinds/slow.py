@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, ClassVar
 
 from dkv_harness.cluster.definitions.simple_faults import Part, SimpleFault
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.clocks import ClockJump, WallJump
 from dkv_harness.faults.kinds.disks import SlowFsync
@@ -37,11 +38,9 @@ class Throttling(Kind):
     """Lets nodes run for only a share of the time, as in a container that has used up its CPU quota."""
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
+        was_stopped = await evidence.watch_cpus(world, nodes)
         await world.system.throttle(nodes, fault.parameters["share"])
-        return Injection(nodes, at_s=world.clock())
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return len(await world.dead(injection.nodes)) < len(injection.nodes)
+        return Injection(nodes, at_s=world.clock(), evidence=was_stopped)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.system.throttle(injection.nodes, 1.0)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import leader_among, poll_for, poll_until
 from dkv_harness.faults.world import World
@@ -85,7 +86,9 @@ class FigureEight(Kind):
         await world.links.release(fault.number)
         await poll_for(world, AFTER_S)
         detail = f"{first}, then {second}, then {first if led else 'nobody'} led"
-        return Injection(nodes, detail=detail, at_s=world.clock())
+        return Injection(
+            nodes, detail=detail, at_s=world.clock(), was_felt=await evidence.all_are("dead", world, [first])
+        )
 
     async def _tails(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str | None:
         """Steps 1 and 2: give ``first`` a long tail and pause it, then kill the next leader, whose tail is short.
@@ -103,9 +106,6 @@ class FigureEight(Kind):
         if second is not None:
             await world.system.kill([second])
         return second
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return None if injection.detail.startswith(NO_SUCCESSOR) else True
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

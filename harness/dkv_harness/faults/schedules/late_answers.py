@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import leader_among, poll_for
 from dkv_harness.faults.world import World
@@ -53,6 +54,7 @@ class LateAnswers(Kind):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         witness, *others = rng.sample([name for name in nodes if name != first], len(nodes) - 1)
+        was_held = await evidence.watch_links(world, [(witness, first)], HELD)
         second = await self._force_new_leader(world, fault, first, witness, others)
         # The nodes that get no appends elect another leader after an election timeout.
         behind = {(first, name): APPENDS_DROPPED for name in (witness, *others) if name != second}
@@ -68,7 +70,7 @@ class LateAnswers(Kind):
             handing.cancel()
             await asyncio.gather(handing, return_exceptions=True)
         detail = f"{first}, then {second}, then {first} led; {witness} had acknowledged in the first term"
-        return Injection(nodes, detail=detail, at_s=world.clock())
+        return Injection(nodes, detail=detail, at_s=world.clock(), was_felt=await was_held())
 
     async def _force_new_leader(self, world: World, fault: Fault, first: str, witness: str, others: list[str]) -> str:
         """Run steps 1 and 2, with ``witness`` as the follower whose replies are held back.
@@ -87,9 +89,6 @@ class LateAnswers(Kind):
         if second is None:
             raise Refused(f"no other node took over from {first}")
         return second
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # ``inject`` raises unless both changes of leader were seen.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

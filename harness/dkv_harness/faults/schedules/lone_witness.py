@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import leader_among, poll_for
 from dkv_harness.faults.world import World
@@ -74,7 +75,8 @@ class LoneWitness(Kind):
         await world.system.kill([second])
         await world.links.release(fault.number)
         await poll_for(world, AFTER_S)
-        return Injection(nodes, detail=f"{first}, then {second} led", at_s=world.clock())
+        has_died = await evidence.all_are("dead", world, [second])
+        return Injection(nodes, detail=f"{first}, then {second} led", at_s=world.clock(), was_felt=has_died)
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: list[str]) -> str:
         """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
@@ -90,9 +92,6 @@ class LoneWitness(Kind):
         if second is None:
             raise Refused(f"no other node took over from {first}")
         return second
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # ``inject`` raises unless a successor was seen, and has killed it.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import leader_among, poll_for
 from dkv_harness.faults.world import World
@@ -55,11 +56,12 @@ class Overtaken(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         (first,) = nodes
+        was_cut = await evidence.watch_cuts(world, both_ways(nodes, world.survey.names))
         second = await self._overtake(world, fault, first, [name for name in world.survey.names if name != first])
         await world.press(second, MORE_WRITES, WRITE_BYTES)
         await world.links.release(fault.number)
         await poll_for(world, AFTER_S)
-        return Injection(nodes, detail=f"{second} led instead", at_s=world.clock())
+        return Injection(nodes, detail=f"{second} led instead", at_s=world.clock(), was_felt=await was_cut())
 
     async def _overtake(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str:
         """Isolate ``first`` under load, and return the leader that the others elect. Raises Refused if none."""
@@ -77,9 +79,6 @@ class Overtaken(Kind):
         if second is None:
             raise Refused(f"no other node took over from {first}")
         return second
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # ``inject`` raises unless a new leader was seen.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.kinds.membership import MembersKind, replace_removed
 from dkv_harness.faults.kinds.process import poll_for
@@ -54,6 +55,7 @@ class Purge(MembersKind):
         # Remove just enough nodes to make ``company`` a majority of those that stay.
         removed = missed[: len(nodes) - 2 * len(company) + 1]
         world.leaving |= {*removed}
+        was_cut = await evidence.watch_cuts(world, both_ways(company, missed))
         await world.links.cut(fault.number, sorted(both_ways(company, missed)))
         async with asyncio.TaskGroup() as group:
             for name in removed:
@@ -61,7 +63,7 @@ class Purge(MembersKind):
                 await world.sleep(HASTE_S)
             await poll_for(world, APART_S)
         detail = f"{leader} was asked to remove {', '.join(removed)}"
-        return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())
+        return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock(), evidence=was_cut)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         """End the partition, and replace any node that was removed: the first removal may have committed."""

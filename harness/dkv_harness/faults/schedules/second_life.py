@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import ELECTION_POLL_S, poll_until
 from dkv_harness.faults.world import World
@@ -62,8 +63,10 @@ class SecondLife(Kind):
             shapes[leader, name] = Shape(messages={MessageKind.READ_PROBE: probes, **own})
             await world.links.shape(fault.number, shapes)
 
+        was_held = await evidence.watch_links(world, voters, Shape(messages={MessageKind.READ_PROBE: HELD}))
         await shape(SLOW, {MessageKind.READ_INDEX_REPLY: LOST})
         await world.system.kill([name])
+        has_died = await evidence.all_are("dead", world, [name])
         await self._restart(world, name, leader, 0)
         await world.sleep(ASKED_S)
         known = world.survey.commit
@@ -74,7 +77,8 @@ class SecondLife(Kind):
         await shape(Shape(), {MessageKind.APPEND_ENTRIES: Shape(delay_s=BEHIND_S)})
         await world.sleep(ANSWERED_S)
         await world.links.release(fault.number)
-        return Injection(nodes, detail=f"{leader} was asked before and after the restart of {name}", at_s=world.clock())
+        detail = f"{leader} was asked before and after the restart of {name}"
+        return Injection(nodes, detail=detail, at_s=world.clock(), was_felt=has_died and await was_held())
 
     async def _restart(self, world: World, name: str, leader: str, applied: int) -> None:
         """Start the node, wait until it follows ``leader`` and has applied up to ``applied``, and send it reads.
@@ -91,9 +95,6 @@ class SecondLife(Kind):
             raise Refused(f"{name} did not follow {leader} within {FOLLOWS_S:g} s of its start")
         await world.read_at([name])
         await world.sleep(ELECTION_POLL_S)
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # ``inject`` raises unless the node was seen to follow after both restarts.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Fault, Injection, milli
 from dkv_harness.faults.kinds.membership import MembersKind, replace_removed
 from dkv_harness.faults.kinds.process import leader_among, poll_for
@@ -58,6 +59,7 @@ class SplitChange(MembersKind):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         old = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = [name for name in nodes if name != old]
+        was_cut = await evidence.watch_cuts(world, both_ways([old], others))
         slow = Shape(delay_s=fault.parameters["delay_s"])
         await world.links.shape(fault.number, {(a, b): slow for a in others for b in others if a != b})
         await self._cut(world, fault, both_ways([old], others))
@@ -67,7 +69,9 @@ class SplitChange(MembersKind):
             group.create_task(world.changes.ask_removal(old, removed))
             new = await leader_among(world, others, 0)
             if new is None:
-                return Injection(nodes, detail=f"no other node took over from {old}", at_s=world.clock())
+                return Injection(
+                    nodes, detail=f"no other node took over from {old}", at_s=world.clock(), was_felt=False
+                )
             cut_voter = rng.choice([name for name in others if name not in (new, removed)])
             side = [name for name in others if name != cut_voter]
             await self._cut(world, fault, both_ways([old, cut_voter], side) | both_ways([old], [cut_voter]))
@@ -77,7 +81,7 @@ class SplitChange(MembersKind):
             await self._cut(world, fault, both_ways([old, cut_voter], side))
             await poll_for(world, AGAIN_S)
         detail = f"{old} was asked to remove {removed}, {new} to remove {old}"
-        return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock())
+        return Injection(nodes, detail=detail, facts={name: {} for name in nodes}, at_s=world.clock(), evidence=was_cut)
 
     async def _cut(self, world: World, fault: Fault, links: Iterable[Link]) -> None:
         await world.links.cut(fault.number, tuple(sorted(links)))

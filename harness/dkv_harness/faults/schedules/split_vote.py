@@ -15,6 +15,7 @@ from itertools import permutations
 from typing import TYPE_CHECKING
 
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import poll_for
 from dkv_harness.faults.world import World
@@ -56,15 +57,16 @@ class SplitVote(Kind):
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         halves = others[::2], others[1::2]
         candidates = tuple(half[0] for half in halves)
-        await world.links.shape(fault.number, _shapes(halves, candidates, {MessageKind.PRE_VOTE_REPLY: HELD}))
+        shapes = _shapes(halves, candidates, {MessageKind.PRE_VOTE_REPLY: HELD})
+        was_shaped = await evidence.watch_links(world, shapes, *shapes.values())
+        await world.links.shape(fault.number, shapes)
         await world.system.kill([leader])
         await world.sleep(ASKED_S)
         await world.links.shape(fault.number, _shapes(halves, candidates, {}))
         await poll_for(world, OBSERVE_S)
-        return Injection(nodes, detail=f"{leader} died; {' and '.join(candidates)} stood", at_s=world.clock())
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # The leader was killed. That the shapes worked is assumed, not checked.
+        detail = f"{leader} died; {' and '.join(candidates)} stood"
+        was_felt = await evidence.all_are("dead", world, [leader]) and await was_shaped()
+        return Injection(nodes, detail=detail, at_s=world.clock(), was_felt=was_felt)
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

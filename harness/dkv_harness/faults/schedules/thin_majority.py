@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 
 from dkv_harness.cluster.access.links import both_ways
 from dkv_harness.errors import Refused
+from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.process import poll_for, poll_until
 from dkv_harness.faults.world import World
@@ -80,6 +81,7 @@ class ThinMajority(Kind):
         answers = [(name, first) for name in near]
         # Drop instead of cutting: after a cut, what the kernel has buffered would still arrive when the leader is dead.
         silent = dict.fromkeys(both_ways(away, nodes), SILENCE)
+        was_silenced = await evidence.watch_links(world, silent, SILENCE)
         await world.links.shape(fault.number, silent)
         slow = silent | dict.fromkeys(answers, Shape(delay_s=fault.parameters["delay_s"]))
         await world.links.shape(fault.number, slow)
@@ -93,7 +95,8 @@ class ThinMajority(Kind):
         await world.links.release(fault.number)
         await poll_for(world, AFTER_S)
         detail = f"{first} died when the log of {shorter} had become shorter" if shorter else f"{first} died"
-        return Injection(nodes, detail=detail, at_s=world.clock())
+        was_felt = await evidence.all_are("dead", world, [first]) and await was_silenced()
+        return Injection(nodes, detail=detail, at_s=world.clock(), was_felt=was_felt)
 
     async def _shorter(self, world: World, names: Sequence[str]) -> str | None:
         """Wait until the log of one of ``names`` becomes shorter, and return that node; None after WATCHED_S."""
@@ -104,9 +107,6 @@ class ThinMajority(Kind):
 
         await poll_until(world, WATCHED_S, lambda: bool(shorter()))
         return next(iter(shorter()), None)
-
-    async def probe(self, world: World, fault: Fault, injection: Injection) -> bool | None:
-        return True  # The leader is killed in any case. That the shapes worked is assumed, not checked.
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:
         await world.links.release(fault.number)

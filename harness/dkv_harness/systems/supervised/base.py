@@ -127,6 +127,9 @@ class Supervised:
         """Let these nodes run for only the fraction ``share`` of the time. A share of 1 ends the throttling."""
         await asyncio.to_thread(self.operator.throttle, names, share)
 
+    async def throttled_s(self) -> Mapping[str, float]:
+        return {node["name"]: node["throttled_s"] for node in await self.refresh() if node["slow_cpu_share"] < 1}
+
     async def set_disk(self, name: str, faults: Mapping[str, Any], *, by_hook: bool = False) -> None:
         """Give a node's disk exactly these faults. The node is armed first, so that an exit they cause is no crash."""
         for key, by in self.disk_exits.items():

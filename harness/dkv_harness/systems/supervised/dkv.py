@@ -97,7 +97,7 @@ class DkvSystem(Supervised):
         if kernel is not None:
             ports.within = lambda name, call: network_kernel.inside(kernel.network(name), call)
             self.operator.links = SplitNetwork(kernel, ports.set_links)
-        self.ports = DkvHooks(ports, self.arm)
+        self.ports = DkvHooks(ports, self.arm, run_dir)
         self.network = OperatedNetwork(self.operator)
 
     async def start(self) -> None:

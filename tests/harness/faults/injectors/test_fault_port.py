@@ -27,7 +27,7 @@ CUT, SLOW = frozenset({("n1", "n2")}), {("n2", "n3"): Shape(delay_s=0.1)}
 def system(tmp_path, ports):
     made = DkvSystem(RunDir(tmp_path), ClusterSpec(nodes=3))
     made.operator.ports = made.operator.links = ports
-    made.ports = DkvHooks(ports, made.arm)
+    made.ports = DkvHooks(ports, made.arm, made.run_dir)
     return made
 
 
