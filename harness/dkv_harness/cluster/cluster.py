@@ -13,7 +13,7 @@ import random
 import signal
 import threading
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 
 from dkv.slots import HOME
@@ -111,22 +111,28 @@ class Cluster:
         """
         return [survey.member(name) for name in self.choose_sides([selector], able, survey)[0]]
 
-    def choose_sides(self, selectors: Sequence[str], able: Callable[[Member], bool], survey: Survey) -> list[list[str]]:
+    def choose_sides(
+        self,
+        selectors: Sequence[str],
+        able: Callable[[Member], bool],
+        survey: Survey,
+        preferred: Sequence[Collection[str]] = (),
+    ) -> list[list[str]]:
         """Like ``choose``, but return the names for each of several selectors. No role is given a node twice."""
         candidates = [member.name for member in survey.members if able(member)]
         leader = survey.leader.name if survey.leader else None
-        return select_together(selectors, survey.names, leader, self.rng, candidates, survey.group_leaders)
+        return select_together(selectors, survey.names, leader, self.rng, candidates, survey.group_leaders, preferred)
 
     def kill(self, selector: str, number: int) -> list[str]:
-        """Send signal ``number`` to the selected nodes."""
-        chosen = self._choose_running(selector)
+        """Send signal ``number`` to the selected nodes. A random role prefers one that is not paused."""
+        chosen = self._choose_living(selector, lambda member: member.pid is not None)
         self.operator.signal(_names(chosen), number)
         name = signal.Signals(number).name
         return [f"sent {name} to {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
 
     def pause(self, selector: str) -> list[str]:
         """Freeze the selected nodes with SIGSTOP. Their connections stay open."""
-        chosen = self._choose_running(selector)
+        chosen = self._choose_living(selector, lambda member: member.state is State.RUNNING)
         self.operator.pause(_names(chosen))
         return [f"paused {member.name} (pid {member.pid}{_role(member)})" for member in chosen]
 
@@ -249,8 +255,9 @@ class Cluster:
             return observe.processes(self.run_dir)
         return self.survey_for(selector)
 
-    def _choose_running(self, selector: str) -> list[Member]:
-        chosen = self.choose(selector, lambda member: member.state is State.RUNNING, self._survey_for_signal(selector))
+    def _choose_living(self, selector: str, able: Callable[[Member], bool]) -> list[Member]:
+        survey = self._survey_for_signal(selector)
+        chosen = [survey.member(name) for name in self.choose_sides([selector], able, survey, [survey.running])[0]]
         if gone := [member.name for member in chosen if member.pid is None]:
             raise Refused(f"{', '.join(gone)} does not run: nothing was done")
         return chosen

@@ -6,12 +6,14 @@ quorum is.
 
 All selectors of one command are resolved together. A role that is drawn at random gets nodes that no other term has,
 so ``follower,follower`` is two nodes. Names, leaders and ``all`` leave no choice, and may overlap.
+
+``preferred`` has sets of nodes, the best first. A random role takes other candidates only if those run out.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from dkv.slots import HOME
@@ -27,6 +29,10 @@ _BY_LEADER = ("leader", "follower")
 def asks_who_leads(selector: str, members: Sequence[str]) -> bool:
     """Whether the selector's meaning depends on which node leads."""
     return any(term in _BY_LEADER and term not in members for term in _terms(selector))
+
+
+def asks_for_all(selector: str) -> bool:
+    return "all" in _terms(selector)
 
 
 def groups_named(selector: str) -> list[int]:
@@ -53,6 +59,7 @@ def select_together(
     rng: random.Random,
     candidates: Sequence[str] | None = None,
     group_leaders: Mapping[int, str | None] | None = None,
+    preferred: Sequence[Collection[str]] = (),
 ) -> list[list[str]]:
     """Return the nodes of each selector, a comma-separated list of names and roles, in the members' order.
 
@@ -71,7 +78,7 @@ def select_together(
             names = [_able_leader(leader, able)]
         else:
             free = [name for name in able if name not in taken or term == "all"]
-            names = _draw(term, members, free, leader, rng)
+            names = _sample(*_pool(term, members, free, leader), preferred, rng)
         chosen[place].update(names)
         taken.update(names)
     for selector, its in zip(selectors, chosen, strict=True):
@@ -91,7 +98,8 @@ def _freedom(term: str, members: Sequence[str]) -> int:
     return {"follower": 1, "any": 2, "minority": 2, "majority": 2, "all": 3}.get(term, 0)
 
 
-def _draw(role: str, members: Sequence[str], free: Sequence[str], leader: str | None, rng: random.Random) -> list[str]:
+def _pool(role: str, members: Sequence[str], free: Sequence[str], leader: str | None) -> tuple[list[str], int]:
+    """Return the nodes that may fill a role, and how many it takes."""
     if role not in ROLES:
         roles = _listed((*ROLES, "leader:GROUP"))
         raise UsageError(f"no node and no role is called {role!r}: nodes are {_listed(members)}, roles {roles}")
@@ -101,7 +109,15 @@ def _draw(role: str, members: Sequence[str], free: Sequence[str], leader: str | 
         raise Refused(f"{role!r} selects no node that this could be done to and that is not selected already")
     if count > len(pool):
         raise Refused(f"{role!r} takes {count} nodes, but this could be done only to {_listed(pool)}: nothing was done")
-    return rng.sample(pool, count)
+    return pool, count
+
+
+def _sample(pool: Sequence[str], count: int, preferred: Sequence[Collection[str]], rng: random.Random) -> list[str]:
+    chosen: list[str] = []
+    for wanted in (*preferred, pool):
+        left = [name for name in pool if name in wanted and name not in chosen]
+        chosen += rng.sample(left, min(len(left), count - len(chosen)))
+    return chosen
 
 
 def _leader_of(group: int, leaders: Mapping[int, str | None]) -> str:
