@@ -8,6 +8,7 @@ operator the kernel's network or FUSE disks, which work for any system.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import signal
 import time
@@ -26,7 +27,7 @@ from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.floods.flood import Flood
 from dkv_harness.cluster.supervision.control import ANSWER_S, ask
-from dkv_harness.errors import HarnessError
+from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.interfaces import Ability, Link
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.survey import State
@@ -36,6 +37,8 @@ GRACE_S = 10.0
 STILL_S = 2.0
 POLL_S = 0.01
 """The timeout (STILL_S) and the poll interval (POLL_S) of the wait for a process to be paused."""
+LOCK_S = 60.0
+"""How long a change of faults waits for those of other commands. Each takes a second for a node that is silent."""
 ON_LINKS = (Ability.CUT, Ability.SHAPE)
 ON_CLOCKS = (Ability.CLOCK, Ability.WALL_CLOCK)
 DISK_VERBS = {"full": "disk-full", "io_error": "io-error", "fsync_delay_s": "slow-disk", "volatile": "volatile-disk"}
@@ -117,6 +120,20 @@ class Operator:
         act = Act(verb, tuple(nodes), began_s, time.time(), command.text, command.given_s, os.getpid(), typed, hit)
         command.acts.append(act)
         acts.append(self._run_dir, act)
+
+    @contextmanager
+    def changing_faults(self) -> Iterator[None]:
+        """Keep other commands from changing faults, so that this one can read, change and write them. Not reentrant.
+
+        The lock is on the record of acts. It is polled, because under Locust a blocking call would stop its holder too.
+        """
+        deadline = AwakeDeadline(LOCK_S)
+        with self._run_dir.acts.open("ab") as file:
+            while not _try_lock(file.fileno()):
+                if deadline.is_over:
+                    raise Refused(f"another command has been changing faults for {LOCK_S:g} s: nothing was done")
+                time.sleep(POLL_S)
+            yield
 
     def signal(self, names: Sequence[str], number: int, *, wait: bool = True) -> None:
         """Send a signal to all these nodes at once. For SIGKILL, wait until they are gone unless ``wait`` is false."""
@@ -266,6 +283,14 @@ class Operator:
 
     def _nodes(self) -> list[dict[str, Any]]:
         return list(ask(self._run_dir, "state")["nodes"])
+
+
+def _try_lock(descriptor: int) -> bool:
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
 
 
 def slow_cpu_shares(nodes: Iterable[dict[str, Any]]) -> dict[str, float]:

@@ -46,6 +46,11 @@ class Broken:
         return self.settings.get(SLOW_CPU.key, {})
 
     @property
+    def impassable(self) -> frozenset[Link]:
+        """The links that are cut, or lose every message."""
+        return self.cuts.union(link for link, shape in self.shapes.items() if shape.loss == 1)
+
+    @property
     def ended(self) -> str:
         """The sentence that says that these faults are over."""
         return "every fault has ended" if self.settings or self.floods else "every link is whole again"

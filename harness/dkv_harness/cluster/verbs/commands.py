@@ -13,7 +13,7 @@ from dkv_harness.cluster.definitions.arguments import FROM, NAME, SIDES, TO, Wor
 from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.definitions.simple_faults import SIMPLE_FAULTS, SimpleFault
 from dkv_harness.cluster.operator import Command, current_command
-from dkv_harness.cluster.verbs import membership, moves, partitions
+from dkv_harness.cluster.verbs import beside_cuts, membership, moves, partitions
 from dkv_harness.interfaces import Ability
 
 
@@ -26,6 +26,11 @@ class Action(Definition):
 
 def _with_groups(change: Callable[..., list[str]]) -> Callable[..., list[str]]:
     return lambda cluster, *words: change(cluster, *words) + moves.after_change(cluster)
+
+
+def _add(cluster: Cluster, *arguments: Any) -> list[str]:
+    with beside_cuts.keeping_isolations(cluster):
+        return membership.add(cluster, *arguments)
 
 
 _process = partial(Action, needs=Ability.PROCESS, deposes=True, clicks=(1,))
@@ -111,7 +116,7 @@ FAULTS = (
     _cut(
         "isolate",
         "leader",
-        "Cut every link of each selected node, besides what is cut already.",
+        "Cut every link of each selected node, also to nodes added later. Earlier cuts stay.",
         run=partitions.isolate,
         clicks=(1,),
     ),
@@ -159,7 +164,7 @@ CHANGES = (
         "",
         "Add a node to the cluster. Wait until it votes and has its share of the groups.",
         arguments=((),),
-        run=_with_groups(membership.add),
+        run=_with_groups(_add),
     ),
     _members(
         "remove",
@@ -210,6 +215,8 @@ def carry_out(cluster: Cluster, command: Command, name: str, *words: Any) -> lis
         if isinstance(definition, SimpleFault):
             return partitions.inject(cluster, definition, *words)
         assert isinstance(definition, Action), f"{name} has no function"
+        if definition.needs is Ability.MEMBERS:
+            beside_cuts.wait_for_majority_leader(cluster)
         return definition.run(cluster, *words)
     finally:
         current_command.reset(token)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from itertools import chain
 from typing import Any
@@ -54,35 +54,40 @@ def partition(cluster: Cluster, sides: str) -> list[str]:
     If only one side is given, it is cut off from all other nodes.
     """
     groups = _groups(cluster, sides)
-    wanted = Broken(links.between(groups), cluster.operator.links.current().shapes)
-    return [" | ".join(map(",".join, groups)), *cluster.operator.set_links("partition", groups[0], wanted, wanted.cuts)]
+    with cluster.operator.changing_faults():
+        wanted = Broken(links.between(groups), cluster.operator.links.current().shapes)
+        warnings = cluster.operator.set_links("partition", groups[0], wanted, wanted.cuts)
+    return [" | ".join(map(",".join, groups)), *warnings]
 
 
 def isolate(cluster: Cluster, selector: str) -> list[str]:
     """Cut all links of the selected nodes, in addition to the earlier cuts."""
     survey = cluster.survey_for(selector)
-    names = [member.name for member in cluster.choose(selector, lambda member: member.pid is not None, survey)]
-    now = cluster.operator.links.current()
-    hit = links.around(names, survey.names)
-    wanted = Broken(now.cuts | hit, now.shapes)
-    return [f"isolated {','.join(names)}", *cluster.operator.set_links("isolate", names, wanted, hit)]
+    (names,) = _link_ends(cluster, [selector], survey)
+    warnings = _add_cuts(cluster.operator, "isolate", names, links.around(names, survey.names))
+    return [f"isolated {','.join(names)}", *warnings]
 
 
 def cut(cluster: Cluster, source: str, target: str) -> list[str]:
     """Cut the direction from ``source`` to ``target``, in addition to the earlier cuts."""
     directed = _directed(cluster, source, target)
-    now = cluster.operator.links.current()
-    wanted = Broken(now.cuts | directed, now.shapes)
-    warnings = cluster.operator.set_links("cut", sorted({*chain(*directed)}), wanted, directed)
+    warnings = _add_cuts(cluster.operator, "cut", sorted({*chain(*directed)}), directed)
     return [f"cut {source} → {target}", *warnings]
+
+
+def _add_cuts(operator: Operator, verb: str, names: Iterable[str], hit: frozenset[Link]) -> list[str]:
+    with operator.changing_faults():
+        now = operator.links.current()
+        return operator.set_links(verb, names, Broken(now.cuts | hit, now.shapes), hit)
 
 
 def mend(cluster: Cluster, source: str, target: str) -> list[str]:
     """Heal the direction from ``source`` to ``target``."""
     directed = _directed(cluster, source, target)
-    now = cluster.operator.links.current()
-    shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
-    warnings = cluster.operator.set_links("heal", sorted({*chain(*directed)}), Broken(now.cuts - directed, shapes))
+    with cluster.operator.changing_faults():
+        now = cluster.operator.links.current()
+        shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
+        warnings = cluster.operator.set_links("heal", sorted({*chain(*directed)}), Broken(now.cuts - directed, shapes))
     return [f"{source} → {target} is whole again", *warnings]
 
 
@@ -91,11 +96,13 @@ def inject(cluster: Cluster, fault: SimpleFault, *words: str) -> list[str]:
     ends, value = fault.read(words)
     if fault.part is Part.LINK:
         survey = cluster.survey_for(*ends)
-        sides = cluster.choose_sides(ends, lambda _: True, survey)
-        warnings = _shape(cluster.operator, fault, sides, survey.names, value)
+        sides = _link_ends(cluster, ends, survey)
+        with cluster.operator.changing_faults():
+            warnings = _shape(cluster.operator, fault, sides, survey.names, value)
     else:
         sides = [_running(cluster, ends[0])]
-        warnings = _set_on_nodes(cluster.operator, fault, sides[0], value)
+        with cluster.operator.changing_faults():
+            warnings = _set_on_nodes(cluster.operator, fault, sides[0], value)
     warnings += inexact(link_s=value if fault is SLOW_LINK else None, flush_s=value if fault is SLOW_DISK else None)
     return [fault.text(fault.done, " ↔ ".join(map(",".join, sides)), value), *warnings]
 
@@ -122,8 +129,15 @@ def _set_on_nodes(operator: Operator, fault: SimpleFault, names: Sequence[str], 
 
 def heal(cluster: Cluster) -> list[str]:
     """Heal every fault of every node: links, clocks, disks, armed crash points, throttling and floods."""
-    warnings = cluster.operator.heal(needs_ports=cluster.lacks_fault_ports())
+    needs_ports = cluster.lacks_fault_ports()
+    with cluster.operator.changing_faults():
+        warnings = cluster.operator.heal(needs_ports=needs_ports)
     return ["every link is whole again, and every other fault is taken back", *warnings]
+
+
+def _link_ends(cluster: Cluster, selectors: Sequence[str], survey: Survey) -> list[list[str]]:
+    """Any member's links can have a fault, but those of a node that is not running carry nothing."""
+    return cluster.choose_sides(selectors, lambda _: True, survey, [survey.running])
 
 
 def _running(cluster: Cluster, selector: str) -> list[str]:
@@ -135,7 +149,7 @@ def _running(cluster: Cluster, selector: str) -> list[str]:
 
 def _groups(cluster: Cluster, sides: str) -> list[list[str]]:
     survey = cluster.survey_for(*sides.split("/"))
-    groups = cluster.choose_sides(sides.split("/"), lambda _: True, survey)
+    groups = _link_ends(cluster, sides.split("/"), survey)
     if len(groups) == 1:
         groups.append([name for name in survey.names if name not in groups[0]])
     named = [name for group in groups for name in group]
@@ -146,7 +160,7 @@ def _groups(cluster: Cluster, sides: str) -> list[list[str]]:
 
 def _directed(cluster: Cluster, source: str, target: str) -> frozenset[Link]:
     survey = cluster.survey_for(source, target)
-    senders, receivers = cluster.choose_sides((source, target), lambda _: True, survey)
+    senders, receivers = _link_ends(cluster, (source, target), survey)
     directed = frozenset((a, b) for a in senders for b in receivers if a != b)
     if not directed:
         raise UsageError(f"{source} → {target} is not a link between two nodes")

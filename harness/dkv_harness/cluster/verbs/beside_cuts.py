@@ -1,0 +1,55 @@
+"""What a change of members or of the leader has to do while links are cut."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+
+from dkv_harness.cluster import acts
+from dkv_harness.cluster.access.links import Broken, around, both_ways
+from dkv_harness.cluster.cluster import ELECTION_S, Cluster
+from dkv_harness.errors import Undecided
+
+
+def wait_for_majority_leader(cluster: Cluster) -> None:
+    """Wait until the node that leads in the highest term reaches a majority. One that is cut off notices that late.
+
+    It also returns if there is no such leader after an election's time. The change then fails with its own message.
+    """
+    if cuts := cluster.operator.links.current().impassable:
+        with suppress(Undecided):
+            cluster.wait(lambda survey: replace(survey, cuts=cuts).leader is not None, ELECTION_S, "a leader")
+
+
+@contextmanager
+def keeping_isolations(cluster: Cluster) -> Iterator[None]:
+    """Cut the isolated nodes off from the node that joins in this block: at their end first, and then also at its."""
+    roster = cluster.run_dir.load()
+    if roster is None or not _isolated(cluster, roster.names):
+        yield
+        return
+    joiner = f"n{roster.next_number}"
+    cluster.places(roster.next_number)  # The kernel cuts only the links of a node that has its namespace.
+    _cut_off(cluster, roster.names, joiner)
+    yield
+    _cut_off(cluster, roster.names, joiner)
+
+
+def _cut_off(cluster: Cluster, members: Sequence[str], joiner: str) -> None:
+    with cluster.operator.changing_faults():
+        now = cluster.operator.links.current()
+        cuts = now.cuts | both_ways(_isolated(cluster, members), [joiner])
+        cluster.operator.links.set_links(Broken(cuts, now.shapes))
+
+
+def _isolated(cluster: Cluster, members: Sequence[str]) -> list[str]:
+    """Return the members that ``isolate`` has cut off, and of whose links none has been healed since."""
+    asked: set[str] = set()
+    for act in acts.read(cluster.run_dir, 0):
+        if act.verb == "isolate":
+            asked.update(act.nodes)
+        elif act.verb == "partition" or (act.verb == "heal" and not act.nodes):
+            asked.clear()
+    cuts = cluster.operator.links.current().cuts if asked else frozenset()
+    return [name for name in members if name in asked and cuts and around([name], members) <= cuts]
