@@ -9,7 +9,7 @@ import asyncio
 import random
 import subprocess
 import time
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
@@ -86,6 +86,8 @@ class DkvSystem(Supervised):
         self.cluster = Cluster(run_dir, random.Random(), lambda _: None, election_s=0.0)
         self.cluster.places = self._place
         self.make_client: MakeClient = DkvClient
+        self.before_add: Callable[[str], Awaitable[None]] | None = None
+        """Awaited with the name of the node that ``add`` is about to start."""
         self._addresses: dict[str, str] = {}
         self._refusing: set[str] = set()
         """The nodes whose last status said that they do not repair damaged files.
@@ -318,6 +320,8 @@ class DkvSystem(Supervised):
         async with self._adding:
             roster = self.roster
             place = await asyncio.to_thread(self._place, roster.next_number)
+            if self.before_add is not None:
+                await self.before_add(f"n{roster.next_number}")
             await self._change(membership.add, place)
             return f"n{roster.next_number}"
 
