@@ -215,11 +215,18 @@ class Disk:
         Invariant: its changes are durable when this returns, but not yet during an injected delay.
         """
         with self._lock:
-            if (faults := self._faults).fsync_delay_s:
+            if self._faults.fsync_delay_s:
                 self.effects += 1
-                self._lock.wait_for(lambda: self._faults is not faults or not self._has_power, faults.fsync_delay_s)
+                self._delay_flush()
             self._admit(needs_room=False)
             self._release_undo_data(self._log.flush(os.fstat(descriptor).st_ino, self.path_of(descriptor) or ""))
+
+    def _delay_flush(self) -> None:
+        """Wait for the injected delay. After a change of the faults, wait for the new delay instead."""
+        faults = self._faults
+        self._lock.wait_for(lambda: self._faults is not faults or not self._has_power, faults.fsync_delay_s)
+        if self._faults is not faults and self._has_power:
+            self._delay_flush()
 
     # ---- Names
 

@@ -152,8 +152,9 @@ class PowerLoss(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         volatile = {"volatile": True, "torn": fault.parameters["torn"]}
-        for name in nodes:
-            await world.require_disk(name, volatile)
+        if world.disks is None:  # The testbed's own disks always keep track of unflushed writes.
+            for name in nodes:
+                await world.require_disk(name, volatile)
         await world.sleep(fault.parameters["volatile_s"])
         detail = ""
         if "voting_s" in fault.parameters and (leader := world.survey.claimant) in nodes:

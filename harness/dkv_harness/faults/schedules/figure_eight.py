@@ -71,6 +71,7 @@ class FigureEight(Kind):
             raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
         first = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = [name for name in nodes if name != first]
+        was_cut = await evidence.watch_cuts(world, both_ways(nodes, nodes))
         second = await self._tails(world, fault, first, others)
         if second is None:
             return Injection(nodes, detail=f"{NO_SUCCESSOR} {first}", at_s=world.clock())
@@ -86,9 +87,8 @@ class FigureEight(Kind):
         await world.links.release(fault.number)
         await poll_for(world, AFTER_S)
         detail = f"{first}, then {second}, then {first if led else 'nobody'} led"
-        return Injection(
-            nodes, detail=detail, at_s=world.clock(), was_felt=await evidence.all_are("dead", world, [first])
-        )
+        was_felt = await evidence.all_are("dead", world, [first]) and await was_cut()
+        return Injection(nodes, detail=detail, at_s=world.clock(), was_felt=was_felt)
 
     async def _tails(self, world: World, fault: Fault, first: str, others: Sequence[str]) -> str | None:
         """Steps 1 and 2: give ``first`` a long tail and pause it, then kill the next leader, whose tail is short.
