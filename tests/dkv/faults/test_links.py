@@ -10,6 +10,7 @@ import pytest
 from dkv.errors import BadRequest
 from dkv.faults.links import HELD_OPEN_MAX, Course, Direction, LinkFaults, Sorter, name_in
 from dkv.faults.pipe import STRAIGHT, Kind, Shape
+from tests.harness.virtual_time import run
 
 
 class Hand:
@@ -239,3 +240,20 @@ def test_a_cleared_one_is_empty():
     sorter.clear()
     sorter.reshape(Course(), 1.0)
     assert drained(sorter, 1.0) == []
+
+
+@pytest.mark.parametrize(
+    ("rule", "expected_s"), [({"rate_bytes_s": 1000}, 2), ({"rate_bytes_s": 10}, 5), ({"loss": 1}, 5), ({}, 0)]
+)
+def test_http_requests_share_a_faulty_link_until_it_is_healed(rule, expected_s):
+    async def crossing_s():
+        loop = asyncio.get_running_loop()
+        faults = links()
+        faults.set({"n2": {"send": rule}})
+        loop.call_later(5, faults.heal)
+        await asyncio.gather(
+            faults.cross("n2", 1000), faults.cross("n2", 1000), faults.cross("n2", 1000, is_reply=True)
+        )
+        return loop.time()
+
+    assert run(crossing_s()) == pytest.approx(expected_s, abs=0.25)

@@ -8,10 +8,11 @@ from dkv_harness.chaos.coverage import Coverage, Scope, covered_by
 from dkv_harness.chaos.episodes import service
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.chaos.triage import Known
+from dkv_harness.experiment import checks
 from dkv_harness.faults.plan import plan
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.step_drawing import PORTABLE, draw_episodes, interruptions
-from dkv_harness.faults.plan.steps import Episodes, NodeFault, Step
+from dkv_harness.faults.plan.steps import Activity, Episodes, NodeFault, Obstacle, Step
 from dkv_harness.report import files as reports
 
 from tests.harness.chaos.runs import executed
@@ -56,6 +57,31 @@ def test_a_sound_system_passes_and_the_summary_counts_its_steps(tmp_path):
     assert rows["election interrupted by"].startswith("cut links")
     assert "join: never interrupted by crash" in coverage.left_out_of_episodes()
     assert sum(coverage.total.faults.values()) == sum(verdict.statistics["faults"].values())
+
+
+def ignoring_faults(system):
+    async def do_nothing(*_, **__):
+        pass
+
+    target = system.target()
+    system.set_links = system.set_disk = system.kill = system.pause = do_nothing
+    target.hooks.clock = target.hooks.points = do_nothing
+    return target
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        *({"faults": (fault,)} for fault in NodeFault),
+        *({"activity": Activity.REQUESTS, "obstacle": obstacle, "at": "AppendEntries"} for obstacle in Obstacle),
+    ],
+)
+def test_faults_that_the_nodes_ignore_leave_the_run_undecided(tmp_path, fields):
+    pair = planned(Episodes(kinds=PORTABLE, steps=(Step(number=1, episode=1, requests=3, **fields),), is_timed=False))
+    assert all(covered_by(executed(tmp_path / "sound", pair)).faults.values())
+    verdict = executed(tmp_path / "ignored", pair, target=ignoring_faults)
+    assert set(covered_by(verdict).faults.values()) == {0}
+    assert [check.name for check in verdict.checks if check.validity != "valid"] == [checks.HARM]
 
 
 def test_recovery_only_after_healing_is_a_violation_with_a_story(tmp_path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from dataclasses import replace
 from pathlib import Path
 
@@ -84,3 +85,14 @@ def test_a_damaged_node_is_shown_and_counts_for_no_majority() -> None:
 def test_a_new_identity_in_the_same_process_is_told() -> None:
     before, after = (Survey((voter("n1", "leader"), voter("n2"), voter("n3", identity=i))) for i in ("n3.a", "n3.b"))
     assert changes(before, after) == ["n3 has rejoined as n3.b"]
+
+
+def test_damage_hits_the_checkpoint_that_the_node_will_read(tmp_path: Path) -> None:
+    run_dir = stopped(tmp_path, 1, Layout())
+    for name, size_bytes in {"checkpoint-1-part-0": 300, "checkpoint-1-99": 200, "checkpoint-1-100": 100}.items():
+        (run_dir.data("n1") / name).write_bytes(b"x" * size_bytes)
+    for aim, hit in (
+        (Aim(preferred="checkpoint"), "checkpoint-1-100"),
+        (Aim(file="checkpoint-1-99"), "checkpoint-1-99"),
+    ):
+        assert corruption.damage_node(run_dir, "n1", aim, random.Random(1)).file.name == hit

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import random
 import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import permutations
 from typing import Any
 
 import psutil
@@ -13,7 +15,7 @@ from dkv_harness.cluster.access.observe import is_paused
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions import arguments
-from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU
+from dkv_harness.cluster.definitions.simple_faults import SLOW_CPU, SLOW_LINK
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import UsageError
 from dkv_harness.survey.survey import State
@@ -156,3 +158,28 @@ def test_the_roles_of_one_command_get_distinct_nodes(harness: Harness) -> None:
     harness.run("heal")
     assert harness.run("pause", ",".join(["follower"] * 5)).code == VerbExit.REFUSED
     assert harness.run("pause", "follower,follower").out.count("paused n") == 2
+
+
+@pytest.mark.slow
+def test_roles_beside_dead_and_paused_nodes(harness: Harness) -> None:
+    harness.up("3")
+    cluster = Cluster(RunDir(harness.directory), random.Random(1), lambda _: None)
+    harness.run("kill", "n3")
+    for _ in range(12):
+        assert partitions.inject(cluster, SLOW_LINK, "follower", "10ms")[0].startswith("n2: ")
+    assert partitions.inject(cluster, SLOW_LINK, "follower,follower", "10ms")[0].startswith("n2,n3: ")
+    cluster.pause("n2")
+    harness.run("kill", "all")
+    assert {member.state for member in cluster.survey().members} == {State.KILLED}
+
+
+@pytest.mark.slow
+def test_simultaneous_commands_lose_no_fault(harness: Harness) -> None:
+    def one_way(link: tuple[str, str]) -> None:
+        partitions.cut(Cluster(RunDir(harness.directory), random.Random(1), lambda _: None), *link)
+
+    harness.up("3")
+    links = set(permutations(("n1", "n2", "n3"), 2))
+    with ThreadPoolExecutor(len(links)) as terminals:
+        list(terminals.map(one_way, links))
+    assert partitions.current_faults(RunDir(harness.directory)).cuts == links
