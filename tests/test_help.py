@@ -40,7 +40,7 @@ def test_each_command_is_listed_once_with_a_whole_sentence(path: str) -> None:
     group, listed = command_at(path), help_of(path).partition("Options:")[2]
     rows = re.findall(r"^  ([a-z][a-z-]*)  +(.*(?:\n    .*)*)", listed, re.MULTILINE)
     assert sorted(name for name, _ in rows) == sorted(
-        {*group.list_commands(click.Context(group))} - {each.alias for each in DEFINITIONS}
+        {*group.list_commands(click.Context(group))} - {name for each in DEFINITIONS for name in each.other_names}
     )
     assert [text for _, text in rows if not re.fullmatch(r"[A-Z].*[^.]\.", text, re.DOTALL)] == []
     assert len({text for _, text in rows}) == len(rows)
@@ -56,8 +56,8 @@ def test_a_verbs_example_is_a_valid_command(name: str) -> None:
 
 def test_a_second_name_is_in_its_commands_help() -> None:
     for definition in DEFINITIONS:
-        if definition.alias:
-            assert f"`{definition.alias}`" in help_of(f"dkv-harness {definition.name}")
+        for name in definition.other_names:
+            assert f"`{name}`" in help_of(f"dkv-harness {definition.name}")
 
 
 def test_keep_ttl_tells_of_a_missing_key() -> None:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -210,8 +211,7 @@ class Run:
             while not channel.is_over:
                 match channel.receive(min(UPDATE_INTERVAL_S, self._ttl_s * UPDATE_INTERVAL_SHARE)):
                     case [["failed", number]]:
-                        complain(f"{self._command[0]} cannot be run: {os.strerror(number)}")
-                        return NOT_FOUND if number == errno.ENOENT else NOT_EXECUTABLE
+                        return _report_not_run(self._command[0], number)
                     case [["ended", int(code), False]]:
                         return BY_SIGNAL - code if code < 0 else code
                     case []:
@@ -255,6 +255,14 @@ class Run:
         """
         if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
             self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
+
+
+def _report_not_run(program: str, number: int) -> int:
+    """Say why the program could not be run, and return a shell's exit code for the errno ``number``."""
+    if number == errno.EACCES and os.sep not in program and shutil.which(program, os.F_OK) is None:
+        number = errno.ENOENT  # The search met a folder of PATH that this user cannot read.
+    complain(f"{program} cannot be run: {os.strerror(number)}")
+    return NOT_FOUND if number == errno.ENOENT else NOT_EXECUTABLE
 
 
 def _foreground() -> int | None:

@@ -166,7 +166,10 @@ class Command:
 
 
 @pytest.mark.real_starts
-def test_a_command_runs_under_the_lock_and_its_exit_code_is_told(start: Start) -> None:
+def test_a_command_runs_under_the_lock_and_its_exit_code_is_told(start: Start, tmp_path, monkeypatch) -> None:
+    unreadable = tmp_path / "unreadable"  # as root's folders are after `su`
+    unreadable.mkdir(mode=0o600)
+    monkeypatch.setenv("PATH", str(unreadable), prepend=":")
     node = start("n1")
     command = Command(node)
     code, token, err = command.run("jobs", "--", "sh", "-c", "echo $DKV_LOCK_TOKEN; exit 7")

@@ -9,6 +9,7 @@ import shutil
 import socket
 import subprocess
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -92,8 +93,9 @@ def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool
     cluster = Cluster(run_dir, random.Random(), lambda _: None)
     try:
         with view.progress() as cluster.say:
-            serving = startup.wait_serving(cluster, supervisor, began)
-        _present(view, run_dir, plan, serving, detach, not_done)
+            serving, dropped = cluster.dropping_removed(lambda: startup.wait_serving(cluster, supervisor, began))
+        plan = replace(plan, roster=run_dir.load() or plan.roster)
+        _present(view, run_dir, plan, serving, detach, [*dropped, *not_done])
     except (HarnessError, OSError, KeyboardInterrupt):
         startup.give_up(supervisor, GRACE_S)
         raise

@@ -86,6 +86,7 @@ def verbs(context: click.Context, directory: str | None, output: str | None) -> 
 for _command in (*lifecycle.VERBS, *viewing.VERBS, *operating.VERBS):
     verbs.add_command(_command)
 for _definition in commands.offered(Interface.COMMAND):
-    verbs.add_command(verbs.commands[_definition.name], _definition.verb)
+    for _name in _definition.other_names:
+        verbs.add_command(verbs.commands[_definition.name], _name)
 for _own in (bench, chaos, check, compare, doctor, loadtests, measure, report, scenario, sweep):
     verbs.add_command(_own)

@@ -112,6 +112,12 @@ def _signal_number(text: str) -> int:
         raise UsageError(f"{text!r} is not a signal: write KILL, TERM, STOP, … or a number") from None
 
 
+@defined("roll")
+@click.argument("selector", default="all")
+def roll(view: View, run_dir: RunDir, selector: str) -> None:
+    _command(view, run_dir, "roll", selector)
+
+
 @defined("transfer")
 @click.argument("name", required=False)
 @click.option("--group", type=click.IntRange(1), help="The group whose leadership moves. [default: 1]")
@@ -181,5 +187,5 @@ def corrupt(
     view.done(sentences, node=name, kind=damage.kind.value, file=damage.file.name, offset=offset, seed=seed)
 
 
-_WITH_OWN_SYNTAX = {command.name: command for command in (kill, transfer, move, corrupt)}
+_WITH_OWN_SYNTAX = {command.name: command for command in (kill, roll, transfer, move, corrupt)}
 VERBS = tuple(_WITH_OWN_SYNTAX.get(each.name) or _plain(each) for each in commands.offered(Interface.COMMAND))

@@ -15,8 +15,10 @@ import threading
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
+from typing import TypeVar
 
 from dkv.slots import HOME
+from dkv_harness.cluster import removed_nodes
 from dkv_harness.cluster.access import observe, security
 from dkv_harness.cluster.access.exchange import Credentials, KeptConnections, get_all
 from dkv_harness.cluster.access.fault_ports import FAULT_S
@@ -26,12 +28,14 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
-from dkv_harness.cluster.selectors import asks_who_leads, groups_named, select_together
+from dkv_harness.cluster.selectors import ROLES, NoCandidate, asks_who_leads, groups_named, select_together
+from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
 from dkv_harness.interfaces import Ability
 from dkv_harness.runtime.awake_clock import AwakeDeadline
 from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
 from dkv_harness.survey.survey import Member, State, Survey, electing, quorum_runs
+from dkv_harness.survey.wording import with_verb
 
 LOG_LINES = 50
 """How many log lines are shown of a node that died while it was waited for."""
@@ -49,6 +53,7 @@ Recovering 1e5 keys takes under 2 s and an election about 1 s. The rest is for a
 ELECTION_S = 10.0
 """The timeout for an election. One takes up to 1.2 s, and the rest is for split votes and a busy machine."""
 
+Result = TypeVar("Result")
 Say = Callable[[str], None]
 """Reports the progress of a wait to the user."""
 
@@ -105,12 +110,37 @@ class Cluster:
                 survey = self.survey(kept=kept)
         return survey
 
-    def choose(self, selector: str, able: Callable[[Member], bool], survey: Survey) -> list[Member]:
+    def choose(
+        self,
+        selector: str,
+        able: Callable[[Member], bool],
+        survey: Survey,
+        if_none: str = "",
+        preferred: Sequence[Collection[str]] = (),
+    ) -> list[Member]:
         """Return the members that a selector names.
 
-        A role, such as ``any``, is filled only with members for which ``able`` returns True.
+        A role, such as ``any``, is filled only with members for which ``able`` returns True. ``if_none`` is the error
+        message if there is no such member.
         """
-        return [survey.member(name) for name in self.choose_sides([selector], able, survey)[0]]
+        try:
+            (names,) = self.choose_sides([selector], able, survey, preferred)
+        except NoCandidate:
+            if if_none and not any(map(able, survey.members)):
+                raise Refused(if_none) from None
+            raise
+        return [survey.member(name) for name in names]
+
+    def choose_one(self, term: str, survey: Survey, *, avoids_leader: bool = False) -> Member:
+        """Return the node of this name, or one answering voter with this role. Raises Refused."""
+        if term not in (*survey.names, *ROLES) and not groups_named(term):
+            raise Refused(f"no node is called {term}: there are {', '.join(survey.names)}")
+        voters = survey.statuses.keys() & survey.voters
+        preferred = [voters - {survey.claimant}] if avoids_leader else []
+        chosen = self.choose(term, lambda member: member.name in voters, survey, preferred=preferred)
+        if len(chosen) != 1:
+            raise Refused(f"one node at a time: {term!r} selects {len(chosen)}")
+        return chosen[0]
 
     def choose_sides(
         self,
@@ -139,22 +169,28 @@ class Cluster:
 
     def resume(self, selector: str) -> list[str]:
         """Let the selected nodes continue, with SIGCONT."""
-        chosen = self.choose(selector, lambda member: member.state is State.PAUSED, self._survey_for_idle(selector))
+        survey = self._survey_for_idle(selector)
+        chosen = self.choose(selector, lambda member: member.state is State.PAUSED, survey, "no node is paused")
         self.operator.signal(_names(chosen), signal.SIGCONT)
-        return [f"{member.name} goes on (pid {member.pid})" for member in chosen]
+        return [_resumed(member) for member in chosen]
 
     def stop(self, selector: str) -> list[str]:
         """Send SIGTERM to the selected nodes, and wait until their processes have ended."""
-        chosen = self.choose(selector, lambda member: member.pid is not None, self._survey_for_signal(selector))
+        survey = self._survey_for_signal(selector)
+        chosen = self.choose(selector, lambda member: member.pid is not None, survey, "no node is running")
         self.say(f"stopping {', '.join(_names(chosen))}")
         killed = self.operator.stop(_names(chosen))
         return [_stopped(member, member.name in killed) for member in chosen]
 
     def start(self, selector: str) -> list[str]:
         """Start nodes that do not run, with the flags and the data that they had, and wait until they are ready."""
-        chosen = self.choose(selector, lambda member: member.pid is None, self._survey_for_idle(selector))
+        survey = self._survey_for_idle(selector)
+        if_none = "all nodes are already running"
+        if survey.paused:
+            if_none = f"no node is stopped, but {with_verb(survey.paused)} paused: run `dkv-harness resume all`"
+        chosen = self.choose(selector, lambda member: member.pid is None, survey, if_none)
         if running := [member.name for member in chosen if member.pid is not None]:
-            raise Refused(f"{', '.join(running)} runs already")
+            raise Refused(f"{with_verb(running)} already running")
         return self.start_named(_names(chosen))
 
     def restart(self, selector: str) -> list[str]:
@@ -163,7 +199,7 @@ class Cluster:
         stopped = self.stop(",".join(running)) if (running := _names(m for m in chosen if m.pid is not None)) else []
         return stopped + self.start_named(_names(chosen))
 
-    def restart_in_turn(self, selector: str) -> list[str]:
+    def restart_in_turn(self, selector: str = "all") -> list[str]:
         """Restart the selected nodes one at a time. Each is ready again before the next one stops."""
         chosen = self.choose(selector, lambda _: True, self.survey_for(selector))
         return [sentence for member in chosen for sentence in self.restart(member.name)]
@@ -179,6 +215,37 @@ class Cluster:
         """Start these nodes and wait until they are ready. Raises Undecided on timeout, or if no majority runs."""
         began = time.monotonic()
         self.operator.start(names)
+        started, dropped = self.dropping_removed(lambda: self._wait_started(names, began))
+        return dropped + started
+
+    def dropping_removed(self, wait: Callable[[], Result]) -> tuple[Result, list[str]]:
+        """Call ``wait``. If a node exits because it is no longer a member, drop it from the roster and call it again.
+
+        Return the result, and a sentence for each dropped node. Each repetition has one node less, so they end.
+        """
+        sentences: list[str] = []
+        while True:
+            try:
+                return wait(), sentences
+            except NodeDied as died:
+                if not self._was_removed(died.name):
+                    raise
+                ask(self.run_dir, "drop", name=died.name)
+                sentences.append(f"skipped {died.name}: it was removed from the cluster; its files stay until `clean`")
+
+    def _was_removed(self, name: str) -> bool:
+        member = observe.processes(self.run_dir).member(name)
+        if member.exit_code != 0 or not self.run_dir.was_ready(name):
+            return False
+        if removed_nodes.has_logged_removal(self.run_dir, member):
+            return True
+        return name in removed_nodes.according_to_leader(self.run_dir, self.survey_for("leader"))
+
+    def _wait_started(self, launched: Sequence[str], began: float) -> list[str]:
+        known = observe.processes(self.run_dir).names
+        names = [name for name in launched if name in known]
+        if not names:
+            return []
         self.say(f"waiting until {', '.join(names)} can serve")
         self.operator.ports.restore_links(names, READY_S)
         what = f"{', '.join(names)} to be ready"
@@ -270,9 +337,9 @@ class Cluster:
 
     def _choose_living(self, selector: str, able: Callable[[Member], bool]) -> list[Member]:
         survey = self._survey_for_signal(selector)
-        chosen = [survey.member(name) for name in self.choose_sides([selector], able, survey, [survey.running])[0]]
+        chosen = self.choose(selector, able, survey, "no node is running", [survey.running])
         if gone := [member.name for member in chosen if member.pid is None]:
-            raise Refused(f"{', '.join(gone)} does not run: nothing was done")
+            raise Refused(f"{with_verb(gone)} not running: nothing was done")
         return chosen
 
 
@@ -306,9 +373,17 @@ def _role(member: Member) -> str:
     return f", {member.status.role}" if member.status else ""
 
 
+def _resumed(member: Member) -> str:
+    if member.pid is None:
+        return f"{member.name} is not running: run `dkv-harness start {member.name}`"
+    if member.state is not State.PAUSED:
+        return f"{member.name} was not paused"
+    return f"resumed {member.name} (pid {member.pid})"
+
+
 def _stopped(member: Member, killed: bool) -> str:
     if member.pid is None:
-        return f"{member.name} did not run"
+        return f"{member.name} was not running"
     if killed:
         return f"{member.name} (pid {member.pid}) did not stop within {GRACE_S:g} s and was killed"
     return f"stopped {member.name} (pid {member.pid}{_role(member)})"

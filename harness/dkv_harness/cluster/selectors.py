@@ -26,6 +26,10 @@ ROLES = ("leader", "follower", "any", "minority", "majority", "all")
 _BY_LEADER = ("leader", "follower")
 
 
+class NoCandidate(Refused):
+    """No node can fill a role. A caller that knows why can say so."""
+
+
 def asks_who_leads(selector: str, members: Sequence[str]) -> bool:
     """Whether the selector's meaning depends on which node leads."""
     return any(term in _BY_LEADER and term not in members for term in _terms(selector))
@@ -105,8 +109,10 @@ def _pool(role: str, members: Sequence[str], free: Sequence[str], leader: str | 
         raise UsageError(f"no node and no role is called {role!r}: nodes are {_listed(members)}, roles {roles}")
     pool = [name for name in free if name != leader or role != "follower"]
     count = {"minority": (len(members) - 1) // 2, "majority": len(members) // 2 + 1, "all": len(pool)}.get(role, 1)
-    if not pool or count == 0:
-        raise Refused(f"{role!r} selects no node that this could be done to and that is not selected already")
+    if count == 0 and role == "minority":
+        raise Refused("'minority' selects no node in a cluster of fewer than three")
+    if not pool:
+        raise NoCandidate(f"{role!r} selects no node: each is in the wrong state or role, or is already selected")
     if count > len(pool):
         raise Refused(f"{role!r} takes {count} nodes, but this could be done only to {_listed(pool)}: nothing was done")
     return pool, count

@@ -136,7 +136,7 @@ def _fits(form: Form, words: Sequence[str]) -> bool:
 def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
     """Raise ValueError if an event names a node that is not in ``nodes`` and that no earlier event can have added."""
     for event in events:
-        if event.command == "add":
+        if event.verb == "add":
             return
         if unknown := [name for name in re.findall(rf"\b{NAME.pattern}\b", event.command) if name not in nodes]:
             raise ValueError(f"{event.command!r}: there is no {unknown[0]}, only {', '.join(nodes)}")

@@ -15,6 +15,7 @@ from dkv.slots import HOME
 from dkv_harness.survey.shards import Leader, Replica
 
 DISK_FULL = "disk_full"
+LINK_DOWN = "link_down"
 NO_LEADER = "no_leader"
 NO_VOTE = "no_vote"
 """Codes of troubles that nodes report. Every election causes NO_LEADER, and every new member causes NO_VOTE."""
@@ -109,6 +110,13 @@ class NodeStatus(msgspec.Struct, frozen=True):
                 indexes = its.commit_index, its.applied_index
                 return NodeStatus(its.role, its.term, *indexes, its.voters, troubles=self.troubles, groups=(its,))
         return None
+
+    @property
+    def links_down(self) -> list[str]:
+        """The peers that the node cannot reach, once it reports that as a trouble. A reconnect is too short for it."""
+        if all(trouble.code != LINK_DOWN for trouble in self.troubles):
+            return []
+        return [peer.name for peer in self.peers.values() if peer.link != "up"]
 
     @property
     def is_silent(self) -> bool:

@@ -10,6 +10,7 @@ benchmarks and load tests all judge a cluster by the same rules:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
@@ -42,6 +43,8 @@ class State(StrEnum):
 LED_SHOWN_MAX = 4
 LAG_MAX = 10_000
 """The most entries by which a node may lag without a trouble. Under the heaviest load it lags by a few hundred."""
+SILENT_S = 2.0
+"""A follower is no spare after this long without a reply to the leader. An idle one replies twice a second."""
 DAMAGED = "damaged"
 """The trouble code of a node with damaged files, which is also shown as its role."""
 CLOCK_S_MAX = 5.0
@@ -135,6 +138,8 @@ class Survey:
     table: Table | None = None
     conditions: str = field(default="", kw_only=True)
     """The cluster's conditions in words, such as "production, flush 2 ms"."""
+    removed: tuple[str, ...] = field(default=(), kw_only=True)
+    """The stopped nodes that are known to be members no longer. They do not make the cluster degraded."""
     is_adapted: bool = False
     declares_majority: bool | None = False
     answers: Mapping[str, Answers] = field(default_factory=dict, compare=False, repr=False)
@@ -270,6 +275,10 @@ class Survey:
         return tuple(member.name for member in self.members if member.state is State.RUNNING)
 
     @property
+    def paused(self) -> tuple[str, ...]:
+        return tuple(member.name for member in self.members if member.state is State.PAUSED)
+
+    @property
     def voters(self) -> tuple[str, ...]:
         """The voters according to the leader, or else to the node that has applied most, or else all nodes."""
         leader = self.leader
@@ -295,9 +304,35 @@ class Survey:
 
     @property
     def can_lose_safely(self) -> int:
-        """Like ``can_lose``, but voters that are falling behind count as lost. It is never negative."""
+        """Like ``can_lose``, but by the stricter rule of ``dkv status``. It is never negative.
+
+        Voters that are falling behind or do not answer the leader count as lost, and so does one end of each link that
+        is down: a node that reaches a majority cannot be elected if its log is behind.
+        """
+        down = self._links_down()
         groups = {HOME: self, **self.owners}
-        return max(0, min(its._spare_without(its._falling_behind(group)) for group, its in groups.items()))
+        return max(0, min(its._spare_connected(its._falling_behind(group), down) for group, its in groups.items()))
+
+    def _links_down(self) -> set[frozenset[str]]:
+        """Return the pairs of nodes whose link was cut, or is down according to the nodes themselves."""
+        links = set(self.cuts)
+        for name, status in self.statuses.items():
+            links.update((name, peer) for peer in status.links_down)
+        if self.claimant:
+            status = self.statuses[self.claimant]
+            silent = {peer.name for peer in status.peers.values() if (peer.last_contact_s or 0) > SILENT_S}
+            links.update((self.claimant, peer) for peer in silent)
+        return {frozenset(link) for link in links}
+
+    def _spare_connected(self, lost: Collection[str], down: Collection[frozenset[str]]) -> int:
+        connected = set(self._answering_voters()).difference(lost)
+        while ends := Counter(end for link in down if link <= connected for end in link):
+            connected.remove(max(sorted(ends), key=ends.__getitem__))
+        return len(connected) - quorum(len(self.voters))
+
+    def _answering_voters(self) -> list[str]:
+        voters = self.voters
+        return [name for name, status in self.statuses.items() if name in voters and not status.is_silent]
 
     def _falling_behind(self, group: int) -> tuple[str, ...]:
         replicas = self.statuses[self.claimant].groups if self.claimant else ()
@@ -305,13 +340,9 @@ class Survey:
 
     @cached_property
     def _spare_voters(self) -> int:
-        return self._spare_without(())
-
-    def _spare_without(self, lost: Collection[str]) -> int:
         voters = self.voters
         reaches = list[int]()
-        there = [m.name for m in self.members if m.name in voters and m.status is not None and not m.status.is_silent]
-        there = [name for name in there if name not in lost]
+        there = self._answering_voters()
         while there:
             reach, best = max((self._reach(name, there), name) for name in there)
             reaches.append(reach)
@@ -435,10 +466,11 @@ def health(survey: Survey) -> Health:
         return Health.NO_QUORUM
     if survey.leader is None or survey.stopped_groups:
         return Health.NO_LEADER
+    members = [member for member in survey.members if member.name not in survey.removed]
     whole = (
         not survey.cuts
         and not survey.troubles
-        and all(member.status is not None and member.name in survey.voters for member in survey.members)
+        and all(member.status is not None and member.name in survey.voters for member in members)
     )
     return Health.HEALTHY if whole else Health.DEGRADED
 

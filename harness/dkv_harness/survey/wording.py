@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Any
 
@@ -50,6 +51,11 @@ def headline(survey: Survey, *figures: str) -> str:
     if survey.conditions:
         parts.append(survey.conditions)
     return " · ".join([*parts, *figures, *causes(survey), *majority_advice(survey)])
+
+
+def with_verb(names: Sequence[str]) -> str:
+    """Return ``n1 is`` or ``n1, n2 are``."""
+    return f"{', '.join(names)} {'is' if len(names) == 1 else 'are'}"
 
 
 def majority_advice(survey: Survey) -> list[str]:
@@ -169,6 +175,7 @@ def document(survey: Survey) -> dict[str, Any]:
         "term": survey.term,
         "voters": list(survey.voters),
         "can_lose": survey.can_lose,
+        "removed": list(survey.removed),
         "conditions": survey.conditions,
         "troubles": [
             {"node": name, "code": its.code, "message": its.message, "serves": its.serves}

@@ -10,7 +10,7 @@ from dkv_harness.cluster.access import links
 from dkv_harness.interfaces import Link
 from dkv_harness.survey.gossip import Stranger, described, sightings
 from dkv_harness.survey.shards import Replica
-from dkv_harness.survey.status import NodeStatus, Trouble
+from dkv_harness.survey.status import LINK_DOWN, NodeStatus, Peer, Trouble
 from dkv_harness.survey.survey import Health, Member, State, Survey, electing, health, quorum, serves
 from dkv_harness.survey.wording import changes, document, headline, versions
 from msgspec import structs
@@ -329,3 +329,23 @@ def test_only_the_headline_counts_a_voter_that_is_falling_behind_as_lost(survey:
     shown = document(Survey((replace(leader, status=status), *others)))
     assert "can lose 0 more of 3" in shown["headline"]
     assert (shown["can_lose"], shown["health"]) == (can_lose, health(survey))
+
+
+@pytest.mark.parametrize(
+    ("reporter", "peer", "troubles", "spare"),
+    [
+        ("n1", Peer("n3", "up", last_contact_s=0.5), (), 1),
+        ("n1", Peer("n3", "up", last_contact_s=5), (), 0),
+        ("n2", Peer("n3", "dialling"), (), 1),
+        ("n2", Peer("n3", "dialling"), (Trouble(LINK_DOWN, "its link to n3 is down"),), 0),
+    ],
+)
+def test_a_voter_that_others_cannot_reach_is_no_spare(reporter, peer, troubles, spare) -> None:
+    status = structs.replace(WHOLE.statuses[reporter], peers={"n3.1": peer}, troubles=troubles)
+    members = (replace(member, status=status) if member.name == reporter else member for member in WHOLE.members)
+    assert Survey(tuple(members)).can_lose_safely == spare
+
+
+def test_a_removed_node_does_not_degrade_the_cluster() -> None:
+    survey = Survey((*WHOLE.members, Member("n4", "", State.STOPPED)))
+    assert (health(survey), health(replace(survey, removed=("n4",)))) == ("degraded", "healthy")

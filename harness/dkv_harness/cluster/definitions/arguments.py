@@ -113,6 +113,7 @@ def _per_cent(share: float) -> str:
 NAME = Word("NAME", r"n[1-9]\d*")
 _TERM = f"({NAME.pattern}|{'|'.join(ROLES)}|leader:[1-9]\\d*)"
 SELECTOR = Word("SELECTOR", f"{_TERM}(,{_TERM})*")
+NAME_OR_ROLE = Word("NAME", _TERM)
 FROM = Word("FROM", SELECTOR.pattern)
 TO = Word("TO", SELECTOR.pattern)
 SIDES = Word("SIDE[/SIDE...]", f"{_TERM}([,/]{_TERM})*")

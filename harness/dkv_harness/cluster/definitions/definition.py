@@ -40,6 +40,8 @@ class Definition:
     """The forms that its arguments may take, the shortest first."""
     alias: str = ""
     """An older name of the command and the event."""
+    synonym: str = ""
+    """Another name that users may type. Unlike ``alias``, it is not recorded as the verb."""
     ended_by: tuple[str, ...] = ()
     """The commands that end the fault, the usual one first."""
     deposes: bool = False
@@ -55,6 +57,10 @@ class Definition:
     def verb(self) -> str:
         """Its name in the record of acts, which keeps the older names."""
         return self.alias or self.name
+
+    @property
+    def other_names(self) -> tuple[str, ...]:
+        return tuple(filter(None, (self.alias, self.synonym)))
 
     @property
     def forms(self) -> tuple[Form, ...]:

@@ -1,6 +1,7 @@
 """Runs a node as a child process that cannot outlive its parent, with its output going to files.
 
 Signals go only to a child that was not yet reaped, so its process id cannot have been given to another process.
+If that child is a wrapper, they go to the node below it: see ``wrapped_node``.
 """
 
 from __future__ import annotations
@@ -15,7 +16,8 @@ from contextlib import suppress
 from enum import Enum, auto
 from pathlib import Path
 
-from dkv_harness.cluster.processes.process import die_with_parent, without_settings
+from dkv_harness.cluster.processes.process import die_with_parent, kill_at_exit, without_settings
+from dkv_harness.cluster.processes.wrapped_node import WrappedNode, pid_in
 from dkv_harness.runtime import linux
 
 POLL_S = 0.05
@@ -54,6 +56,11 @@ async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
     on_end()
 
 
+def _signal_group(leader: int, number: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):  # macOS raises PermissionError for a group of zombies.
+        os.killpg(leader, number)
+
+
 def _signal_trees(leaders: Sequence[int], number: int) -> None:
     """Signal the process groups of ``leaders``, and also any descendants that have left those groups.
 
@@ -63,8 +70,7 @@ def _signal_trees(leaders: Sequence[int], number: int) -> None:
 
     def signal_groups(number: int) -> None:
         for leader in leaders:
-            with suppress(ProcessLookupError, PermissionError):  # macOS raises PermissionError for a group of zombies.
-                os.killpg(leader, number)
+            _signal_group(leader, number)
 
     if number in (signal.SIGKILL, signal.SIGSTOP):
         signal_groups(signal.SIGSTOP)  # Stop them first, so that they cannot fork while their children are listed.
@@ -116,6 +122,8 @@ class Child:
         self._environment = {**without_settings(os.environ), **environment}
         self._process: subprocess.Popen[bytes] | None = None
         self._together: list[subprocess.Popen[bytes]] = []
+        self._wrapped: WrappedNode | None = None
+        self._search: asyncio.Task[None] | None = None
         self._on_end: Callable[[Child], None] = lambda _: None
 
     @property
@@ -125,8 +133,10 @@ class Child:
 
     @property
     def pid(self) -> int | None:
-        """The id of the running process, or None."""
-        return self._process.pid if self._process is not None and self.running else None
+        """The id of the node's running process, or None. It is a wrapper's until the node below it is found."""
+        if self._process is None or not self.running:
+            return None
+        return (self._wrapped or self._process).pid
 
     @property
     def is_paused(self) -> bool:
@@ -143,9 +153,23 @@ class Child:
         """The total time for which holds have stopped the node."""
         return self._held_s + (time.monotonic() - self._held_since_s if self.holds else 0)
 
-    def start(self, command: Sequence[str], on_end: Callable[[Child], None]) -> None:
-        """Start the process, which must not be running. ``reap`` calls ``on_end`` once it has ended."""
-        self._begin(command, self._out, on_end)
+    def start(self, command: Sequence[str], on_end: Callable[[Child], None], lock_file: Path | None = None) -> None:
+        """Start the process, which must not be running. ``reap`` calls ``on_end`` once it has ended.
+
+        ``lock_file`` is where the node will write its pid. With it, the command may be a wrapper.
+        """
+        process = self._begin(command, self._out, on_end)
+        if lock_file is not None:
+            self._search = asyncio.create_task(self._find_node(process.pid, lock_file))
+
+    async def _find_node(self, child_pid: int, lock_file: Path) -> None:
+        # The file may be on a FUSE disk that hangs, so a thread reads it.
+        while (pid := await asyncio.to_thread(pid_in, lock_file)) != child_pid:
+            if pid is not None and (node := WrappedNode.below(child_pid, pid)):
+                self._wrapped = node
+                kill_at_exit(pid)
+                return
+            await asyncio.sleep(POLL_S)
 
     def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:
         """Start a node of a system other than dkv, with one process for each command.
@@ -197,11 +221,24 @@ class Child:
                 return process.returncode
         return None
 
+    def _reap_alone(self, process: subprocess.Popen[bytes]) -> int | None:
+        """If the child has ended, kill what it has left behind. Return its exit code once the node is gone too."""
+        if not linux.has_ended(process.pid):
+            return None
+        self.signal(signal.SIGKILL)
+        if self._wrapped is not None and self._wrapped.is_alive:
+            asyncio.get_running_loop().call_later(POLL_S, self.reap)  # Its end sends us no SIGCHLD.
+            return None
+        if self._search is not None:
+            self._search.cancel()
+        self._wrapped = None
+        return process.wait()
+
     def reap(self) -> None:
         """Check whether the process has ended, and if so call ``on_end``. Call this at every SIGCHLD."""
         if self._process is None or not self.running:
             return
-        if (exit_code := self._reap_together() if self._together else self._process.poll()) is None:
+        if (exit_code := self._reap_together() if self._together else self._reap_alone(self._process)) is None:
             return
         self.exit_code = exit_code
         self.is_ending = False
@@ -218,8 +255,12 @@ class Child:
             self._end_holds()
         if self._together:
             _signal_trees([process.pid for process in self._together], number)
-        if self._process is not None and self.running and not self._together:
-            self._process.send_signal(number)
+        elif self._process is not None and self.running:
+            # A wrapper gets no SIGTERM, or it would exit before its node. It may have been paused while it started.
+            if self._wrapped is None or number in (signal.SIGKILL, signal.SIGCONT):
+                _signal_group(self._process.pid, number)
+            if self._wrapped is not None:
+                self._wrapped.signal(number)
 
     def hold(self, reason: Hold) -> None:
         """Stop the process until ``release`` has ended this hold and all others."""

@@ -3,6 +3,8 @@
 Each child writes its pid to this program's standard input before it calls exec. Only the parent keeps that pipe open,
 so the input ends when the parent does, in whatever way. psutil identifies a process by its pid and its start time, and
 so never kills one that got a recycled pid. The program is run by its path and imports nothing from the testbed.
+
+On Linux it is used only for nodes that run below a wrapper, whose pids the parent writes.
 """
 
 from __future__ import annotations

@@ -28,8 +28,19 @@ def die_with_parent(parent_pid: int) -> Callable[[], None]:
     return in_the_child
 
 
+def kill_at_exit(pid: int) -> None:
+    """Have a process that is not our child killed when this process ends, in whatever way."""
+    os.write(_orphan_pipe(), b"%d\n" % pid)
+
+
 def _orphan_registration() -> Callable[[], bool]:
-    """Start ``orphans.py`` unless it is running. Return a function that a child calls to register its pid there."""
+    """Return a function that a child calls to register its pid with ``orphans.py``."""
+    pipe = _orphan_pipe()
+    return lambda: os.write(pipe, b"%d\n" % os.getpid()) > 0
+
+
+def _orphan_pipe() -> int:
+    """Start ``orphans.py`` unless it is running, and return the descriptor of its input."""
     global _orphan_killer
     if _orphan_killer is None or _orphan_killer.poll() is not None:
         program = [sys.executable, "-P", str(Path(__file__).with_name("orphans.py"))]
@@ -37,8 +48,7 @@ def _orphan_registration() -> Callable[[], bool]:
             program, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, start_new_session=True
         )
     assert _orphan_killer.stdin is not None, "the process has no pipe for stdin"
-    pipe = _orphan_killer.stdin.fileno()
-    return lambda: os.write(pipe, b"%d\n" % os.getpid()) > 0
+    return _orphan_killer.stdin.fileno()
 
 
 def module_command(name: str) -> tuple[str, ...]:

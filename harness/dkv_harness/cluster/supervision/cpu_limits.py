@@ -4,7 +4,8 @@ When nodes share cores freely, the throughput reflects only their total CPU cost
 node sets the throughput, as it does when every node has its own machine.
 
 The limiter sends SIGSTOP and SIGCONT, so it needs no privileges. It runs in the supervisor, with which the nodes die,
-so killing it leaves no stopped node behind. It never resumes a node that somebody else has paused.
+so killing it leaves no stopped node behind. It never resumes a node that ``pause`` has stopped. A SIGSTOP from
+outside the testbed can be undone, if it coincides with one of the limiter's own signals.
 """
 
 from __future__ import annotations

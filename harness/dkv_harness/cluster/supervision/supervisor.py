@@ -300,7 +300,9 @@ class Supervisor:
         if node.commands:
             child.start_together([[*node.entry, *command] for command in node.commands], _log_ended)
         else:
-            child.start(command_line(self._roster, name, home, Path(self._origin)), _log_ended)
+            command = command_line(self._roster, name, home, Path(self._origin))
+            lock_file = run_dir.data(name) / "lock" if self._roster.told else None  # Our own command is no wrapper.
+            child.start(command, _log_ended, lock_file)
         self._cpu_limits.apply_when_ready(child)
         _log("started", node=child.name, pid=child.pid)
 

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any
 
 from dkv_harness.cluster.cluster import Cluster
-from dkv_harness.cluster.definitions.arguments import FROM, NAME, SIDES, TO, Word
+from dkv_harness.cluster.definitions.arguments import FROM, NAME_OR_ROLE, SELECTOR, SIDES, TO, Word
 from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.definitions.simple_faults import SIMPLE_FAULTS, SimpleFault
 from dkv_harness.cluster.operator import Command, current_command
@@ -77,7 +77,8 @@ PROCESSES = (
     _process(
         "roll",
         "all",
-        "Restart nodes one after the other, each when the last is ready.",
+        "Restart nodes one at a time, waiting for each to be ready. The default is all nodes.",
+        arguments=((), (SELECTOR,)),
         run=Cluster.restart_in_turn,
         waits=True,
         clicks=(),
@@ -97,7 +98,8 @@ PROCESSES = (
 HEAL = Action(
     "heal",
     "",
-    "Heal all faults of links, clocks and disks. Also disarm crash points, and end throttling.\n\n"
+    "Clear all link, disk, CPU and clock faults. Also disarm crash points, and end floods. "
+    "Paused and stopped nodes need `resume` and `start`.\n\n"
     "With FROM and TO, each a SELECTOR, only that direction of the link is healed.",
     arguments=((), (FROM, TO)),
     run=lambda cluster, *ends: partitions.mend(cluster, *ends) if ends else partitions.heal(cluster),
@@ -164,28 +166,30 @@ CHANGES = (
         "",
         "Add a node to the cluster. Wait until it votes and has its share of the groups.",
         arguments=((),),
+        synonym="join",
         run=_with_groups(_add),
     ),
     _members(
         "remove",
         "n3",
-        "Take the node NAME out of the cluster, dead or alive. Stop its process.",
-        arguments=((NAME,),),
+        "Remove one node from the cluster, dead or alive, and stop it. NAME may be a role, such as follower.",
+        arguments=((NAME_OR_ROLE,),),
         run=_with_groups(membership.remove),
         deposes=True,
     ),
     _members(
         "leave",
         "n3",
-        "Have one node leave the cluster and end by itself.",
+        "Have one node leave the cluster and exit.",
         run=_with_groups(membership.leave),
         deposes=True,
     ),
     _members(
         "transfer",
         "n2",
-        "Transfer leadership to the node NAME. Without NAME, to the follower that is most up to date.",
-        arguments=((), (NAME,)),
+        "Transfer leadership to another node. NAME may be a role, such as follower. "
+        "The default is the most up-to-date follower.",
+        arguments=((), (NAME_OR_ROLE,)),
         run=lambda cluster, name=None: membership.transfer(cluster, name),
         clicks=(1,),
     ),
@@ -198,8 +202,8 @@ CHANGES = (
     ),
 )
 DEFINITIONS = (*PROCESSES, *FAULTS, *CHANGES)
-BY_NAME = {name: definition for definition in DEFINITIONS for name in (definition.name, definition.verb)}
-"""Each definition under its name and under its alias."""
+BY_NAME = {name: definition for definition in DEFINITIONS for name in (definition.name, *definition.other_names)}
+"""Each definition under its name and under its other names."""
 
 
 def offered(interface: Interface, among: tuple[Definition, ...] = DEFINITIONS) -> list[Definition]:

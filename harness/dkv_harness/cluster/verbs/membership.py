@@ -80,13 +80,13 @@ def leave(cluster: Cluster, selector: str, timeout_s: float | None = None) -> li
     return [f"{member.name} left and ended by itself{gossip}; its files stay until `clean`"]
 
 
-def remove(cluster: Cluster, name: str, timeout_s: float | None = None) -> list[str]:
+def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> list[str]:
     """Have the leader remove a node, whether it runs or not. Then stop its process and drop it from the roster.
 
     A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped.
     """
-    survey = cluster.survey_for("leader")
-    gone = survey.member(_known(survey, name))
+    survey = cluster.survey_for("leader", selector)
+    name = cluster.choose_one(selector, survey).name
     leader = _leader(survey)
     with cluster.operator.acting("remove", [name]):
         reply = _request_removal(cluster, name, leader, "DELETE", f"/nodes/{name}", _deadline(timeout_s))
@@ -96,7 +96,7 @@ def remove(cluster: Cluster, name: str, timeout_s: float | None = None) -> list[
         cluster.wait(
             lambda s: s.leader is not None and not _votes(s, name), timeout_s or CHANGE_S, f"{name} to be removed"
         )
-    stopped = cluster.stop(name) if cluster.survey().member(gone.name).pid is not None else []
+    stopped = cluster.stop(name) if cluster.survey().member(name).pid is not None else []
     ask(cluster.run_dir, "drop", name=name)
     done = f"removed {name} from the cluster"
     if reply is not None and reply.status == NO_MEMBER:
@@ -105,10 +105,10 @@ def remove(cluster: Cluster, name: str, timeout_s: float | None = None) -> list[
 
 
 def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) -> list[str]:
-    """Hand the leadership to ``name``, or to the follower that has applied most."""
+    """Hand the leadership to the node with this name or role, or to the follower that has applied most."""
     survey = cluster.survey_for("leader")
     leader = _leader(survey)
-    target = survey.member(_known(survey, name)) if name else _best_follower(survey, leader)
+    target = cluster.choose_one(name, survey, avoids_leader=True) if name else _best_follower(survey, leader)
     if target.name == leader.name:
         return [f"{leader.name} leads already"]
     with cluster.operator.acting("transfer", [leader.name, target.name]):
@@ -157,12 +157,6 @@ def _one(cluster: Cluster, selector: str) -> Member:
     if chosen[0].pid is None:
         raise Refused(f"{chosen[0].name} does not run, so it cannot leave by itself: `dkv-harness remove` takes it out")
     return chosen[0]
-
-
-def _known(survey: Survey, name: str) -> str:
-    if name not in survey.names:
-        raise Refused(f"no node is called {name}: there are {', '.join(survey.names)}")
-    return name
 
 
 def _leader(survey: Survey) -> Member:

@@ -12,6 +12,7 @@ from typing import Any
 
 from dkv_harness.cluster.access.exchange import Credentials, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.selectors import ROLES
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.survey import shards
 from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
@@ -52,7 +53,8 @@ def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
     ]
     if name is None and not able:
         raise Refused(f"group {group} has no other voter that could lead")
-    target = survey.member(name or max(able)[1]).name
+    among = its if name in ROLES else survey  # A role is one within the group.
+    target = cluster.choose_one(name or max(able)[1], among, avoids_leader=True).name
     return _move(cluster, survey, {"group": group, "leader": target}, f"the leadership of group {group} to {target}")
 
 

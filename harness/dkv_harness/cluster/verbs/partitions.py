@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any
 
-from dkv_harness.cluster import acts
-from dkv_harness.cluster.access import links
+from dkv_harness.cluster import acts, removed_nodes
+from dkv_harness.cluster.access import links, observe
 from dkv_harness.cluster.access.active_faults import typed_names
 from dkv_harness.cluster.access.exchange import KeptConnections
 from dkv_harness.cluster.access.fault_ports import FaultPorts
@@ -23,6 +23,7 @@ from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import Refused, UsageError
 from dkv_harness.interfaces import Link, Shape
 from dkv_harness.survey.survey import State, Survey
+from dkv_harness.survey.wording import with_verb
 
 
 def current_faults(run_dir: RunDir) -> Broken:
@@ -42,10 +43,11 @@ def faults_in(run_dir: RunDir, nodes: Sequence[dict[str, Any]], states: Mapping[
 def survey_with_faults(
     cluster: Cluster, *, detailed: bool = False, kept: KeptConnections | None = None
 ) -> tuple[Survey, Broken]:
-    """Return a survey that takes the cut links into account, and the active faults."""
+    """Return a survey that takes impassable links and removed nodes into account, and the active faults."""
     survey = cluster.survey(detailed=detailed, kept=kept)
     broken = current_faults(cluster.run_dir)
-    return replace(survey, cuts=broken.cuts), broken
+    survey = replace(survey, cuts=broken.impassable)
+    return replace(survey, removed=removed_nodes.according_to_leader(cluster.run_dir, survey)), broken
 
 
 def partition(cluster: Cluster, sides: str) -> list[str]:
@@ -88,7 +90,7 @@ def mend(cluster: Cluster, source: str, target: str) -> list[str]:
         now = cluster.operator.links.current()
         shapes = {link: shape for link, shape in now.shapes.items() if link not in directed}
         warnings = cluster.operator.set_links("heal", sorted({*chain(*directed)}), Broken(now.cuts - directed, shapes))
-    return [f"{source} → {target} is whole again", *warnings]
+    return [f"cleared the faults of the link {source} → {target}", *warnings]
 
 
 def inject(cluster: Cluster, fault: SimpleFault, *words: str) -> list[str]:
@@ -132,7 +134,19 @@ def heal(cluster: Cluster) -> list[str]:
     needs_ports = cluster.lacks_fault_ports()
     with cluster.operator.changing_faults():
         warnings = cluster.operator.heal(needs_ports=needs_ports)
-    return ["every link is whole again, and every other fault is taken back", *warnings]
+    return ["cleared link, disk, CPU and clock faults", *_remaining_faults(cluster), *warnings]
+
+
+def _remaining_faults(cluster: Cluster) -> list[str]:
+    """Name the paused and stopped nodes, each with the command that brings it back."""
+    survey = observe.processes(cluster.run_dir)
+    down = [member for member in survey.members if member.pid is None]
+    stopped = [member.name for member in down if not removed_nodes.has_logged_removal(cluster.run_dir, member)]
+    return [
+        f"{with_verb(names)} still {state}: run `dkv-harness {command} {','.join(names)}`"
+        for names, state, command in ((survey.paused, "paused", "resume"), (stopped, "down", "start"))
+        if names
+    ]
 
 
 def _link_ends(cluster: Cluster, selectors: Sequence[str], survey: Survey) -> list[list[str]]:

@@ -96,6 +96,8 @@ class View:
             console.print(Text(clean(line), style=style))
         if running := versions(survey):
             console.print(Text(clean(running), style="dim"))
+        for name in survey.removed:
+            console.print(Text(f"{name} was removed from the cluster; `dkv-harness remove {name}` drops its row"))
         for stranger in survey.strangers:
             console.print(Text(_stranger_line(stranger), style="dim"))
         for sentence in _autopilot_lines(survey):

@@ -1,0 +1,30 @@
+"""Recognises nodes that were removed from the cluster but are still in the roster.
+
+That happens after ``dkv leave`` or ``dkv remove``, and when one of the testbed's own removals is interrupted. Such a
+node exits with code 0 whenever it is started. Only then is it dropped from the roster, because a user may still empty
+its data directory to let it join again.
+"""
+
+from __future__ import annotations
+
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.survey.survey import Member, Survey
+
+_LOGGED_REASONS = ("stopping: left the cluster", "stopping: this node was removed from the cluster")
+LOG_LINES = 50
+"""How far from the log's end the reason is searched. A shutdown logs only a few lines."""
+
+
+def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
+    """Return the stopped nodes that once were members, and are neither voters nor learners now."""
+    if survey.is_adapted or survey.leader is None:
+        return ()
+    members = {*survey.voters, *survey.statuses[survey.leader.name].learners}
+    stopped = [member.name for member in survey.members if member.pid is None]
+    return tuple(name for name in stopped if name not in members and run_dir.was_ready(name))
+
+
+def has_logged_removal(run_dir: RunDir, member: Member) -> bool:
+    """Whether the node's last process gave its removal as the reason to stop. This needs no leader."""
+    lines = run_dir.log_tail(member.name, LOG_LINES, member.log_start)
+    return any(reason in line for line in lines for reason in _LOGGED_REASONS)
