@@ -39,7 +39,7 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
     """
     faults = _faults(nodes, table)
     running = set(nodes["voters"]) - faults.down
-    groups = {group["id"]: group["replicas"] for group in table.get("groups", ())} | {HOME: nodes["voters"]}
+    groups = {group["id"]: _voters(group) for group in table.get("groups", ())} | {HOME: nodes["voters"]}
     behind = {group["id"]: group.get("falling_behind", ()) for group in table.get("groups", ())}
     spare: dict[int, int] = {}
     stragglers: set[str] = set()
@@ -56,6 +56,12 @@ def tolerance(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> str:
     stopped = [str(group) for group, count in spare.items() if count < 0]
     where = f" in group{'s' * (len(stopped) > 1)} {', '.join(stopped)}" if len(groups) > 1 else ""
     return f"{seen}no majority is left{where}"
+
+
+def _voters(group: Mapping[str, Any]) -> list[str]:
+    """Return the voters that the group's leader reports, or else those from before any change that is in progress."""
+    staying = [node for node in group["replicas"] if node not in group.get("adding", ())]
+    return group.get("voters") or [*staying, *group.get("removing", ())]
 
 
 def _faults(nodes: Mapping[str, Any], table: Mapping[str, Any]) -> _Faults:

@@ -94,12 +94,18 @@ def _observed(table: Table, group: int, picture: ClusterReport) -> Placement:
         return placement
     if report.is_steady and set(report.voters) == set(placement.replicas):
         return replace(placement, adding=(), removing=())
-    missing = [node for node in placement.replicas if node not in report.voters]
-    # If a node that is being added is unavailable or must leave, give the change up and go back to the current voters.
-    if any(node in picture.unavailable or node in picture.failed or picture.must_go(node) for node in missing):
+    if _cannot_finish(group, placement, picture):  # Abandon the change, and go back to the current voters.
         removing = tuple(node for node in placement.hosts if node not in report.voters)
         return replace(placement, replicas=report.voters, adding=(), removing=removing, version=table.version + 1)
     return placement
+
+
+def _cannot_finish(group: int, placement: Placement, picture: ClusterReport) -> bool:
+    """Whether a node that is being added is unavailable or must leave, or a removal would cost the majority."""
+    voters = set(picture.groups[group].voters)
+    if missing := set(placement.replicas) - voters:
+        return any(node in picture.unavailable or node in picture.failed or picture.must_go(node) for node in missing)
+    return voters != set(placement.replicas) and not picture.has_majority(group, placement.replicas)
 
 
 def _with_new_groups(table: Table, picture: ClusterReport) -> Table:

@@ -39,13 +39,18 @@ def founders(table: Table, picture: ClusterReport) -> tuple[str, ...]:
 
 
 def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
-    """Return the next shift that the group needs to have the right number of living replicas, if any."""
+    """Return the next shift that the group needs to have the right number of living replicas, if any.
+
+    No replica is removed that the majority needs. That change could not finish, and would block all others.
+    """
     replicas = table.groups[group].replicas
     wanted = table.settings.replicas
     for node in replicas:
         if picture.must_go(node) or node in picture.failed:
             others = [each for each in replicas if each != node]
             new_node = _best_new_node(table, picture, others, replicas) if len(others) < wanted else None
+            if not picture.has_majority(group, [*others, new_node] if new_node else others):
+                continue
             if new_node or len(others) >= wanted or (others and picture.must_go(node)):
                 return Shift(
                     group, node, new_node, "the node leaves" if picture.must_go(node) else "the node has failed"
@@ -54,9 +59,11 @@ def repair(table: Table, picture: ClusterReport, group: int) -> Shift | None:
     if len(replicas) > wanted:
         held = _replica_counts(table, picture)
         spare = max(
-            replicas, key=lambda node: (node not in picture.able, _same_zone_count(picture, node, replicas), held[node])
+            (node for node in replicas if picture.has_majority(group, set(replicas) - {node})),
+            key=lambda node: (node not in picture.able, _same_zone_count(picture, node, replicas), held[node]),
+            default=None,
         )
-        return Shift(group, spare, None, reason)
+        return None if spare is None else Shift(group, spare, None, reason)
     new_node = _best_new_node(table, picture, replicas, replicas) if len(replicas) < wanted else None
     return None if new_node is None else Shift(group, None, new_node, reason)
 

@@ -113,6 +113,12 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the node gets a leadership only if the leader must give it up, and no other node can take it."""
         return node in self.slow or node in self.unstable or self.cut_count(node) > 0
 
+    def has_majority(self, group: int, voters: Collection[str]) -> bool:
+        """Whether the group, which must have a leader, could work with these voters. A short outage does not count."""
+        report = self.groups[group]
+        down = {*self.unavailable, *self.failed} - {report.leader, *report.heirs}
+        return 2 * len(set(voters) - down) > len(voters)
+
     def must_go(self, node: str) -> bool:
         return node in self.leaving or node not in self.members
 

@@ -62,6 +62,7 @@ def with_figures(document: dict[str, Any], reports: Mapping[NodeId, NodeReport])
         report = led.get(shown["id"])
         rate = sum(each for each, group in zip(load, document["slots"], strict=True) if group == shown["id"])
         shown["keys"] = report and report.keys
+        shown["voters"] = report and _names(report.voters)
         shown["falling_behind"] = report and _names(report.stragglers)
         shown["requests_per_s"] = round(rate, 1) if report and document["version"] else None
     nodes = [
