@@ -374,6 +374,7 @@ _PARSE: dict[str, Callable[[str, Any], Any]] = {
     "connections_max": _positive_count,
     "on_damage": _one_of("mend", "stop"),
     "on_slow_leader": _one_of("transfer", "stay"),
+    "on_cut_link": _one_of("transfer", "stay"),
     "value_bytes_max": _value_bytes_max,
     "cors_origin": _each(parse_origin),
     "allowed_hosts": _each(parse_host),

@@ -132,6 +132,7 @@ class Config:
     on_damage: str = "mend"
     """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
     on_slow_leader: str = "transfer"
+    on_cut_link: str = "transfer"
     """What a leader that is much slower than its followers does: "transfer" its leadership, or "stay"."""
     value_bytes_max: int | None = None
     """The cluster-wide size limit of a value. It can only raise the cluster's limit; None leaves that unchanged."""
@@ -316,6 +317,7 @@ class Config:
             "connections_max": self.connections_max,
             "on_damage": self.on_damage,
             "on_slow_leader": self.on_slow_leader,
+            "on_cut_link": self.on_cut_link,
             "value_bytes_max": self.value_bytes_max,
             "cors_origin": list(self.cors_origin),
             "allowed_hosts": list(self.allowed_hosts),

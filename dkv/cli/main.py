@@ -141,6 +141,9 @@ def program() -> None:
 @click.option(
     "--on-slow-leader", metavar="transfer|stay", help="What a leader does if it is much slower than others. [transfer]"
 )
+@click.option(
+    "--on-cut-link", metavar="transfer|stay", help="What a leader does if it cannot reach a running node. [transfer]"
+)
 @click.option("--value-bytes-max", metavar="BYTES", help="Maximum value size, cluster-wide. [1048576]")
 @click.option(
     "--cors-origin",

@@ -204,6 +204,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             failed_after_s=self.config.replace_failed_after_s,
             notice_s=options.election_timeout_max_s + options.check_quorum_s,
             zone=self.config.zone,
+            avoids_cuts=self.config.on_cut_link == "transfer",
         )
         sharding = Sharding(around, *home)
         membership.evacuate = sharding.balancer.evacuate

@@ -3,6 +3,9 @@
 The table maps slots (hash classes of keys) to groups, and groups to nodes. The balancer collects the nodes' reports,
 asks ``dkv.placement.planner`` for the next table, and writes that table. Invariant: the table is written by
 compare-and-set, so a decision never overwrites a newer table than the one it was based on.
+
+A cluster with one group has no table, and writing one would shard it. There the balancer only moves the leadership away
+from cut links, and asks for reports only while some link is in doubt.
 """
 
 from __future__ import annotations
@@ -23,11 +26,12 @@ from dkv.placement import orders, planner
 from dkv.placement import slots as shares
 from dkv.placement import table as tables
 from dkv.placement.orders import MoveOrder, SettingsOrder
-from dkv.placement.replicas import Shift
+from dkv.placement.replicas import Shift, urgent_handover
 from dkv.placement.reports import ClusterReport, NodeReport, ReportTracker
 from dkv.placement.table import Table
 from dkv.protocol.progress import Progress, steps
 from dkv.raft.contracts import NodeId
+from dkv.sharding.link_monitor import LinkMonitor
 from dkv.sharding.reconciler import STEP_S, HandOver, Report
 from dkv.sharding.routing import Routing
 from dkv.sharding.tasks import Bell, outcomes, successes
@@ -59,7 +63,10 @@ class Balancer:
     Every node calls ``run``, but only the balancer at home's leader does anything.
     """
 
-    def __init__(self, routing: Routing, enable: Enable, wall_ms: Callable[[], int], failed_after_s: float) -> None:
+    def __init__(
+        self, routing: Routing, enable: Enable, wall_ms: Callable[[], int], failed_after_s: float, *, avoids_cuts: bool
+    ) -> None:
+        self._avoids_cuts = avoids_cuts
         self._routing = routing
         self._enable = enable
         self._wall_ms = wall_ms
@@ -100,6 +107,25 @@ class Balancer:
             elif self._routing.table.settled_for or self._clock.now() > self._busy_until:
                 await self._bell.wait(POLL_INTERVAL_S)
 
+    async def run_unsharded(self, links: LinkMonitor) -> None:
+        """Take the place of ``run`` until the cluster is sharded."""
+        while self._avoids_cuts and not self._routing.table.version:
+            if self._home.replica.can_serve_reads and (links.has_doubts or self.unstable):
+                try:
+                    await self._poll_unsharded()
+                except DkvError as error:
+                    log.info("the leadership was not moved away from a cut link: %s", error)
+            await asyncio.sleep(POLL_INTERVAL_S)
+
+    async def _poll_unsharded(self) -> None:
+        report = await self._cluster_report()
+        self._unstable = report.unstable
+        shift = urgent_handover(tables.unsharded(report.members, self._routing.me), report)
+        now = self._clock.now()
+        if shift is not None and now >= self._hand_over_at:
+            log.warning("moving the leadership to %s, because %s", name_in(shift.target or ""), shift.reason)
+            await self._try_handover(shift, now)
+
     async def reports(self, timeout_s_max: float = REPORT_TIMEOUT_S) -> dict[NodeId, NodeReport]:
         """Ask all members for their reports, and return those that arrive in time."""
         ask = self._routing.rpc.ask
@@ -121,7 +147,8 @@ class Balancer:
 
     async def _cluster_report(self) -> ClusterReport:
         reports = await self.reports()
-        return self._current_tracker().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
+        report = self._current_tracker().picture(self._home.replica.voters, reports, self._clock.now(), self._wall_ms())
+        return report if self._avoids_cuts else replace(report, cuts=())
 
     async def _poll(self) -> None:
         report = await self._cluster_report()
@@ -139,9 +166,13 @@ class Balancer:
             )
             await self._write(plan.table, now + STEP_S)
         if plan.handover is not None:
-            self._hand_over_at = now + HANDOVER_PAUSE_S
-            await self._hand_over(plan.handover, now + STEP_S)
-            self._hand_over_at = now
+            await self._try_handover(plan.handover, now)
+
+    async def _try_handover(self, shift: Shift, now: float) -> None:
+        """If this raises, the next attempt has to wait."""
+        self._hand_over_at = now + HANDOVER_PAUSE_S
+        await self._hand_over(shift, now + STEP_S)
+        self._hand_over_at = now
 
     async def _hand_over(self, shift: Shift, deadline: float) -> None:
         assert shift.target is not None, "a leadership transfer has no target"

@@ -14,7 +14,7 @@ from typing import Final
 
 from dkv.directory import name_in
 from dkv.errors import Unimplemented
-from dkv.placement.cuts import CutDetector
+from dkv.placement.cuts import DISCONNECTED_S, CutDetector
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.sharding.routing import Routing
 from dkv.sharding.rpc import Request
@@ -66,10 +66,16 @@ class LinkMonitor:
         self._clock = routing.clock
         self._detector = CutDetector()
         self._rotation = 0
+        self._asked_at = float("-inf")
         self.cut: tuple[NodeId, ...] = ()
         self._rpc.on_lost = self._note_disconnected
         self._rpc.serve(Ping, self._on_ping)
         self._rpc.serve(IndirectPing, self._on_indirect_ping)
+
+    @property
+    def has_doubts(self) -> bool:
+        """Whether a link of this node is cut, or another node has lately asked it to ping a suspect."""
+        return bool(self.cut) or self._clock.now() - self._asked_at < DISCONNECTED_S
 
     def unreached(self) -> tuple[NodeId, ...]:
         """Return the voters to which this node's connection is down, whether or not they are running."""
@@ -149,6 +155,7 @@ class LinkMonitor:
             self._note_disconnected(request.unreached_by)
 
     async def _on_indirect_ping(self, request: IndirectPing, deadline: float) -> list[NodeId]:
+        self._asked_at = self._clock.now()
         pings = {node: Ping(request.sender if node in request.unreached else None) for node in request.suspects}
         half_time = (self._clock.now() + deadline) / 2  # A frozen suspect must not delay the answer about the others.
         return await self._ping(pings, half_time)

@@ -1,7 +1,7 @@
 """Creates and connects one node's components for sharding.
 
 The node does this at its start. The components stay idle until the state of the home group (group 1) has a placement
-table, which means that the cluster is sharded. Only the ``LinkMonitor`` runs in every cluster.
+table, which means that the cluster is sharded. Only cut links are detected and avoided in every cluster.
 """
 
 from __future__ import annotations
@@ -57,6 +57,7 @@ class Dependencies:
     failed_after_s: float
     notice_s: float
     zone: str = ""
+    avoids_cuts: bool = True
     stored: StoredReplicas | None = None
     """The node's stored replicas, or None for a node that has no files."""
 
@@ -83,7 +84,13 @@ class Sharding:
             routing, writes, coordinator, snapshot_reads, pages, self.revocation, load, tasks, host.waiters
         )
         duties = LeaderDuties(routing, host, writes, coordinator)
-        self.balancer = Balancer(routing, dependencies.enable, dependencies.wall_ms, dependencies.failed_after_s)
+        self.balancer = Balancer(
+            routing,
+            dependencies.enable,
+            dependencies.wall_ms,
+            dependencies.failed_after_s,
+            avoids_cuts=dependencies.avoids_cuts,
+        )
         self.link_monitor = LinkMonitor(routing, self.balancer.wake)
         self.reconciler = Reconciler(
             routing, host, duties, load, self.link_monitor, tasks, self._open, dependencies.stored, dependencies.zone
@@ -95,6 +102,7 @@ class Sharding:
         host.channels[CHANNEL] = rpc
         host.after_turn.append(self._follow)
         tasks.spawn(self.link_monitor.run())
+        tasks.spawn(self.balancer.run_unsharded(self.link_monitor))
 
     def when_sharded(self, call: Callable[[], None]) -> None:
         """Call ``call`` once the cluster is sharded: now, or right after this node has applied the entry that shards

@@ -46,6 +46,7 @@ class Profile:
     bursts_per_s: float = 10.0
     failed_after_s: float = 2.0
     cluster_size: int | None = None
+    on_cut_link: str = "transfer"
     damage: bool = False
     ids_max: int | None = None
     """Of a table of ids so small that it overflows. Calls then carry marks, and batches have numbered ids."""
@@ -97,6 +98,7 @@ class Profile:
             data_dir=DIRECTORY,
             gossip_profile="local",
             cluster_size=self.cluster_size,
+            on_cut_link=self.on_cut_link,
             state_bytes_max=1 << 30,
             raft_options=self.options,
             autopilot=AutopilotOptions(replace_failed_after_s=self.failed_after_s),
