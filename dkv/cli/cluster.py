@@ -77,6 +77,18 @@ def remarks(answers: Iterable[Mapping[str, Any]]) -> list[str]:
     return list(dict.fromkeys(lines))
 
 
+def sizes_differ(answers: Iterable[Mapping[str, Any]]) -> str | None:
+    """Return a warning if the nodes have different values of ``--cluster-size``, or only some have one."""
+    nodes: dict[int | None, list[str]] = {}
+    for answer in answers:
+        if "config" in answer:
+            nodes.setdefault(answer["config"].get("cluster_size"), []).append(answer["id"])
+    if len(nodes) <= 1:
+        return None
+    which = "; ".join(f"{size or 'not set'} at {', '.join(names)}" for size, names in nodes.items())
+    return f"--cluster-size differs: {which}. The leader's value decides removals, so give all nodes the same"
+
+
 def removal_advice(status: Mapping[str, Any], nodes: Mapping[str, Any]) -> list[str]:
     """Return a line for each dead voter, given one node's ``/status`` and ``/nodes``.
 
@@ -167,6 +179,8 @@ def _status(options: Options) -> None:
     if not options.json:
         for line in remarks(rows):
             print_line(line)
+        if warning := sizes_differ(rows):
+            print_line(warning)
         members = [row for row in rows if row.get("voters")]
         if members and not split:
             witness = max(members, key=rank)

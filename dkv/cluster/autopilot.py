@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from dkv.cluster.absences import Absences
 from dkv.cluster.discovery import Sighting
 from dkv.directory import name_in
 from dkv.gossip.wire.internal_queries import Status
@@ -63,7 +64,7 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
     ``members``: the nodes that have a row in the directory.
     ``linked``: the members to which the leader's link is up.
     ``live``: the leader and the peers that have answered it lately, or have had no time to. The removal itself waits
-    for their answers.
+    for their answers. ``awaited``: those of them that have had no time to.
     ``sightings``: the nodes that gossip knows, of any cluster.
     ``groups``: the other Raft groups of a sharded cluster.
     """
@@ -76,6 +77,7 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
     live: Collection[NodeId]
     sightings: Sequence[Sighting]
     groups: Mapping[GroupId, Placement] = msgspec.field(default_factory=dict)
+    awaited: Collection[NodeId] = ()
 
 
 class IntendedSize(NamedTuple):
@@ -98,14 +100,21 @@ class Evaluation(NamedTuple):
 class Autopilot:
     """Chooses the next promotion or removal. A node creates a new instance each time it becomes the leader.
 
-    The instance remembers how long each member has been missing, which changes have failed, and what it has reported.
+    The instance remembers which changes have failed, and what it has reported. ``absences`` may be inherited from
+    earlier leaders.
     """
 
-    def __init__(self, stabilization_s: float, remove_failed_after_s: float, size: IntendedSize | None = None) -> None:
+    def __init__(
+        self,
+        stabilization_s: float,
+        remove_failed_after_s: float,
+        size: IntendedSize | None = None,
+        absences: Absences | None = None,
+    ) -> None:
         self._size = size
         self._stabilization_s = stabilization_s
         self._remove_failed_after_s = remove_failed_after_s
-        self._missing_since: dict[NodeId, float] = {}
+        self._absences = absences or Absences()
         self._attempts: dict[NodeId, int] = {}
         self._reported: dict[NodeId, Kind] = {}
 
@@ -139,8 +148,9 @@ class Autopilot:
         A member also counts as missing if gossip does not know it at all, since gossip forgets dead nodes after a day.
         """
         present = {node for node, each in seen.items() if each.status in (Status.ALIVE, Status.LEAVING)}
-        missing = {*picture.members} - present - {*picture.linked} - {*picture.live} - {picture.me}
-        self._missing_since = {node: self._missing_since.get(node, now) for node in missing}
+        answering = {*picture.live} - {*picture.awaited}
+        missing = {*picture.members} - present - {*picture.linked} - answering - {picture.me}
+        self._absences.observe(missing, picture.awaited, now)
 
     def _due(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> Iterator[Decision]:
         """Yield the decisions that are due, the most urgent first, and at most one for each member."""
@@ -153,8 +163,10 @@ class Autopilot:
             if stable and node in picture.linked:
                 why = f"gossip has had it alive for {self._stabilization_s:g} s without a break, and it can be reached"
                 yield Decision(Kind.PROMOTE, node, why)
-        for since, node in sorted((since, node) for node, since in self._missing_since.items() if node not in left):
-            if (decision := self._about_missing(node, now - since, picture)) is not None:
+        for node, missing_s in self._absences.durations_s(now).items():
+            if node in left or node in picture.awaited:
+                continue
+            if (decision := self._about_missing(node, missing_s, picture)) is not None:
                 yield decision
 
     def _about_missing(self, node: NodeId, missing_s: float, picture: Picture) -> Decision | None:

@@ -513,6 +513,7 @@ class Membership:
             voters=self._replica.status().voters,
             linked=[identity for identity in members if self._links.is_up(identity)],
             live=self._live() | self._awaited(),
+            awaited=self._awaited(),
             sightings=self._sightings,
             groups={group: placement for group, placement in self.groups().items() if group != self._group},
         )

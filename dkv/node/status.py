@@ -35,6 +35,7 @@ from dkv.errors import DkvError, LeaderHint, MembershipRefused, NoLeader, NotRea
 from dkv.gossip.agent.views import MemberView
 from dkv.kv.state_machine import KeyValue
 from dkv.net.peers import Peers
+from dkv.node.first_readiness import FirstReadiness
 from dkv.node.health import CODES, Certificate, Condition, Memory, Trouble, damaged, troubles
 from dkv.node.memory_parts import MemoryParts
 from dkv.node.mending import Mending
@@ -114,6 +115,7 @@ class NodeOperations:
         self._totals = Totals()
         self._mending: Mending | None = None
         self._mended_at_s = 0.0
+        self._first_readiness: FirstReadiness | None = None
 
     def hear(self, gossip_agent: GossipAgent) -> None:
         """Attach the gossip agent, once it runs."""
@@ -125,6 +127,14 @@ class NodeOperations:
         for _, kept in set_aside.damaged(self._config.data_dir):
             with suppress(ValueError):  # The record has no checksum, so it may be corrupt.
                 self._mended_at_s = datetime.fromisoformat(kept.at).timestamp()
+
+    def delay_first_readiness(self) -> None:
+        """With ``--cluster-size``, keep this node, which has just joined, unready until the cluster can lose a host."""
+        config = self._config
+        if config.cluster_size is not None:
+            sharding = self._require_components().sharding
+            self._first_readiness = FirstReadiness(sharding, config.cluster_size, config.remove_surplus_after_s)
+            sharding.tasks.spawn(self._first_readiness.run())
 
     def mend(self, mending: Mending) -> None:
         """Report the node as damaged. ``open`` will not be called."""
@@ -366,7 +376,7 @@ class NodeOperations:
         """Run the checks of ``/readyz``, and return "ok" or the problem for each.
 
         The checks cover those troubles (health problems) of ``/status`` that keep the node from serving, and a real
-        linearizable read. The check ``replicas`` appears only while it fails, after a start.
+        linearizable read. The checks ``replicas`` and ``redundancy`` appear only while they fail, after a start.
         """
         if self._mending is not None:
             return {"started": self._damaged(self._mending).message}
@@ -387,6 +397,8 @@ class NodeOperations:
             checks["read"] = error.message
         if awaited := components.sharding.startup.check():
             checks["replicas"] = ", ".join(awaited)
+        elif self._first_readiness is not None and self._first_readiness.waiting_for:
+            checks["redundancy"] = self._first_readiness.waiting_for
         return checks
 
     def check_groups(self) -> str:

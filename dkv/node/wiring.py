@@ -12,6 +12,7 @@ import msgspec
 
 from dkv.backup import bootstrap
 from dkv.cluster import identity as identities
+from dkv.cluster.absences import Absences
 from dkv.cluster.autopilot import Autopilot, IntendedSize
 from dkv.cluster.autopilot_runner import AutopilotRunner, Succession
 from dkv.cluster.damage import check_replicas
@@ -29,6 +30,7 @@ from dkv.kv import features
 from dkv.kv.blocks import BadBlocks
 from dkv.kv.state_machine import KeyValue
 from dkv.net.peers import Peers
+from dkv.node.absence_sharing import AbsenceSharing
 from dkv.node.large_pages import LargePages
 from dkv.node.memory_parts import MemoryParts, Requests
 from dkv.node.memory_watch import MemoryWatch
@@ -110,10 +112,9 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         peers.on_reached = membership.on_link_up
         peers.on_caller.append(lambda _: membership.update_links())
         succession = Succession(host, replica, directory, self.call, clock=self.clock)
-        pilot = AutopilotRunner(
-            membership, succession, replica, self._new_autopilot, clock=self.clock, wall_ms=self.wall_ms
-        )
         sharding = self._sharding(storage, identity, host, peers, directory, membership, (replica, store))
+        new_autopilot = self._autopilot_factory(peers, sharding)
+        pilot = AutopilotRunner(membership, succession, replica, new_autopilot, clock=self.clock, wall_ms=self.wall_ms)
         serve_other_nodes(sharding)
         feed = feed_of(sharding, identity.cluster)
         parts = (host, replica, store, feed, directory, membership, pilot, peers, sharding)
@@ -223,10 +224,15 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         host.now_and_then.append(LargePages(key_count, host.background, move_heap).follow)
         return sharding
 
-    def _new_autopilot(self) -> Autopilot:
+    def _autopilot_factory(self, peers: Peers, sharding: Sharding) -> Callable[[], Autopilot]:
         config = self.config
-        size = None if config.cluster_size is None else IntendedSize(config.cluster_size, config.remove_surplus_after_s)
-        return Autopilot(config.stabilization_s, config.autopilot.remove_failed_after_s, size)
+        new_autopilot = partial(Autopilot, config.stabilization_s, config.autopilot.remove_failed_after_s)
+        if config.cluster_size is None:
+            return new_autopilot
+        absences = Absences()
+        peers.on_caller.append(absences.note_alive)
+        sharding.tasks.spawn(AbsenceSharing(absences, sharding.routing).run())
+        return partial(new_autopilot, IntendedSize(config.cluster_size, config.remove_surplus_after_s), absences)
 
     def _host_and_peers(self, storage: Storage, identity: Identity) -> tuple[Host, Peers]:
         host = Host(

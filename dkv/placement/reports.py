@@ -60,6 +60,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.raft.slowness``).
     ``unreached``: the voters to which its connection is down, whether or not they are running.
     ``cut``: the running voters to which its link is down in either direction (``cuts``).
+    ``new_replicas``: for each group to which it is being added, its last log index and the bytes of a partial snapshot.
     """
 
     zone: str
@@ -69,6 +70,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     is_slow: bool = False
     unreached: tuple[str, ...] = ()
     cut: tuple[str, ...] = ()
+    new_replicas: dict[int, tuple[int, int]] = {}
 
 
 class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -235,7 +235,25 @@ class Reconciler:
         }
         is_fit = self._host.space.room() is Room.ALL and not self._is_stopping and not self.is_leaving()
         links = self._link_monitor
-        return NodeReport(self._zone, is_fit, led, self._load.rates, self.is_slow(), links.unreached(), links.cut)
+        return NodeReport(
+            self._zone,
+            is_fit,
+            led,
+            self._load.rates,
+            self.is_slow(),
+            links.unreached(),
+            links.cut,
+            self._new_replicas(),
+        )
+
+    def _new_replicas(self) -> dict[GroupId, tuple[int, int]]:
+        routing = self._routing
+        positions = {}
+        for group, local in routing.local.items():
+            if routing.me in routing.table.groups[group].adding:
+                status = local.replica.status()
+                positions[group] = (status.last_index, status.snapshot_progress_bytes[0])
+        return positions
 
     def _group_report(self, local: LocalGroup) -> GroupReport:
         replica = local.replica

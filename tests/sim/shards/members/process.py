@@ -27,9 +27,12 @@ class MemberProcess(Process):
     world: MembersWorld
 
     async def _start(self) -> None:
+        has_just_joined = not self.storage.groups and self.me not in self.world.founders
         await super()._start()
         self.operations = NodeOperations(self.config, dkv.__version__, self.loop, self._stop_for_good)
         self.operations.open(self.components)
+        if has_just_joined:
+            self.operations.delay_first_readiness()
         self.host.now_and_then.append(self._follow_role)
         joiner = Joiner(member_of(self.me), (), self.gossip, self.call, self.loop)
         self.spawn(joiner.maintain_membership(self.components, asyncio.Event(), self._stop_for_good))

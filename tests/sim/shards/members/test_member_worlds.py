@@ -11,6 +11,7 @@ pytestmark = [pytest.mark.plain, pytest.mark.slow, pytest.mark.timeout(900)]
 
 SEEDS = range(20)
 EXERCISED = ("joins", "exits", "hosts lost for good", "faults at a message", "hung disks", "full disks", "partitions")
+EXERCISED += ("rolling replacements",)
 
 
 def test_a_majority_serves_in_every_world():

@@ -2,6 +2,7 @@
 
 A round begins with storms of faults and commands. After each, only a majority is healed, and must serve. The operator
 runs more commands while the other faults stay. Then another majority must serve, preferably of nodes that missed them.
+In the end all is healed, and some of the worlds with a cluster size have all their hosts replaced.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from typing import Any
 
 from dkv.errors import Timeout
 from dkv.node.join import Joiner
+from dkv.placement.reports import DRAIN_S
 from dkv.raft.contracts import NodeId
 from dkv.raft.election import is_majority
 from dkv.raft.host import Phase
@@ -22,6 +24,7 @@ from tests.sim.shards.members.faults import LastingFaults
 from tests.sim.shards.members.majority import Majority
 from tests.sim.shards.members.process import MemberProcess
 from tests.sim.shards.members.profile import MembersProfile
+from tests.sim.shards.members.replacement import replace_all_hosts
 from tests.sim.shards.process import NODES, Process, member_of, node_at
 from tests.sim.shards.profile import Profile
 from tests.sim.shards.storage import DiskFault
@@ -94,6 +97,22 @@ class MembersWorld(World):
         await self.majority.heal(self.present())
         await self.check_recovery("with all healed")
         await self.within(RECOVERY_S_MAX, lambda: set(self.present()) <= self.voters, "a node neither votes nor exits")
+        if self.profile.cluster_size and self.rng.random() < 0.5:
+            await self._replace_all_hosts()
+
+    async def _replace_all_hosts(self) -> None:
+        """It begins with a cluster that has its size, and can lose any host."""
+
+        def is_complete() -> bool:
+            table = self.truth.table
+            is_settled = self.profile.groups == 1 or set(table.settled_for) == self.voters
+            return is_settled and self.voters == set(self.present())
+
+        await asyncio.sleep(DRAIN_S if self.profile.groups > 1 else NOTICE_S)  # Unfinished removals end meanwhile.
+        while len(self.present()) < self.profile.cluster_size:
+            self.add()
+        await self.within(RECOVERY_S_MAX, is_complete, "the cluster does not return to its size")
+        await replace_all_hosts(self, starts_first=self.rng.random() < 0.5, is_graceful=self.rng.random() < 0.5)
 
     async def _inject_faults(self) -> None:
         if self.rng.random() < 0.4:

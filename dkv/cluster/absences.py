@@ -1,0 +1,49 @@
+"""Tracks how long each member has been *missing*: without a sign of life in gossip or in Raft. It does no I/O.
+
+Only the leader's view counts, since a follower may be cut off itself. The leader sends its durations to the followers
+(``dkv.node.absence_sharing``), so that the next leader continues them, even if it has only just joined.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from math import inf
+from typing import Final
+
+from dkv.raft.contracts import NodeId
+
+VALID_S: Final = 10.0
+"""A new leader continues durations up to this age, which allows for several elections. In a longer gap, a member may
+have come back unseen.
+"""
+
+
+class Absences:
+    """The missing members. Times are in seconds on this node's clock."""
+
+    def __init__(self) -> None:
+        self._since: dict[NodeId, float] = {}
+        self._updated_at = -inf
+
+    def observe(self, missing: Collection[NodeId], awaited: Collection[NodeId], now: float) -> None:
+        """Record the leader's own view. The ``awaited`` have had no time to answer it, so they stay as they were."""
+        counted = [node for node in missing if node not in awaited or node in self._since]
+        self._since = {node: self._since.get(node, now) for node in counted}
+        self._updated_at = now
+
+    def adopt(self, durations_s: Mapping[NodeId, float], now: float) -> None:
+        """Take over what the leader has sent."""
+        self._since = {node: now - duration_s for node, duration_s in durations_s.items()}
+        self._updated_at = now
+
+    def note_alive(self, node: NodeId) -> None:
+        self._since.pop(node, None)
+
+    def forget_if_outdated(self, now: float) -> None:
+        if now - self._updated_at > VALID_S:
+            self._since = {}
+
+    def durations_s(self, now: float) -> dict[NodeId, float]:
+        """Return how long each member has been missing, the longest first."""
+        in_order = sorted(self._since, key=lambda node: (self._since[node], node))
+        return {node: now - self._since[node] for node in in_order}

@@ -1,0 +1,66 @@
+"""An auto-scaling group that replaces every host, and waits for nothing but each new node's ``/readyz``."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from dkv.errors import DkvError
+from dkv.raft.contracts import NodeId
+from tests.sim.shards.process import Process
+from tests.sim.truth import Violation
+
+if TYPE_CHECKING:
+    from tests.sim.shards.members.world import MembersWorld
+
+READY_S_MAX = 120.0
+"""Twice the default time after which a replaced voter is removed."""
+
+
+async def replace_all_hosts(world: MembersWorld, *, starts_first: bool, is_graceful: bool) -> None:
+    size = world.profile.cluster_size
+    old = world.present()
+    world.note("rolling replacements", "start first" if starts_first else "stop first")
+    for node in world.rng.sample(old, len(old)):
+        if starts_first:
+            await wait_ready(world, world.add())
+        await _stop(world, node, is_graceful)
+        if not starts_first:
+            await wait_ready(world, world.add())
+        if len(world.voters) < size:
+            raise Violation(f"fewer than {size} voters are left: {sorted(world.voters)}")
+    await world.majority.heal(world.present())
+    await world.check_recovery("after a rolling replacement")
+
+
+async def is_ready(world: MembersWorld, node: NodeId) -> bool:
+    try:
+        await world.call(node, lambda at, deadline: at.serve("GET", "/readyz", None, deadline), 1.0)
+    except DkvError:
+        return False
+    return True
+
+
+async def wait_ready(world: MembersWorld, node: NodeId, limit_s: float = READY_S_MAX) -> None:
+    end = world.clock.time + limit_s
+    while not await is_ready(world, node):
+        if world.clock.time > end:
+            raise Violation(f"{node} is not ready after {limit_s:g} s")
+        await asyncio.sleep(0.2)
+
+
+async def _stop(world: MembersWorld, node: NodeId, is_graceful: bool) -> None:
+    if is_graceful:
+        with suppress(DkvError):
+            await world.call(node, _hand_over, 2.0)
+    world.destroy(node)
+    if not world.majority.is_among(world.present()):
+        raise Violation(f"a rolling replacement costs the majority when {node} stops")
+
+
+async def _hand_over(at: Process, deadline: float) -> None:
+    """What a node does at SIGTERM."""
+    await at.sharding.reconciler.resign(deadline)
+    if at.home.is_leader:
+        await at.components.membership.hand_over(None, deadline)

@@ -1,0 +1,128 @@
+"""Replacing hosts, with and without ``--cluster-size``. A surplus voter is removed after 10 s in these worlds."""
+
+import asyncio
+
+import pytest
+
+from dkv.directory import name_in
+from dkv.errors import Timeout
+from dkv.slots import HOME
+from tests.sim.shards.members.replacement import is_ready, replace_all_hosts, wait_ready
+from tests.sim.shards.members.test_member_stories import N1, N2, N3, N4, add, kill, serves_with, world_of
+from tests.sim.shards.storage import DiskFault
+
+pytestmark = [pytest.mark.plain, pytest.mark.slow]
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+@pytest.mark.parametrize("starts_first", [True, False], ids=["start first", "stop first"])
+@pytest.mark.parametrize("is_graceful", [True, False], ids=["SIGTERM", "SIGKILL"])
+def test_a_rolling_replacement_keeps_the_majority(groups, starts_first, is_graceful):
+    world = world_of(3, groups, cluster_size=3)
+
+    async def plot():
+        await replace_all_hosts(world, starts_first=starts_first, is_graceful=is_graceful)
+        await world.within(30, lambda: world.voters == set(world.present()), "an old host keeps its vote")
+
+    world.run(plot)
+
+
+def test_only_the_new_node_waits_and_only_once():
+    world = world_of(3, cluster_size=3)
+
+    async def plot():
+        await wait_ready(world, N2)
+        await kill(world, N3)
+        await add(world)
+        await kill(world, N2)
+        await world.majority.heal([N2])
+        await wait_ready(world, N2, 4)
+        assert await is_ready(world, N1)
+        assert not await is_ready(world, N4)
+        await world.majority.heal([N3])
+        await wait_ready(world, N4, 3)
+        await kill(world, N3)
+        await asyncio.sleep(4)
+        assert await is_ready(world, N4)
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize(("nodes", "cluster_size", "dead"), [(1, 3, None), (3, None, N3), (3, 5, N3)])
+def test_a_new_node_does_not_wait_if_no_voter_will_be_removed(nodes, cluster_size, dead):
+    world = world_of(nodes, cluster_size=cluster_size)
+
+    async def plot():
+        if dead:
+            await kill(world, dead)
+        await wait_ready(world, world.add(), 5)
+
+    world.run(plot)
+
+
+def test_a_new_node_stops_waiting_if_nothing_makes_progress():
+    world = world_of(3, cluster_size=3)
+
+    async def plot():
+        world.processes[N3].storage.fault = DiskFault.HUNG
+        await add(world)
+        await asyncio.sleep(20)
+        assert not await is_ready(world, N4)
+        await wait_ready(world, N4, 40)
+        assert N3 in world.voters
+
+    world.run(plot)
+
+
+def test_a_change_of_leader_does_not_delay_the_removal():
+    world = world_of(3, cluster_size=3)
+
+    async def plot():
+        world.destroy(N3)
+        await asyncio.sleep(4)
+        await add(world)
+        for leader in (N4, N2):
+            await asyncio.sleep(2)
+            await world.commands.transfer(leader)
+        assert N3 in world.voters
+        await world.within(5, lambda: N3 not in world.voters, "n3 keeps its vote")
+
+    world.run(plot)
+
+
+def test_a_new_leader_does_not_add_up_two_short_absences():
+    world = world_of(4, cluster_size=3)
+
+    async def plot():
+        await kill(world, N3)
+        await asyncio.sleep(8)
+        await world.majority.heal([N3])
+        await asyncio.sleep(0.2)
+        await kill(world, N3)
+        await world.commands.transfer(N2)
+        await asyncio.sleep(8)
+        assert N3 in world.voters
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize(("lost", "removed"), [(N2, N3), (N3, N2)])
+def test_a_host_that_is_lost_during_a_removal_can_be_replaced(lost, removed):
+    world = world_of(3, 3)
+
+    async def plot():
+        world.processes[lost].loop.is_paused = True
+        await asyncio.sleep(1.1)
+        with pytest.raises(Timeout):
+            await world.call(N1, lambda at, deadline: at.sharding.balancer.evacuate(removed, deadline), 3)
+        assert any(placement.removing for placement in world.truth.table.groups.values())
+        world.destroy(lost)
+        await asyncio.sleep(15)
+        version = world.truth.table.version
+        await asyncio.sleep(3)
+        assert world.truth.table.version == version
+        await wait_ready(world, world.add(name_in(lost)), 20)
+        assert lost not in world.truth.groups[HOME].voters
+        await serves_with(world, world.present())
+
+    world.run(plot)
