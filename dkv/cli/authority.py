@@ -103,6 +103,19 @@ class Authority:
         return x509.AuthorityKeyIdentifier.from_issuer_subject_key_identifier(stated)
 
 
+def hosts_in(certificate: bytes, node: str) -> list[str]:
+    """Return the hosts of a certificate in PEM, except those that ``issue`` adds anyway. Raises ``ValueError``."""
+    try:
+        extensions = x509.load_pem_x509_certificate(certificate).extensions
+        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return []
+    except (x509.DuplicateExtension, x509.InvalidVersion, x509.UnsupportedGeneralNameType) as error:
+        raise ValueError(str(error)) from None
+    hosts = [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]
+    return [host for host in hosts if host not in (node, *LOOPBACK)]
+
+
 def _has_key(certificate: x509.Certificate, public_key: object) -> bool:
     try:
         return certificate.public_key() == public_key

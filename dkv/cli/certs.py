@@ -64,8 +64,9 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
     """Create a certificate for each node, and a CA that signs them.
 
     NAME is the node's --id, and the HOSTs are the names and addresses that clients use; loopback is always included. An
-    existing CA in DIR is reused, so the same command renews certificates or adds a node. To use your own root or
-    intermediate CA, put it there as ca.pem and ca-key.pem.
+    existing CA in DIR is reused, so the same command renews certificates or adds a node. Without HOSTs, a renewed
+    certificate keeps those that it has. To use your own root or intermediate CA, put it in DIR as ca.pem and
+    ca-key.pem.
 
     \b
     Examples:
@@ -74,6 +75,7 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
     """
     if not 0 < days <= DAYS_MAX:
         raise click.BadParameter(f"{days:g} is not a number above 0, at most {DAYS_MAX}.", param_hint="'--days'")
+    nodes = {name: hosts or _former_hosts(directory, name) for name, hosts in nodes.items()}
     try:
         pairs = _issue(directory, nodes, days)
     except (OSError, ValueError) as error:
@@ -94,6 +96,19 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
         print_line(
             f"Nodes and clients get --tls-ca {directory / 'ca.pem'}. Keep {directory / 'ca-key.pem'} to yourself."
         )
+
+
+def _former_hosts(directory: Path, name: str) -> list[str]:
+    from dkv.cli.authority import hosts_in  # Imported late, because it is slow to import.
+
+    path = directory / f"{name}.pem"
+    try:
+        return hosts_in(path.read_bytes(), name)
+    except (FileNotFoundError, NotADirectoryError):
+        return []
+    except (OSError, ValueError):
+        complain(f"{path} cannot be read, so its hosts are not kept. If it had any, rerun with {name}=HOST,...")
+        return []
 
 
 def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict[str, Pair]:

@@ -134,9 +134,13 @@ class Credentials:
 
     def _load_certificates(self, config: Config, files: tuple[Path, Path, Path]) -> None:
         if self.certificates is None:
-            self.certificates = Certificates(*files, config.id, plain_peers=config.plain_peers == "allow")
+            _, advertised = config.endpoints["rest"]
+            plain_peers = config.plain_peers == "allow"
+            self.certificates = Certificates(*files, config.id, plain_peers=plain_peers, host=advertised.host)
         else:
             self.certificates.load()
+        if host := self.certificates.lost_host:
+            log.warning("the new certificate is not valid for %s, so clients that use this host will fail", host)
         ends = time.strftime("%Y-%m-%d %H:%M", time.gmtime(self.certificates.expires_at_s))
         log.info(
             "the certificate's chain is valid until %s UTC, when that of %r ends", ends, self.certificates.first_to_end

@@ -52,6 +52,7 @@ CODES: Final = (
     "certificate_expired",
     "certificate_expiring",
     "certificate_unusable",
+    "certificate_lost_host",
     "falling_behind",
     "snapshot",
     "disk_slow",
@@ -93,6 +94,7 @@ class Certificate(NamedTuple):
     left_s: float
     lifetime_s: float
     problem: str = ""
+    lost_host: str = ""
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
@@ -227,6 +229,10 @@ def _certificate_troubles(name: str, certificate: Certificate) -> Iterator[Troub
         yield Trouble("certificate_expired", f"{whose} expired {_span(-left_s)} ago: new connections fail")
     elif left_s < min(RENEWAL_S, certificate.lifetime_s * RENEWAL_SHARE):
         yield Trouble("certificate_expiring", f"{whose} expires in {_span(left_s)}")
+    if host := certificate.lost_host:
+        advice = f"issue it again with all its hosts, as in dkv certs DIR {name}={host}"
+        text = f"is not valid for its advertised host {host}, so clients cannot connect there: {advice}"
+        yield Trouble("certificate_lost_host", f"{name}'s new certificate {text}")
     if certificate.problem:
         text = f"keeps its old certificate, because the new files are unusable: {certificate.problem.rstrip('.')}"
         yield Trouble("certificate_unusable", f"{name} {text}")

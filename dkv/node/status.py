@@ -570,7 +570,8 @@ def _memory(components: Components) -> Memory:
 
 def _certificate(tls: Certificates | None) -> Certificate | None:
     # OpenSSL uses the system's clock, so this does too, rather than the clock that tests can set.
-    return None if tls is None else Certificate(tls.expires_at_s - time.time(), tls.lifetime_s, tls.problem)
+    now_s = time.time()
+    return None if tls is None else Certificate(tls.expires_at_s - now_s, tls.lifetime_s, tls.problem, tls.lost_host)
 
 
 def open_files() -> tuple[int, int]:

@@ -130,16 +130,23 @@ class Certificates:
     """The TLS files and contexts of the node named ``node``. Raises ``StartupError`` if peers would refuse the files.
 
     ``plain_peers`` allows other nodes without TLS, as is needed while TLS is switched on node by node.
+    ``host`` is the host that the node advertises to clients.
     """
 
-    def __init__(self, cert: Path, key: Path, ca: Path, node: str, *, plain_peers: bool = False) -> None:
+    def __init__(
+        self, cert: Path, key: Path, ca: Path, node: str, *, plain_peers: bool = False, host: str = ""
+    ) -> None:
         self.files = (cert, key, ca)
         self.plain_peers = plain_peers
         self.problem = ""
         """Why the files on disk cannot be used, or "" if they are in use."""
         self.refusals = 0
         """The number of failed handshakes."""
+        self.lost_host = ""
+        """``host``, if an earlier certificate was valid for it and this one is not. Behind a proxy, none need be."""
         self._node = node
+        self._host = host
+        self._has_had_host = False
         self.load()
 
     def load(self) -> None:
@@ -154,10 +161,25 @@ class Certificates:
         if wrong := misnamed(dialler.getpeercert() or {}, self._node):
             raise Unfit(self.files[0], wrong)
         first = _first_to_expire(contexts, _verified_chain(dialler))
+        has_host = self._has_host(contexts.serving)
+        self._has_had_host = self._has_had_host or has_host
+        self.lost_host = self._host if self._has_had_host and not has_host else ""
         self.contexts = contexts
         self.first_to_end = first.subject
         self.expires_at_s = first.ends_s
         self.lifetime_s = first.ends_s - first.begins_s
+
+    def _has_host(self, serving: ssl.SSLContext) -> bool:
+        """Verify as a client does, so that wildcards and IP addresses count by the same rules."""
+        if not self._host:
+            return False
+        client = self._context(ssl.PROTOCOL_TLS_CLIENT)
+        client.check_hostname = True
+        try:
+            _handshake(client, serving, self._host)
+        except (ssl.SSLError, ValueError):
+            return False
+        return True
 
     def _context(self, protocol: int, *, verifies_peer: bool = True) -> ssl.SSLContext:
         cert, key, ca = self.files
@@ -235,11 +257,11 @@ def _verified_chain(dialler: ssl.SSLObject) -> list[Link]:
     return links
 
 
-def _handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> ssl.SSLObject:
+def _handshake(client: ssl.SSLContext, server: ssl.SSLContext, host: str | None = None) -> ssl.SSLObject:
     """Perform a handshake in memory, and return the client's end. Raises ``ssl.SSLError``."""
     there = ssl.MemoryBIO()
     back = ssl.MemoryBIO()
-    dialler = client.wrap_bio(back, there)
+    dialler = client.wrap_bio(back, there, server_hostname=host)
     acceptor = server.wrap_bio(there, back, server_side=True)
     for side in (dialler, acceptor) * 3:  # TLS 1.3 takes two rounds, and three if it has to agree on a curve first.
         with suppress(ssl.SSLWantReadError):

@@ -108,3 +108,23 @@ def test_certs_keeps_its_authority_and_hides_its_keys(tmp_path):
 def test_certs_refuses_before_it_writes(tmp_path, words):
     assert certs(tmp_path, *words.split()).exit_code == 2
     assert not any(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("host", ["db1.example", "a.dkv.example", "192.0.2.1", "2001:db8::1"])
+def test_a_renewal_keeps_the_hosts_and_a_node_notices_their_loss(tmp_path, host):
+    hosts = "db1.example,*.dkv.example,192.0.2.1,2001:db8::1"
+    certs(tmp_path, "n1")
+    files = {"tls_cert": tmp_path / "n1.pem", "tls_key": tmp_path / "n1-key.pem", "tls_ca": tmp_path / "ca.pem"}
+    credentials = Credentials(Config(id="n1", data_dir=tmp_path, advertise=host, **files))
+    assert credentials.certificates.lost_host == ""
+    for word, lost in [(f"n1={hosts}", ""), ("n1", ""), ("n1=other.example", host), ("n1", host), (f"n1={host}", "")]:
+        assert certs(tmp_path, word).exit_code == 0
+        credentials.reload()
+        assert credentials.certificates.lost_host == lost
+
+
+def test_certs_warns_if_the_old_hosts_cannot_be_read(tmp_path):
+    (tmp_path / "n1.pem").write_text("no PEM")
+    result = certs(tmp_path, "n1")
+    assert result.exit_code == 0
+    assert "its hosts are not kept" in result.stderr

@@ -47,6 +47,7 @@ DAY_S = 86_400
         ({"certificate": Certificate(13 * DAY_S, 365 * DAY_S)}, "certificate_expiring", None, "n1's certificate"),
         ({"certificate": Certificate(3600, DAY_S)}, "certificate_expiring", None, "n1's certificate"),
         ({"certificate": Certificate(-1, DAY_S)}, "certificate_expired", None, "n1's certificate"),
+        ({"certificate": Certificate(DAY_S, DAY_S, "", "db1")}, "certificate_lost_host", None, "n1's new certificate"),
         ({"certificate": Certificate(DAY_S, DAY_S, "no key.")}, "certificate_unusable", None, "n1 keeps its old"),
     ],
 )
