@@ -4,6 +4,10 @@ Three limits protect the listener: the number of connections that are still in t
 handshake may take, and the number of authenticated peers. When too many connections are in their handshake, the oldest
 is closed, because a real handshake takes milliseconds. If a peer connects a second time, the new connection replaces
 the old one, which belongs to a dead process or was abandoned.
+
+Invariant: while this node's own link to a peer is up, only the process at its other end may send under that identity.
+Any other is a *duplicate*, which runs on a copy of the peer's disk. Or the peer's host has crashed: the outbound link
+then times out, and the new process is accepted.
 """
 
 from __future__ import annotations
@@ -13,11 +17,12 @@ import logging
 import secrets
 import socket
 from collections.abc import Callable
+from typing import NamedTuple
 
 from dkv.errors import StartupError
 from dkv.faults.links import LinkFaults
 from dkv.net.handshake import NONCE_BYTES, Acceptor, Refusal
-from dkv.net.links import Inbound, OnFrame, close_all
+from dkv.net.links import Inbound, OnFrame, Outbound, close_all
 from dkv.net.options import Options
 from dkv.net.shaped import ShapedInbound
 from dkv.runtime.certificates import Certificates
@@ -31,7 +36,17 @@ REFUSALS_LOGGED_INTERVAL_S = 1.0
 same host and reason are logged at growing intervals.
 """
 
+_OTHER_PROCESS = "another process with its identity answers at that member's address"
+
 log = logging.getLogger(__name__)
+
+
+class _Refusals(NamedTuple):
+    """A series of refused connections under one identity. ``host`` is where the last one came from."""
+
+    host: str
+    first_at: float
+    last_at: float
 
 
 def bind(host: str, port: int) -> socket.socket:
@@ -62,13 +77,15 @@ def bind(host: str, port: int) -> socket.socket:
 class Listener:
     """The listener for peers: accepts connections, runs their handshakes, and keeps the inbound links.
 
-    ``inbound`` maps each connected peer's identity to its one authenticated link.
+    ``inbound`` maps each connected peer's identity to its one authenticated link. ``outbound(node)`` returns this
+    node's own link to a peer, if it is up.
     """
 
     def __init__(
         self,
         new_handshake: Callable[[bytes], Acceptor],
         *,
+        outbound: Callable[[str], Outbound | None],
         on_frame: OnFrame,
         on_inbound_up: Callable[[str], None],
         on_inbound_lost: Callable[[str], None],
@@ -80,6 +97,10 @@ class Listener:
         self.inbound: dict[str, Inbound] = {}
         self.refused_connections = 0
         self._new_handshake = new_handshake
+        self._outbound = outbound
+        self._refusals: dict[str, _Refusals] = {}
+        self._duplicate_after_s = 2 * options.silent_pings_max * options.ping_interval_s
+        """Twice the time in which the link to a crashed host is closed."""
         self._on_frame = on_frame
         self._on_inbound_up = on_inbound_up
         self._on_inbound_lost = on_inbound_lost
@@ -107,6 +128,30 @@ class Listener:
         link = self.inbound.pop(node, None)
         if link is not None:
             link.abort(why)
+
+    def disconnect_other_process(self, node: str) -> None:
+        """Call when the outbound link to ``node`` has come up, since a duplicate may have connected before that."""
+        inbound = self.inbound.get(node)
+        outbound = self._outbound(node)
+        if inbound is not None and outbound is not None and inbound.peer_process_id != outbound.peer_process_id:
+            self.disconnect(node, _OTHER_PROCESS)
+
+    def duplicates(self) -> list[tuple[str, str]]:
+        """Return the identity and IP address of each duplicate that is being refused."""
+        refusals = sorted(self._recent_refusals().items())
+        return [(node, each.host) for node, each in refusals if each.last_at - each.first_at >= self._duplicate_after_s]
+
+    def _recent_refusals(self) -> dict[str, _Refusals]:
+        since = self._clock.now() - self._options.connect_deadline_s
+        return {node: each for node, each in self._refusals.items() if each.last_at > since}
+
+    def _refuse_other_process(self, node: str, link: Inbound) -> None:
+        now = self._clock.now()
+        self._refusals = self._recent_refusals()
+        first_at = self._refusals[node].first_at if node in self._refusals else now
+        self._refusals[node] = _Refusals(link.remote.rpartition(":")[0], first_at, now)
+        link.abort(f"it claims to be {node}, but {_OTHER_PROCESS}")
+        self._log_refusal(link)
 
     async def close(self) -> None:
         """Stop listening and close every connection. No callback is called from now on."""
@@ -140,6 +185,11 @@ class Listener:
         if link.peer not in self.inbound and len(self.inbound) >= self._options.inbound_max:
             link.abort(f"{self._options.inbound_max} peers are connected, the limit")
             self._log_refusal(link)
+            return
+        outbound = self._outbound(link.peer)
+        if outbound is not None and outbound.peer_process_id != link.peer_process_id:
+            outbound.measure()  # An idle link would not notice for a long time that its process is gone.
+            self._refuse_other_process(link.peer, link)
             return
         self.disconnect(link.peer, "replaced by a newer connection of the same node")
         self.inbound[link.peer] = link

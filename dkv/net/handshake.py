@@ -11,6 +11,9 @@ replay. Without a secret the key is public, and the MAC only tells clusters apar
 opened the link, but does not protect what is sent later: against a man in the middle, TLS goes underneath. A secret
 should be random, because any client that connects gets a MAC to test guesses against.
 
+A nonce may begin with a *process id*, which tells two processes with one identity apart. Older versions take it for
+random bytes.
+
 Each side waits for the other's message, so at most one small message is buffered. A client that does not speak this
 protocol gets no answer.
 """
@@ -18,6 +21,7 @@ protocol gets no answer.
 from __future__ import annotations
 
 import hmac
+import secrets
 import struct
 from collections.abc import Callable, Mapping
 from enum import IntEnum
@@ -41,6 +45,10 @@ _PREFIX = struct.Struct(">4sBBH")
 """A message's header: magic, version, kind, and the payload's length. It never changes, so that any two versions can at
 least refuse each other.
 """
+
+_PROCESS_ID_MARK = b"proc"
+_PROCESS_ID_BYTES = 12
+"""With its mark. That leaves a nonce 160 bits of its own."""
 
 _MAC_BYTES = 32
 _PUBLIC_KEY = b"dkv cluster without a secret"
@@ -97,19 +105,29 @@ class HandshakeRefused(Exception):
         self.by_peer = by_peer
 
 
+def new_process_id() -> bytes:
+    return _PROCESS_ID_MARK + secrets.token_bytes(_PROCESS_ID_BYTES - len(_PROCESS_ID_MARK))
+
+
+def _process_id_in(payload: bytes) -> bytes:
+    return payload[:_PROCESS_ID_BYTES] if payload.startswith(_PROCESS_ID_MARK) else b""
+
+
 class _Side:
     """One end of the handshake: bytes in, bytes out."""
 
-    def __init__(self, cluster: str, secret: bytes | None, me: str, nonce: bytes) -> None:
+    def __init__(self, cluster: str, secret: bytes | None, me: str, nonce: bytes, process_id: bytes) -> None:
         assert len(nonce) == NONCE_BYTES, f"a nonce of {len(nonce)} bytes"
         assert secret is None or secret, "an empty secret: pass None for no secret"
         self.peer: str | None = None
         """The identity of the other end; None until the handshake is complete."""
+        self.peer_process_id = b""
+        """Empty for an older version. It is proven together with ``peer``."""
         self.certificate: Callable[[], Mapping[str, Any] | None] = lambda: None
         """Returns the other end's certificate, if the link uses TLS."""
         self._cluster = cluster
         self._me = me
-        self._nonce = nonce
+        self._nonce = process_id + nonce[len(process_id) :]
         self._key = secret if secret is not None else _PUBLIC_KEY
         self._received = bytearray()
 
@@ -145,11 +163,13 @@ class _Side:
 class Dialler(_Side):
     """The side that opens the connection to the node ``expected``. It sends ``hello()`` first."""
 
-    def __init__(self, cluster: str, secret: bytes | None, me: str, nonce: bytes, *, expected: str) -> None:
-        super().__init__(cluster, secret, me, nonce)
+    def __init__(
+        self, cluster: str, secret: bytes | None, me: str, nonce: bytes, *, expected: str, process_id: bytes = b""
+    ) -> None:
+        super().__init__(cluster, secret, me, nonce, process_id)
         self._expected = expected
         self._answered = False
-        self._hello = _pack_party(nonce, cluster, me)
+        self._hello = _pack_party(self._nonce, cluster, me)
 
     def hello(self) -> bytes:
         """Return the first message of the handshake."""
@@ -173,16 +193,17 @@ class Dialler(_Side):
             raise _refused(Refusal.ITSELF if identity == self._me else Refusal.WRONG_NODE)
         self._check_name(identity)
         self._answered = True
+        self.peer_process_id = _process_id_in(answer)
         return _message(_Kind.PROOF, self._mac(b"dialler", self._hello, answer))
 
 
 class Acceptor(_Side):
     """The side that accepts the connection."""
 
-    def __init__(self, cluster: str, secret: bytes | None, me: str, nonce: bytes) -> None:
-        super().__init__(cluster, secret, me, nonce)
+    def __init__(self, cluster: str, secret: bytes | None, me: str, nonce: bytes, *, process_id: bytes = b"") -> None:
+        super().__init__(cluster, secret, me, nonce, process_id)
         self._hello: bytes | None = None
-        self._answer = _pack_party(nonce, me)
+        self._answer = _pack_party(self._nonce, me)
         self.claimed = self.claimed_cluster = ""
         """The identity and the cluster that the other side claims. Neither is proven before ``peer`` is known."""
 
@@ -204,6 +225,7 @@ class Acceptor(_Side):
             raise _refused(Refusal.ITSELF)
         self._check_name(self.claimed)
         self._hello = hello
+        self.peer_process_id = _process_id_in(hello)
         return _message(_Kind.ANSWER, self._answer + self._mac(b"acceptor", hello, self._answer))
 
 

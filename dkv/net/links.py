@@ -99,6 +99,10 @@ class Link(asyncio.Protocol):
         """The TLS context with which the connection was made, or None without TLS."""
         return cast(ssl.SSLContext | None, self._transport.get_extra_info("sslcontext"))
 
+    @property
+    def peer_process_id(self) -> bytes:
+        return self._handshake.peer_process_id
+
     def writer(self) -> Callable[[bytes], None]:
         """Return the function that writes to the transport. Links with injected faults override this."""
         return self._write_if_open

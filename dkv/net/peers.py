@@ -24,7 +24,7 @@ from dkv.faults.links import LinkFaults, name_in
 from dkv.net.dialling import dial
 from dkv.net.door import Listener, bind
 from dkv.net.frames import Frame
-from dkv.net.handshake import NONCE_BYTES, Acceptor, Dialler, Refusal
+from dkv.net.handshake import NONCE_BYTES, Acceptor, Dialler, Refusal, new_process_id
 from dkv.net.links import OnFrame, Outbound, close_all
 from dkv.net.options import Backoff, Options
 from dkv.net.shaped import ShapedOutbound
@@ -293,8 +293,10 @@ class Peers:
         self._faults = faults
         self._tls = tls
         self._options = options if options is not None else Options()
+        self._process_id = new_process_id()
         self._listener = Listener(
-            partial(Acceptor, cluster, secret, me),
+            partial(Acceptor, cluster, secret, me, process_id=self._process_id),
+            outbound=lambda node: self._links().get(node),
             on_frame=on_frame,
             on_inbound_up=self._inbound_up,
             on_inbound_lost=on_inbound_lost,
@@ -380,6 +382,10 @@ class Peers:
         """Return the status of every peer that this node dials, and of any other node that is connected to it."""
         return {node: self._status_of(node) for node in sorted({*self._senders, *self._listener.inbound})}
 
+    def duplicates(self) -> list[tuple[NodeId, str]]:
+        """Return the identity and IP address of each process that keeps dialling under a running peer's identity."""
+        return self._listener.duplicates()
+
     @property
     def refused_connections(self) -> int:
         """How many inbound connections were refused, or ended before their handshake was complete."""
@@ -406,7 +412,7 @@ class Peers:
         sender = Sender(
             node,
             address,
-            partial(Dialler, self._cluster, self._secret, self._me, expected=node),
+            partial(Dialler, self._cluster, self._secret, self._me, expected=node, process_id=self._process_id),
             on_up=partial(self._link_up, node),
             on_down=partial(self._link_down, node),
             on_stranger=partial(self._report_foreign_node, node),
@@ -471,6 +477,7 @@ class Peers:
 
     def _link_up(self, node: NodeId) -> None:
         if not self._closing:
+            self._listener.disconnect_other_process(node)
             self._on_up(node)
             self.on_reached(node)
 
