@@ -176,7 +176,11 @@ class Balancer:
 
     async def _hand_over(self, shift: Shift, deadline: float) -> None:
         assert shift.target is not None, "a leadership transfer has no target"
-        await self._routing.ask(HandOver(shift.group, shift.target), type(None), deadline)
+        request = HandOver(shift.group, shift.target)
+        if self._routing.table.version:
+            await self._routing.ask(request, type(None), deadline)
+        else:  # Without a table, no other node could be tried.
+            await self._routing.rpc.ask(self._routing.me, request, type(None), deadline)
 
     async def _write(self, table: Table, deadline: float) -> None:
         before = self._routing.table
