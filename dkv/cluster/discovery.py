@@ -24,6 +24,9 @@ ROLE: Final = "dkv"
 IDENTITY_TAG: Final = "id"
 """The name of the tag that holds a node's identity. It lets gossip recognize a node that returns at another address."""
 
+YIELDS_TAG: Final = "yields"
+"""The name of a tag that a restored node has while it yields to another cluster, so that joiners pass it over."""
+
 _NUMBER: Final = re.compile("[0-9]{1,18}")
 
 
@@ -42,6 +45,7 @@ class Sighting(msgspec.Struct, frozen=True):
     since: float
     version: str = ""
     state_bytes_max: int = 0
+    yields: bool = False
 
     @property
     def is_alive(self) -> bool:
@@ -80,6 +84,7 @@ def sighting(view: MemberView) -> Sighting | None:
         view.since,
         view.tags.get("version", ""),
         int(room) if _NUMBER.fullmatch(room) else 0,
+        YIELDS_TAG in view.tags,
     )
 
 

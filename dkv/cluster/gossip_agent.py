@@ -16,7 +16,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final
 
 import dkv
-from dkv.cluster.discovery import IDENTITY_TAG, sighting, tags_of
+from dkv.cluster.discovery import IDENTITY_TAG, YIELDS_TAG, sighting, tags_of
 from dkv.config import Config
 from dkv.directory import MemberInfo
 from dkv.errors import StartupError
@@ -83,6 +83,7 @@ class GossipAgent:
         """
         self._me = me
         self._cluster = cluster
+        self._yields = False
         self._state_bytes_max = config.state_bytes_max
         self._options = replace(_options(config, address), advertise=advertise, hosts=_hosts(known))
         listen, advertised = config.endpoints["gossip"]
@@ -124,6 +125,10 @@ class GossipAgent:
         self._cluster = cluster
         self._agent.set_tags(self._tags())
 
+    def announce_yielding(self, *, yields: bool) -> None:
+        self._yields = yields
+        self._agent.set_tags(self._tags())
+
     def members(self) -> list[MemberView]:
         """Return gossip's members in the order of their names, including this node."""
         return self._agent.members()
@@ -158,7 +163,8 @@ class GossipAgent:
         await self._agent.stop()
 
     def _tags(self) -> Mapping[str, str]:
-        return tags_of(self._me, dkv.__version__, self._cluster, state_bytes_max=self._state_bytes_max)
+        tags = tags_of(self._me, dkv.__version__, self._cluster, state_bytes_max=self._state_bytes_max)
+        return tags | {YIELDS_TAG: "1"} if self._yields else tags
 
     def _wall_s(self) -> float:
         return time.time() if self._faults is None else self._faults.clock.wall_ms() / 1000

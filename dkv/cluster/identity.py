@@ -62,7 +62,12 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def origin(self) -> str:
         """The suffix of the cluster with whose data this one began. It is empty for one that began without data."""
-        return next(iter(_suffixes(self.cluster, _RESTORED) + _suffixes(self.cluster, _RECOVERED)), "")
+        return origin_of(self.cluster)
+
+    @property
+    def was_restored(self) -> bool:
+        """Whether ``dkv restore`` made this node's directory."""
+        return _RESTORED in self.cluster and self.identity == self.founder
 
 
 def draw(name: str) -> str:
@@ -105,6 +110,16 @@ def is_recovered(cluster: str) -> bool:
 def replaces(cluster: str, other: str) -> bool:
     """Whether ``cluster`` was recovered from ``other``, directly or indirectly. ``cluster`` may be any text."""
     return is_recovered(cluster) and _suffix(other) in _suffixes(cluster, _RECOVERED)
+
+
+def origin_of(cluster: str) -> str:
+    """Return the suffix of the cluster with whose data ``cluster`` began, or ""."""
+    return next(iter(_suffixes(cluster, _RESTORED) + _suffixes(cluster, _RECOVERED)), "")
+
+
+def is_origin_of(cluster: str, other: str) -> bool:
+    """Whether ``other`` began with the data of ``cluster``."""
+    return bool(cluster) and _suffix(cluster) == origin_of(other)
 
 
 def own_part(cluster: str) -> str:

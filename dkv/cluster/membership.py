@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from dkv.cluster.autopilot import Picture, refusal_to_remove
 from dkv.cluster.discovery import Gossip, Sighting, sightings
-from dkv.cluster.identity import replaces
+from dkv.cluster.identity import is_origin_of, origin_of, replaces
 from dkv.cluster.member_queries import Call, is_stopping
 from dkv.cluster.peer_addresses import PeerAddresses
 from dkv.cluster.upgrade import check_version, lagging
@@ -174,7 +174,14 @@ class Membership:
             if not self._reminders.is_due(each.member.identity, self._clock.now()):
                 continue
             advice = "If they are to have nothing in common, give each its own --gossip-label."
-            if self._directory.named(each.member.name):
+            has_same_origin = origin_of(each.cluster) == origin_of(self._cluster) != ""
+            if (
+                has_same_origin
+                or is_origin_of(each.cluster, self._cluster)
+                or is_origin_of(self._cluster, each.cluster)
+            ):
+                advice = "A restore makes a cluster of its own. Run dkv status on all nodes to see which of them serve."
+            elif self._directory.named(each.member.name):
                 advice = (
                     "It has the name of a member of ours. If it lost its data it comes back by itself, unless others "
                     "have joined it: then stop it, move its --data-dir away, and start it with --join."

@@ -41,6 +41,10 @@ def damaged(me: MemberInfo, what: str) -> None:
     _tell({"event": "damaged", "id": me.name, "rest": me.rest, "pid": os.getpid(), "what": what})
 
 
+def duplicate(me: MemberInfo, original: str) -> None:
+    _tell({"event": "duplicate", "id": me.name, "rest": me.rest, "pid": os.getpid(), "original": original})
+
+
 def _tell(event: Mapping[str, Any]) -> None:
     """Write ``event`` to standard output as one line of JSON, for the program that started this node.
 

@@ -40,6 +40,8 @@ certificate's lifetime. Tools that renew automatically do so earlier, even for c
 
 CODES: Final = (
     "damaged",
+    "yielded",
+    "duplicate",
     "digests_differ",
     "disk_full",
     "disk_nearly_full",
@@ -107,6 +109,10 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
+    yields_because: str = ""
+    """Why this restored node refuses requests, if it does."""
+    duplicates: Sequence[tuple[str, str]] = ()
+    """The identity and address of each process that runs on a copy of a running member's directory."""
     room: Room = Room.ALL
     room_advice: str = ""
     """A sentence that names files which may be deleted, if there are any."""
@@ -136,12 +142,26 @@ def damaged(name: str, what: str, waiting_for: str) -> Trouble:
     return Trouble("damaged", f"{name} is damaged ({what}), and waits to rejoin: {waiting_for}", "started")
 
 
+def duplicate(name: str, original: str) -> Trouble:
+    """Return the trouble of a process that is a duplicate of the node at ``original``. It reports no other."""
+    text = (
+        f"this process runs on a copy of the data directory of {name}, which answered at {original}, so it serves "
+        "nothing. Stop it, and never start the copy again. To use its data, run: dkv restore COPY --data-dir NEW_DIR"
+    )
+    return Trouble("duplicate", text, "started")
+
+
 def troubles(node: Condition) -> list[Trouble]:
     """Return the node's troubles, the worst first."""
     return list(_troubles(node))
 
 
 def _troubles(node: Condition) -> Iterator[Trouble]:
+    if node.yields_because:
+        yield Trouble("yielded", node.yields_because, "cluster")
+    for identity, address in node.duplicates:
+        text = f"runs on a copy of {name_in(identity)}'s data directory, and is kept out of the cluster: stop it"
+        yield Trouble("duplicate", f"a process at {address} {text}")
     if node.dissenters:
         whose = "; ".join(f"{', '.join(sorted(names))} in group {group}" for group, names in node.dissenters.items())
         yield Trouble("digests_differ", f"{node.name} has another state at the same index than {whose}")

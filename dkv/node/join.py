@@ -58,6 +58,7 @@ def search(views: Iterable[MemberView], me: str, targets: Collection[Address]) -
             problem=f"gossip knows {names}, but they belong to no cluster yet either: one node has to be started "
             "without --join, and bootstraps it; or else all of --initial-members have to run."
         )
+    settled = [node for node in settled if not node.yields] or settled
     named = {view.name for view in others if tuple(view.address) in {tuple(target) for target in targets}}
     cluster = _one_cluster([node for node in settled if node.member.name in named]) or _one_cluster(settled)
     if cluster is None:

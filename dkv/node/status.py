@@ -28,6 +28,7 @@ from dkv.cluster.autopilot_runner import AutopilotRunner
 from dkv.cluster.discovery import sighting, sightings
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.cluster.membership import Membership
+from dkv.cluster.restores import LoneRestore
 from dkv.cluster.slow_leader import SlowLeader
 from dkv.config import Config
 from dkv.directory import Directory, JoinAnswer, JoinRequest, MemberInfo, name_in
@@ -69,6 +70,7 @@ never sees why the node is not ready.
 """
 
 DAMAGED = "This node's data is damaged, and it serves nothing until it has rejoined."
+DUPLICATE = "This process runs on a copy of another one's data directory, and serves nothing."
 
 
 class Components(msgspec.Struct, frozen=True):
@@ -115,6 +117,11 @@ class NodeOperations:
         self._totals = Totals()
         self._mending: Mending | None = None
         self._mended_at_s = 0.0
+        self.as_duplicate: Trouble | None = None
+        """Set if this process is a duplicate of a running node. ``open`` will not be called."""
+        self.duplicates: Callable[[], Sequence[tuple[str, str]]] = tuple
+        self.restore: Callable[[], LoneRestore | None] = lambda: None
+        self.yields_because = ""
         self._first_readiness: FirstReadiness | None = None
 
     def hear(self, gossip_agent: GossipAgent) -> None:
@@ -151,16 +158,25 @@ class NodeOperations:
     def _require_components(self) -> Components:
         if self._mending is not None:
             raise NotReady(f"{DAMAGED} Nothing was done; try another node.", retry_after_s=1.0)
+        if self.as_duplicate is not None:
+            raise NotReady(f"{DUPLICATE} Nothing was done; try another node.", retry_after_s=1.0)
         if self._components is None:
             raise NotReady("This node is still starting. Nothing was done; retry in a moment.", retry_after_s=1.0)
         return self._components
+
+    def _require_serving(self) -> Components:
+        if self.yields_because:
+            raise NotReady(f"{self.yields_because}.", retry_after_s=1.0)
+        return self._require_components()
 
     # ---- Queries
 
     def describe(self) -> str:
         """Say in a few words what the node is doing. In a sharded cluster, the role is that in the home group."""
-        if self._mending is not None:
-            return self._damaged(self._mending).message
+        if (obstacle := self._obstacle()) is not None:
+            return obstacle.message
+        if self.yields_because:
+            return self.yields_because
         if self._components is None:
             return "starting: it loads its data, or waits to be let into the cluster"
         replica = self._components.replica
@@ -208,6 +224,8 @@ class NodeOperations:
             about["gossip"] = {"address": self._gossip_agent.address, **asdict(self._gossip_agent.figures())}
         if self._components is None:
             return about | self._unassembled()
+        if (restore := self.restore()) is not None:
+            about["restore"] = asdict(restore)
         components = self._components
         status = self._components.replica.status()
         leader = components.directory.hint(status.leader)
@@ -253,16 +271,19 @@ class NodeOperations:
         }
 
     def _unassembled(self) -> dict[str, Any]:
-        if (mending := self._mending) is None:
+        if (obstacle := self._obstacle()) is None:
             return {"phase": "starting", "troubles": []}
-        return {
-            "phase": "damaged",
-            "troubles": [self._damaged(mending)._asdict()],
-            "damage": {"what": mending.what, "identity": mending.former.identity, "waiting_for": mending.waiting_for},
-        }
+        shown: dict[str, Any] = {"phase": obstacle.code, "troubles": [obstacle._asdict()]}
+        if (mending := self._mending) is not None:
+            identity = mending.former.identity
+            shown["damage"] = {"what": mending.what, "identity": identity, "waiting_for": mending.waiting_for}
+        return shown
 
-    def _damaged(self, mending: Mending) -> Trouble:
-        return damaged(self._config.id, mending.what, mending.waiting_for)
+    def _obstacle(self) -> Trouble | None:
+        """Return the trouble that keeps this node from starting, if there is one."""
+        if self.as_duplicate is None and self._mending is not None:
+            return damaged(self._config.id, self._mending.what, self._mending.waiting_for)
+        return self.as_duplicate
 
     def _versions(self, components: Components) -> dict[str, str | None]:
         """Return each member's version as last seen in gossip, or None for a member that was never seen."""
@@ -281,6 +302,8 @@ class NodeOperations:
         return troubles(
             Condition(
                 name=self._config.id,
+                yields_because=self.yields_because,
+                duplicates=self.duplicates(),
                 room=room,
                 room_advice="" if room is Room.ALL else set_aside.room_advice(self._config.data_dir),
                 role=status.role,
@@ -378,8 +401,8 @@ class NodeOperations:
         The checks cover those troubles (health problems) of ``/status`` that keep the node from serving, and a real
         linearizable read. The checks ``replicas`` and ``redundancy`` appear only while they fail, after a start.
         """
-        if self._mending is not None:
-            return {"started": self._damaged(self._mending).message}
+        if (obstacle := self._obstacle()) is not None:
+            return {"started": obstacle.message}
         if self._components is None:
             return {"started": "this node recovers its data, or waits to be let into the cluster"}
         components = self._components
@@ -412,7 +435,8 @@ class NodeOperations:
         """Collect the values for one scrape of the metrics."""
         gossip = None if self._gossip_agent is None else self._gossip_agent.figures()
         if self._components is None:
-            return Figures(gossip=gossip, troubles={} if self._mending is None else {"damaged": True})
+            obstacle = self._obstacle()
+            return Figures(gossip=gossip, troubles={} if obstacle is None else {obstacle.code: True})
         components = self._components
         status = self._components.replica.status()
         groups = _groups(components)
@@ -459,7 +483,7 @@ class NodeOperations:
         )
 
     async def backup(self, deadline: float) -> Any:
-        self._require_components()
+        self._require_serving()
         assert self.backups is not None, "components without backups"
         return await self.backups.begin(deadline)
 
@@ -477,7 +501,7 @@ class NodeOperations:
     # ---- Changes
 
     async def place(self, order: SettingsOrder | MoveOrder, deadline: float) -> None:
-        balancer = self._require_components().sharding.balancer
+        balancer = self._require_serving().sharding.balancer
         await (balancer.move(order, deadline) if isinstance(order, MoveOrder) else balancer.configure(order, deadline))
 
     async def transfer(self, target: str | None, deadline: float) -> LeaderHint:
@@ -497,10 +521,10 @@ class NodeOperations:
         return leader
 
     async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer:
-        return await self._require_components().membership.join(request, deadline)
+        return await self._require_serving().membership.join(request, deadline)
 
     async def remove(self, name: str, deadline: float) -> None:
-        await self._require_components().membership.remove(name, deadline)
+        await self._require_serving().membership.remove(name, deadline)
 
     async def leave(self, deadline: float) -> None:
         """Leave the cluster, and stop the node once it has been removed."""

@@ -25,14 +25,33 @@ class Store:
 
     def __init__(self, keys: Keys) -> None:
         self.keys = keys
+        self._opened = keys
+        self._suspended_for = ""
+        self._is_closed = False
 
     def open(self, keys: Keys) -> None:
         """Serve ``keys`` from now on, unless the store was closed, which is final."""
-        if not isinstance(self.keys, NotReadyStore) or not self.keys.why:
-            self.keys = keys
+        self._opened = keys
+        self.suspend(self._suspended_for)
+
+    def suspend(self, why: str) -> None:
+        """Refuse new requests with the message ``why``, or serve them again if it is empty.
+
+        The refusals name no cluster, or a new client would refuse the nodes of any other.
+        """
+        self._suspended_for = why
+        if self._is_closed:
+            return
+        if why:
+            refusing = NotReadyStore(self._opened.view().node, why, self._opened)
+            refusing.cluster = ""
+            self.keys = refusing
+        else:
+            self.keys = self._opened
 
     def close(self, why: str) -> None:
         """Refuse new requests, with ``why`` as the error's message. Requests already accepted are still answered."""
+        self._is_closed = True
         self.keys = NotReadyStore(self.keys.view().node, why, self.keys)
 
     def check_open(self) -> None:

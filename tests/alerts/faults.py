@@ -20,6 +20,7 @@ from dkv.errors import NoSpace
 from tests.alerts.node import DISAGREE, FILES_MAX, STATE_BYTES_MAX
 from tests.alerts.trial import FIRING_S, POLL_S, Stage, Trial
 from tests.pki import Pki
+from tests.system.commands import dkv
 from tests.system.processes import PATIENCE_S
 
 Lasting = Callable[..., AbstractAsyncContextManager[None]]
@@ -133,6 +134,20 @@ async def damaged(stage: Stage, name: str, *away: str) -> AsyncIterator[None]:
 
 
 @asynccontextmanager
+async def restored(stage: Stage, name: str) -> AsyncIterator[None]:
+    data = stage.system.run_dir.data(name)
+    await stage.system.terminate([name])
+    kept = data.rename(stage.pki.directory / "kept")
+    dkv("restore", kept, "--data-dir", data, "--id", name)
+    await stage.system.launch([name])
+    yield
+    await stage.system.terminate([name])
+    data.rename(stage.pki.directory / "restored")
+    kept.rename(data)
+    await stage.system.launch([name])
+
+
+@asynccontextmanager
 async def disagreeing(stage: Stage) -> AsyncIterator[None]:
     marker = stage.pki.directory / DISAGREE
     marker.touch()
@@ -199,6 +214,12 @@ TRIALS = {
         {"DkvNodeDamaged"},
         planned("lost-journal", "follower", "follower"),
         mistake(damaged),
+    ),
+    "restore": Trial(
+        "a follower is restored beside its cluster",
+        {"DkvRestoredNodeYields"},
+        planned("restore", "follower"),
+        mistake(restored),
     ),
     "digests": Trial(
         "each node tells digests of its own", {"DkvDigestsDiffer"}, planned("other-digests"), mistake(disagreeing)

@@ -57,6 +57,9 @@ class Process:
         """``ready`` is that line then, which has ``rest`` too."""
         return self._wait_event("damaged")
 
+    def wait_duplicate(self) -> Process:
+        return self._wait_event("duplicate")
+
     def _wait_event(self, event: str) -> Process:
         assert self.child.stdout is not None
         line = self.child.stdout.readline()

@@ -1,21 +1,56 @@
-"""A node may come back elsewhere, but two that run on copies of one data directory must not take turns as it."""
+"""A node may come back elsewhere, but a copy of a running node's data directory must not disturb it."""
 
 import shutil
+import signal
 from pathlib import Path
 
 import pytest
 
-from tests.system.processes import Start, cluster, eventually
+from tests.system.commands import dkv
+from tests.system.processes import Process, Start, cluster, eventually
 
 pytestmark = pytest.mark.slow
 
 
-def test_only_one_of_two_copies_is_a_member(start: Start, tmp_path: Path) -> None:
-    n3 = cluster(start, 3)[-1]
+def cluster_with_copy_of_n3(start: Start, copy: Path) -> list[Process]:
+    n1, n2, n3 = cluster(start, 3)
     n3.end()
-    shutil.copytree(tmp_path / "n3", tmp_path / "copy")
+    shutil.copytree(n3.directory / "n3", copy)
     n3 = start("n3")
     eventually(lambda: n3.ask("GET", "/readyz").status, 200)
+    return [n1, n2, n3]
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_copy_stays_out_even_while_the_original_restarts(start: Start, tmp_path: Path, is_damaged: bool) -> None:
+    n1, _, n3 = cluster_with_copy_of_n3(start, tmp_path / "copy")
+    if is_damaged:
+        (tmp_path / "copy" / "journal").unlink()
+    copy = start("n3", "--data-dir", str(tmp_path / "copy"), wait=False).wait_duplicate()
+    assert f"duplicate: a process at {copy.ready['rest']}" in dkv("status", "-n", n3.ready["rest"]).stdout
+    assert "never start the copy again" in dkv("status", "-n", copy.ready["rest"]).stdout
+    n3.end()
+    n1.put("colour", "green")
+    assert start("n3").get("colour") == "green"
+    assert copy.ask("GET", "/readyz").status == copy.ask("GET", "/v1/kv/colour?level=none").status == 503
+    assert copy.end() == 0
+
+
+def test_a_copy_halts_when_it_reaches_the_original_later(start: Start, tmp_path: Path) -> None:
+    nodes = cluster_with_copy_of_n3(start, tmp_path / "copy")
+    for node in nodes:
+        node.child.send_signal(signal.SIGSTOP)
     copy = start("n3", "--data-dir", str(tmp_path / "copy"))
-    eventually(lambda: "silent in gossip" in copy.output(), True)  # Both write into this log.
-    eventually(lambda: sorted(each.ask("GET", "/readyz").status for each in (n3, copy)), [200, 503])
+    for node in reversed(nodes):
+        node.child.send_signal(signal.SIGCONT)
+    copy.wait_duplicate()
+    eventually(lambda: nodes[2].ask("GET", "/readyz").status, 200)
+
+
+def test_a_node_with_a_new_host_name_is_not_its_own_duplicate(start: Start) -> None:
+    n1, n2 = cluster(start, 2)
+    n1.put("colour", "green")
+    n2.end()
+    n2 = start("n2", "--advertise-raft", "localhost")
+    assert n2.get("colour") == "green"
+    assert "duplicate" not in [trouble["code"] for trouble in n2.ask("GET", "/status").json["troubles"]]

@@ -292,6 +292,12 @@ class Streams:
         if self._soon is None:
             self._soon = asyncio.get_running_loop().call_soon(self._step)
 
+    def send_away(self, error: DkvError) -> None:
+        """End the open watches with ``error``."""
+        if self._watchers is not None:
+            self._watchers.send_away(error)
+            self._wake()
+
     def _step(self) -> None:
         self._soon = None
         assert self._watchers is not None, "a step without watchers"
@@ -303,8 +309,7 @@ class Streams:
         self._timer = None
         assert self._watchers is not None, "a heartbeat without watchers"
         if not self._room.is_closed and (lost_contact := self._feed.beat(self._clock.now())) is not None:
-            self._watchers.send_away(lost_contact)
-            self._wake()
+            self.send_away(lost_contact)
         if self._watchers.beat():
             self._wake()
         if self._open:

@@ -202,6 +202,15 @@ groups:
           summary: "{{ $labels.instance }} has found damage and repaired it. Nothing is lost, but its disk may be failing."
           runbook_url: dkv/docs/disks.md#a-node-has-repaired-itself
 
+      - alert: DkvRestoredNodeYields
+        expr: dkv_server_trouble{code="yielded"} == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} was restored, and serves nothing because another cluster has the same data."
+          runbook_url: dkv/docs/operations.md#a-restored-node-yields
+
       - alert: DkvDigestsDiffer
         expr: max by (job) (max_over_time(dkv_server_trouble{code="digests_differ"}[5m])) == 1
         labels:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dkv.cli.cluster import remarks, removal_advice
+from dkv.cli.cluster import remarks, removal_advice, sizes_differ
 
 
 def test_a_cluster_that_is_well_needs_no_remark() -> None:
@@ -31,3 +31,9 @@ def test_the_advice_to_remove_a_voter(status, member, is_advised) -> None:
     dead = {"id": "n3", "voter": True, "reachable": False, "gossip": {"status": "failed"}}
     lines = removal_advice({"leader": {"id": "n1"}, "config": {}} | status, {"members": [dead | member]})
     assert [line.rpartition(": ")[2] for line in lines] == ["dkv remove n3"] * is_advised
+
+
+def test_different_cluster_sizes_are_named() -> None:
+    answers = [{"id": f"n{n}", "config": {"cluster_size": size}} for n, size in enumerate((3, 3, 5, None), 1)]
+    assert sizes_differ([*answers[:2], {"error": "down"}]) is None
+    assert "3 at n1, n2; 5 at n3; not set at n4." in sizes_differ(answers)

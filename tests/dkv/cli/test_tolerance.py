@@ -98,3 +98,17 @@ def test_any_nodes_may_be_lost_whichever_links_are_down():
             for lost in combinations("abcde", int(promise[1])):
                 assert any(three.isdisjoint(lost) for three in connected), (down, lost)
     assert promises > len(links)
+
+
+@pytest.mark.parametrize(
+    ("group", "told"),
+    [
+        ({"replicas": "ab", "removing": "c", "voters": "abc"}, "can lose no more nodes"),
+        ({"replicas": "ab", "removing": "c"}, "can lose no more nodes"),
+        ({"replicas": "ab", "removing": "c", "voters": "ab"}, "no majority is left in group 2"),
+        ({"replicas": "abc", "adding": "c", "voters": None}, "no majority is left in group 2"),
+    ],
+)
+def test_a_changing_group_is_judged_by_its_actual_voters(group, told):
+    nodes = {"node": "a", "voters": "abc", "members": [{"id": id, "reachable": id != "b"} for id in "abc"]}
+    assert tolerance(nodes, {"groups": [{"id": 2, **group}]}).endswith(told)

@@ -7,7 +7,7 @@ import pytest
 from dkv.placement import flapping
 from dkv.slots import HOME
 from tests.sim.shards.members.replacement import is_ready
-from tests.sim.shards.members.test_member_stories import N1, N2, N3, N4, N5, kill, links_between, world_of
+from tests.sim.shards.members.steps import N1, N2, N3, N4, N5, kill, links_between, world_of
 from tests.sim.shards.process import NODES
 
 pytestmark = pytest.mark.plain

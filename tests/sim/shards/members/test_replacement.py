@@ -8,7 +8,7 @@ from dkv.directory import name_in
 from dkv.errors import Timeout
 from dkv.slots import HOME
 from tests.sim.shards.members.replacement import is_ready, replace_all_hosts, wait_ready
-from tests.sim.shards.members.test_member_stories import N1, N2, N3, N4, add, kill, serves_with, world_of
+from tests.sim.shards.members.steps import N1, N2, N3, N4, add, kill, serves_with, world_of
 from tests.sim.shards.storage import DiskFault
 
 pytestmark = [pytest.mark.plain, pytest.mark.slow]

@@ -1,0 +1,192 @@
+"""Looks for the rivals of a lone restored node, and has the node yield to them. ``dkv.cluster.restores`` decides.
+
+The original cluster is a rival only if this node's ``--join`` names one of its nodes: it also makes contact by itself,
+if this node has a member's address. Another cluster with the same origin is one if either node has a ``--join``.
+
+Invariant: gossip only supplies the addresses to ask. A rival must prove its cluster and our secret by a handshake.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final
+
+import msgspec
+
+from dkv.cluster.discovery import Sighting, sighting
+from dkv.cluster.gossip_agent import GossipAgent
+from dkv.cluster.identity import is_origin_of, origin_of
+from dkv.cluster.member_queries import Call
+from dkv.cluster.restores import LoneRestore, Rival, YieldRule
+from dkv.config import Config
+from dkv.errors import DkvError
+from dkv.gossip.agent.names import NotFound, resolve
+from dkv.gossip.wire.internal_queries import Status
+from dkv.gossip.wire.particulars import Address as GossipAddress
+from dkv.net.handshake import HandshakeRefused
+from dkv.node.founding import CALL_S, Prove
+from dkv.node.restored_writes import RestoredWrites
+from dkv.node.status import Components
+from dkv.protocol.addresses import Address
+from dkv.runtime.logs import Reminders
+
+POLL_INTERVAL_S: Final = 0.5
+
+CONTACT_INTERVAL_S: Final = 2.0
+"""How often a silent address of ``--join`` is tried. Gossip by itself may wait for 30 s."""
+
+GOSSIP_S: Final = 0.1
+FIRST_CHECK_S: Final = 0.5
+"""Before it serves, a node gives gossip ``GOSSIP_S`` to find rivals, and those ``FIRST_CHECK_S`` to answer. On a local
+network, a node that has to yield thus accepts no write at all.
+"""
+
+ASKED_MAX: Final = 16
+"""How many nodes are asked, the last ones seen. There is a limit because any gossip agent can claim to be a rival."""
+
+log = logging.getLogger(__name__)
+
+
+class _Status(msgspec.Struct):
+    cluster: str = ""
+    leader: dict[str, str] | None = None
+    config: dict[str, Any] = {}
+    restore: LoneRestore | None = None
+
+
+class Yielding:
+    """Runs at the first node of a restored cluster. ``on_change`` gets the reason to refuse requests, or ""."""
+
+    def __init__(
+        self,
+        config: Config,
+        components: Components,
+        gossip: GossipAgent,
+        call: Call,
+        prove: Prove,
+        on_change: Callable[[str], None],
+    ) -> None:
+        self._config = config
+        self._components = components
+        self._gossip = gossip
+        self._call = call
+        self._prove = prove
+        self._on_change = on_change
+        self._clock = components.sharding.routing.clock
+        self._rule = YieldRule(components.cluster)
+        self._writes = RestoredWrites(components.sharding.routing)
+        self._targets: dict[Address, list[GossipAddress]] = {}
+        self._related: dict[str, Sighting] = {}
+        """By REST address. They are remembered, because gossip pauses if the original has a node with our name."""
+        self._proven: set[tuple[str, str, str]] = set()
+        self._reminders = Reminders()
+        self._has_had_members = False
+
+    def status(self) -> LoneRestore | None:
+        return LoneRestore(self._writes.count(), self._rule.yields_to) if self._is_lone() else None
+
+    async def run(self, checked: asyncio.Event) -> None:
+        """Return once the cluster has a second member. ``checked`` is set when the start need not wait any longer."""
+        async with asyncio.TaskGroup() as group:
+            for target in self._config.join:
+                group.create_task(self._keep_contact(target))
+            if self._is_lone():
+                await self._wait_loaded()
+                asyncio.get_running_loop().call_later(FIRST_CHECK_S, checked.set)
+            while self._is_lone():
+                await self._check()
+                checked.set()
+                await asyncio.sleep(POLL_INTERVAL_S)
+            checked.set()
+            if self._rule.yields_to:  # The log that was still being applied had another member.
+                self._on_change("")
+
+    async def _wait_loaded(self) -> None:
+        """Writes can be counted only once the logs are applied. On a full disk that may never happen."""
+        components = self._components
+        while True:
+            await asyncio.sleep(GOSSIP_S)
+            if not self._is_lone() or components.host.space.full or not components.sharding.startup.check():
+                return
+
+    def _is_lone(self) -> bool:
+        replica = self._components.replica
+        members = {*replica.voters, *(member.identity for member in self._components.directory.members())}
+        self._has_had_members = self._has_had_members or members != {replica.me}
+        return not self._has_had_members
+
+    async def _keep_contact(self, target: Address) -> None:
+        while self._is_lone():
+            with suppress(NotFound):
+                self._targets[target] = await resolve(GossipAddress(*target))
+            alive = {view.address for view in self._gossip.members() if view.status is Status.ALIVE}
+            await asyncio.sleep(CONTACT_INTERVAL_S)
+            for address in set(self._targets.get(target, ())) - alive:
+                self._gossip.call_at(Address(*address))
+
+    async def _check(self) -> None:
+        self._note_related()
+        if not self._related:
+            return
+        nodes = list(self._related.values())
+        answers = await asyncio.gather(*map(self._ask, nodes))
+        rivals = {rival: node for rival, node in zip(answers, nodes, strict=True) if rival is not None}
+        if not self._is_lone() or self._components.membership.is_changing:  # A joiner may be being admitted.
+            return
+        before = self._rule.yields_to
+        self._rule.decide(self._writes.count(), list(rivals), self._clock.now())
+        if self._rule.yields_to == before:
+            return
+        if self._rule.yields_to:
+            why = self._explain(next(node for node in rivals.values() if node.cluster == self._rule.yields_to))
+            log.error("%s", why)
+        else:
+            why = ""
+            log.warning("this restored node serves again, because cluster %s does not", before)
+        self._on_change(why)
+
+    def _note_related(self) -> None:
+        ours = self._components.cluster
+        targets = {address for addresses in self._targets.values() for address in addresses}
+        for view in self._gossip.members():
+            seen = sighting(view)
+            if seen is None or not seen.is_alive or seen.cluster == ours:
+                continue
+            is_joined_original = is_origin_of(seen.cluster, ours) and view.address in targets
+            if is_joined_original or origin_of(seen.cluster) == origin_of(ours):
+                self._related.pop(seen.member.rest, None)
+                self._related[seen.member.rest] = seen
+        self._related = dict(list(self._related.items())[-ASKED_MAX:])
+
+    async def _ask(self, node: Sighting) -> Rival | None:
+        claim = (node.member.raft, node.cluster, node.member.identity)
+        try:
+            if claim not in self._proven:
+                async with asyncio.timeout(CALL_S):
+                    await self._prove(*claim)
+                self._proven.add(claim)
+            answer = await self._call(node.member.rest, "GET", "/status", None, self._clock.now() + CALL_S)
+            status = msgspec.convert(answer, _Status)
+        except (DkvError, HandshakeRefused, OSError, ValueError, msgspec.ValidationError) as error:
+            if self._reminders.is_due(claim, self._clock.now()):
+                log.warning(
+                    "cannot tell whether %s serves the same data: %s", node.member.rest, str(error) or "timeout"
+                )
+            return None
+        if status.cluster != node.cluster or not (self._config.join or status.config.get("join")):
+            return None
+        return Rival(node.cluster, status.leader is not None, status.restore)
+
+    def _explain(self, rival: Sighting) -> str:
+        name = self._config.id
+        is_original = is_origin_of(rival.cluster, self._components.cluster)
+        which = "the original cluster" if is_original else "another cluster made from the same data"
+        writes = " It has accepted writes that the other cluster lacks." if self._writes.count() else ""
+        return (
+            f"{name} was restored, and serves nothing because {rival.member.name} ({rival.member.rest}) runs {which}."
+            f"{writes} Nothing was deleted. To join that cluster, stop {name}, move {self._config.data_dir} away, and "
+            f"start it with --join. To use {name}'s data instead, stop that cluster's nodes, and restart {name}"
+        )

@@ -1,0 +1,91 @@
+"""A restore on several nodes, or beside the running original, leaves one cluster that serves."""
+
+import time
+
+import pytest
+
+from dkv.client import Client
+from dkv.node.yielding import POLL_INTERVAL_S
+from tests.system.commands import dkv
+from tests.system.kept_data import settle, take
+from tests.system.processes import PATIENCE_S, cluster, eventually
+
+pytestmark = pytest.mark.slow
+
+
+def restore(source, *names):
+    source.put("colour", "green")
+    saved = source.directory / "saved"
+    dkv("backup", saved, "-n", source.ready["rest"])
+    for name in names:
+        dkv("restore", saved, "--data-dir", source.directory / name, "--id", name)
+
+
+def joining(*nodes):
+    return "--join", ",".join(node.ready["gossip"] for node in nodes)
+
+
+def yields(node):
+    return "cluster" in node.ask("GET", "/readyz").json.get("checks", ())
+
+
+def test_one_of_three_serves_and_the_others_can_join_it(start, tmp_path):
+    restore(start("old"), "n1", "n2", "n3")
+    n3 = start("n3")
+    watch, _ = n3.connect()
+    watch.request("GET", "/v1/watch")
+    events = watch.getresponse()
+    n2 = start("n2", *joining(n3))
+    n1 = start("n1", *joining(n3))
+    eventually(lambda: [yields(node) for node in (n1, n2, n3)], [False, True, True])
+    assert b"n3 was restored" in events.read()
+    watch.close()
+    for method, path in [("GET", "/v1/kv/colour?level=none"), ("PUT", "/v1/locks/a?id=b&ttl=9"), ("GET", "/v1/backup")]:
+        reply = n2.ask(method, path)
+        assert reply.status == 503
+        assert f"move {tmp_path / 'n2'} away" in str(reply.json)
+    with Client([node.ready["rest"] for node in (n3, n2, n1)], PATIENCE_S) as client:
+        assert client.incr("tickets") == 1
+    n2.end()
+    (tmp_path / "n2").rename(tmp_path / "n2.restored")
+    assert start("n2", *joining(n1, n3)).get("tickets") == "1"
+    assert "restore" not in n1.ask("GET", "/status").json
+    assert yields(n3)
+
+
+@pytest.mark.parametrize(("write", "groups"), [("key", "1"), ("lock", "1"), ("key", "3")])
+def test_the_node_with_writes_serves_although_it_has_restarted(start, write, groups):
+    restore(start("old"), "n1", "n2")
+    n1, n2 = (start(name, "--groups", groups) for name in ("n1", "n2"))
+    with Client(n2.ready["rest"], PATIENCE_S) as client:
+        if groups != "1":
+            settle(client)
+        assert n2.ask("GET", "/status").json["restore"]["writes"] == 0
+        client.delete("colour") if write == "key" else take(client, "job")
+    n2.end()
+    n2 = start("n2", *joining(n1))
+    eventually(lambda: (yields(n1), yields(n2)), (True, False))
+
+
+def test_a_node_yields_to_the_original_only_if_it_joins_it_and_finds_a_leader(start, tmp_path):
+    n1, n2, n3 = cluster(start, 3)
+    n3.end()
+    (tmp_path / "n3").rename(tmp_path / "n3.lost")
+    restore(n1, "n3")
+    addresses = ("--raft", n3.ready["raft"], "--gossip", n3.ready["gossip"])
+
+    def serves_beside_n1(node):
+        eventually(lambda: node.gossip().get("n1"), "alive")
+        time.sleep(3 * POLL_INTERVAL_S)
+        return node.ask("GET", "/readyz").status == 200
+
+    n3 = start("n3", *addresses, *joining(n3))
+    assert serves_beside_n1(n3)
+    n3.end()
+    n3 = start("n3", *addresses, *joining(n1))
+    eventually(lambda: yields(n3), True)
+    assert "runs the original cluster" in dkv("status", "-n", n3.ready["rest"]).stdout
+    n2.end()
+    eventually(lambda: yields(n3), False)
+    assert serves_beside_n1(n3)
+    assert n3.get("colour") == "green"
