@@ -39,9 +39,9 @@ CONTACT_INTERVAL_S: Final = 2.0
 """How often a silent address of ``--join`` is tried. Gossip by itself may wait for 30 s."""
 
 GOSSIP_S: Final = 0.1
-FIRST_CHECK_S: Final = 0.5
+FIRST_CHECK_S: Final = 2.0
 """Before it serves, a node gives gossip ``GOSSIP_S`` to find rivals, and those ``FIRST_CHECK_S`` to answer. On a local
-network, a node that has to yield thus accepts no write at all.
+network, a node that has to yield thus seldom accepts a write. Peers that gossip does not reach are not waited for.
 """
 
 ASKED_MAX: Final = 16
