@@ -60,6 +60,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     ``is_slow``: whether it is or recently was so slow that it should get no leadership (``dkv.raft.slowness``).
     ``unreached``: the voters to which its connection is down, whether or not they are running.
     ``cut``: the running voters to which its link is down in either direction (``cuts``).
+    ``new_replicas``: for each group to which it is being added, its last log index and the bytes of a partial snapshot.
     """
 
     zone: str
@@ -69,6 +70,7 @@ class NodeReport(msgspec.Struct, frozen=True, array_like=True):
     is_slow: bool = False
     unreached: tuple[str, ...] = ()
     cut: tuple[str, ...] = ()
+    new_replicas: dict[int, tuple[int, int]] = {}
 
 
 class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,6 +114,12 @@ class ClusterReport(msgspec.Struct, frozen=True, kw_only=True):
     def is_avoided(self, node: str) -> bool:
         """Whether the node gets a leadership only if the leader must give it up, and no other node can take it."""
         return node in self.slow or node in self.unstable or self.cut_count(node) > 0
+
+    def has_majority(self, group: int, voters: Collection[str]) -> bool:
+        """Whether the group, which must have a leader, could work with these voters. A short outage does not count."""
+        report = self.groups[group]
+        down = {*self.unavailable, *self.failed} - {report.leader, *report.heirs}
+        return 2 * len(set(voters) - down) > len(voters)
 
     def must_go(self, node: str) -> bool:
         return node in self.leaving or node not in self.members
