@@ -22,19 +22,14 @@ from dkv.notation import counted
 from dkv_harness.cluster.floods.flood import Tally
 from dkv_harness.results import recovery, stalls, wording
 from dkv_harness.results.measurements import DEFINITIONS, EventList, EventRow
-from dkv_harness.results.percentiles import percentile
 from dkv_harness.results.request_log import UNNAMED, Request, Route, title_of
+from dkv_harness.results.window_counts import HELD_SHARE_MAX, Kind, LongestStalls, Times, WindowCounts
+from dkv_harness.results.window_counts import SLOW_S as SLOW_S
 from dkv_harness.runtime import node_names
 from dkv_harness.runtime.terminal import clean, table
 
-SLOW_S = 0.05
-"""A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
 DISTURBED_SHARE = 0.1
 """Latency is normal while at most this share of the requests fail or are late."""
-HELD_SHARE_MAX = 0.5
-"""The greatest share of a window's requests whose delay by the load generator is left out. Beyond it too few are left
-to show a stall, so all latencies count in full.
-"""
 LATE_S = 0.05
 """A timed event that comes later than this gets a remark."""
 COLUMNS_MAX = 120
@@ -125,6 +120,8 @@ class Cost:
     """The longest stall of each route."""
     normal: recovery.Normal | None = None
     """The normal latency, if this is the quiet window and has successes."""
+    is_incomplete: bool = False
+    """Whether some of the window's requests are missing from this row. No requirement holds on such a row."""
 
     @property
     def stalled(self) -> str:
@@ -211,73 +208,79 @@ def numbered(rows: Sequence[Cost]) -> list[tuple[int, Cost]]:
 def _cost(
     window: EventWindow, own: Sequence[Request], stalls_s: Sequence[float], rate_per_s: float | None, quiet: Cost | None
 ) -> Cost:
-    held = sum(each.held_s > 0 for each in own)
-    if held <= HELD_SHARE_MAX * len(own):
-        stalls_s = [stall_s - each.held_s for each, stall_s in zip(own, stalls_s, strict=True)]
-        own = [each._replace(took_s=each.took_s - each.held_s) if each.held_s else each for each in own]
+    counts = WindowCounts(recoveries(window, quiet))
+    counts.add(own)
+    longest = LongestStalls()
+    for request, stall_s in zip(own, stalls_s, strict=True):
+        longest.note(request, stall_s)
+    return with_stalls(row_of(window, counts, rate_per_s, is_quiet=quiet is None), longest)
 
-    def kind(is_write: bool, usual: KindCost | None) -> KindCost | None:
-        stall_s = max((s for each, s in zip(own, stalls_s, strict=True) if each.is_write == is_write), default=None)
-        those = [each for each in own if each.is_write == is_write]
-        return None if stall_s is None else _kind_cost(window, those, stall_s, usual)
 
-    from_s = recovery_ms = None
-    if own and quiet and quiet.normal:
-        from_s, recovery_ms = _recovery(own, window, quiet.normal, DISTURBED_SHARE)
-    stalls_ms: dict[Route, float] = {}
-    for each, stall_s in zip(own, stalls_s, strict=True):
-        stalls_ms[each.route] = max(stall_s * 1e3, stalls_ms.get(each.route, 0))
+def recoveries(window: EventWindow, quiet: Cost | None) -> dict[Kind, recovery.Recovery]:
+    """Return what finds a window's recovery, and that of the median of each kind, as far as there is a baseline."""
+    found: dict[Kind, recovery.Recovery] = {}
+    if quiet is None:
+        return found
+    if quiet.normal:
+        found[None] = recovery.Recovery(window.at_s, quiet.normal, DISTURBED_SHARE)
+    for is_write, usual in ((True, quiet.writes), (False, quiet.reads)):
+        if usual and usual.p50_ms:
+            found[is_write] = recovery.Recovery(window.at_s, recovery.Normal(usual.p50_ms / 1e3, {}), 0.5)
+    return found
+
+
+def row_of(window: EventWindow, counts: WindowCounts, rate_per_s: float | None, *, is_quiet: bool) -> Cost:
+    """Return the row of a finished window. ``with_stalls`` completes it, since a stall can outlast its window."""
+    disturbances = counts.finish(window.to_s or math.inf) if counts.requests else {}
+    recoveries_ms = {
+        kind: max(0.0, found.to_s - window.at_s) * 1e3 if found else 0.0 for kind, found in disturbances.items()
+    }
+    disturbance = disturbances.get(None)
+    times = counts.times(None)
     return Cost(
         window,
-        writes=kind(True, quiet.writes if quiet else None),
-        reads=kind(False, quiet.reads if quiet else None),
-        slow_per_cent=100 * _beyond(own, SLOW_S) / len(own) if own else None,
-        p99_ms=_percentile_ms(own, 99),
+        writes=_kind_cost(counts, True, recoveries_ms.get(True)),
+        reads=_kind_cost(counts, False, recoveries_ms.get(False)),
+        slow_per_cent=100 * times.slow / times.requests if times.requests else None,
+        p99_ms=times.percentile_ms(99),
         rate_per_s=rate_per_s,
-        recovery_ms=recovery_ms,
-        disturbed_from_s=from_s,
-        failures=Counter(each.code for each in own if each.code),
+        recovery_ms=recoveries_ms.get(None),
+        disturbed_from_s=disturbance.from_s if disturbance else None,
+        failures=times.failures,
         error=window.flood_trouble,
-        held=held,
-        stalls_ms=stalls_ms,
-        normal=None if quiet else recovery.normal_of(own),
+        held=counts.held,
+        normal=recovery.normal_of(counts.latest(None)) if is_quiet else None,
     )
 
 
-def _kind_cost(window: EventWindow, own: Sequence[Request], stall_s: float, usual: KindCost | None) -> KindCost:
-    median = recovery.Normal(usual.p50_ms / 1e3, {}) if usual and usual.p50_ms else None
+def _kind_cost(counts: WindowCounts, is_write: bool, median_recovery_ms: float | None) -> KindCost | None:
+    times = counts.times(is_write)
+    if not times.requests:
+        return None
+    last_third = counts.latest(is_write)[-math.ceil(times.requests / 3) :]
     return KindCost(
-        requests=len(own),
-        failed=sum(bool(each.code) for each in own),
-        stall_ms=stall_s * 1e3,
-        slow_per_cent=100 * _beyond(own, SLOW_S) / len(own),
-        p50_ms=_percentile_ms(own, 50),
-        p99_ms=_percentile_ms(own, 99),
-        end_p50_ms=_percentile_ms(own[len(own) * 2 // 3 :], 50),
-        median_recovery_ms=_recovery(own, window, median, 0.5)[1] if median else None,
+        requests=times.requests,
+        failed=times.failures.total(),
+        stall_ms=0.0,
+        slow_per_cent=100 * times.slow / times.requests,
+        p50_ms=times.percentile_ms(50),
+        p99_ms=times.percentile_ms(99),
+        end_p50_ms=Times.of(last_third).percentile_ms(50),
+        median_recovery_ms=median_recovery_ms,
     )
 
 
-def _percentile_ms(requests: Sequence[Request], per_cent: float) -> float | None:
-    """Return a percentile. If no request was answered, return the age of the oldest that has failed by hanging."""
-    answers = Counter(each.took_s for each in requests if each.took_s and each.has_succeeded)
-    waits = Counter(each.took_s for each in requests if not each.has_succeeded)
-    if took_s := percentile(per_cent, answers, waits):
-        return took_s * 1e3
-    return max((each.took_s * 1e3 for each in requests if each.is_open and each.code), default=None)
-
-
-def _beyond(requests: Sequence[Request], limit_s: float) -> int:
-    """Count the requests that failed or took longer than ``limit_s``."""
-    return sum(bool(each.code) or each.took_s > limit_s for each in requests)
-
-
-def _recovery(
-    own: Sequence[Request], window: EventWindow, normal: recovery.Normal, share: float
-) -> tuple[float | None, float]:
-    """Return when the window's disturbance began, if it has one, and the ms from the command until its end."""
-    found = recovery.disturbance(own, window.at_s, window.to_s or math.inf, normal, share)
-    return (found.from_s, max(0.0, found.to_s - window.at_s) * 1e3) if found else (None, 0.0)
+def with_stalls(row: Cost, longest: LongestStalls) -> Cost:
+    """Return a row with the stalls of its routes, its writes and its reads."""
+    stalls_s = longest.gross_s if row.held > HELD_SHARE_MAX * row.requests else longest.net_s
+    by_route_ms: dict[Route, float] = {}
+    by_kind_ms: dict[bool, float] = {}
+    for (route, is_write), stall_s in stalls_s.items():
+        by_route_ms[route] = max(stall_s * 1e3, by_route_ms.get(route, 0))
+        by_kind_ms[is_write] = max(stall_s * 1e3, by_kind_ms.get(is_write, 0))
+    writes = replace(row.writes, stall_ms=by_kind_ms[True]) if row.writes else None
+    reads = replace(row.reads, stall_ms=by_kind_ms[False]) if row.reads else None
+    return replace(row, writes=writes, reads=reads, stalls_ms=by_route_ms)
 
 
 HEAD = (
@@ -357,13 +360,15 @@ def remarks(rows: Sequence[Cost]) -> Iterator[str]:
 
 
 def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
-    """Yield a sentence for each event that was skipped, late or flooded."""
+    """Yield a sentence for each event that was skipped, late or flooded, or whose row is incomplete."""
     for number, row in numbered(rows):
         window = row.window
         if window.left_out:
             yield f"event {number}, {row.command}, is left out: {window.left_out}"
         elif window.due_s and window.at_s - window.due_s > LATE_S:
             yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
+        if row.is_incomplete:
+            yield f"the row of {_called(number, row)} lacks requests: they, or the event, were reported minutes late"
         yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))
 
 
@@ -458,4 +463,5 @@ def _document(number: int, row: Cost, zero_s: float) -> dict[str, Any]:
         "outside": {name: _document(0, each, zero_s) for name, each in row.outside.items()},
         "error": row.error,
         "left_out": window.left_out,
+        "incomplete": row.is_incomplete,
     }

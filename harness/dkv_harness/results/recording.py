@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -247,12 +247,13 @@ class RunFiles:
         write_atomically(self.path / MANIFEST, text + b"\n")
 
 
-def write_atomically(path: Path, content: bytes) -> None:
+def write_atomically(path: Path, content: bytes | Iterable[bytes]) -> None:
     """Replace a file atomically. If that fails, leave the file unchanged and raise Refused."""
     draft = path.with_name(f"{path.name}.new")
     with _writing(path):
         try:
-            draft.write_bytes(content)
+            with draft.open("wb") as file:
+                file.writelines([content] if isinstance(content, bytes) else content)
             os.replace(draft, path)
         except OSError:
             with suppress(OSError):

@@ -76,26 +76,56 @@ def typical_p99_s(times_s: Sequence[float]) -> float:
     return median_high(percentile(99, Counter(times_s[first:end])) or 0.0 for first, end in pairwise(bounds))
 
 
-def disturbance(
-    own: Sequence[Request], command_s: float, window_end_s: float, normal: Normal, share: float
-) -> Disturbance | None:
-    """Return the disturbance among a window's requests, which are in order and not empty; None if all was normal."""
-    lateness = _Lateness(own, normal, share)
-    episodes = lateness.episodes()
-    counted = []
-    normal_from_s = command_s
-    for episode in episodes:
+class Recovery:
+    """Finds the disturbance after a command. It gets a window's requests in order, at once or in parts."""
+
+    def __init__(self, command_s: float, normal: Normal, share: float) -> None:
+        self._command_s = command_s
+        self._normal = normal
+        self._share = share
+        self._counted: Disturbance | None = None
+        self._episode: Disturbance | None = None
+        """The latest episode, which may still grow. It ends at a normal slice, once its own requests have ended."""
+        self._was_disturbed = False
+
+    def add(self, own: Sequence[Request], until_s: float) -> None:
+        """Judge the requests up to ``until_s``. The later ones are their context, and must be given again."""
+        lateness = _Lateness(own, self._normal, self._share, until_s)
+        for places in lateness.slices:
+            if own[places.start].began_s <= until_s:
+                self._add_slice(lateness.disturbed(places))
+
+    def finish(self, own: Sequence[Request], window_end_s: float) -> Disturbance | None:
+        """Judge the last requests, and return the disturbance; None if all was normal."""
+        lateness = _Lateness(own, self._normal, self._share, own[-1].began_s if own else 0)
+        for places in lateness.slices:
+            self._add_slice(lateness.disturbed(places))
+        last_episode_counts = self._end_episode()
+        if self._counted and last_episode_counts and own and lateness.outlasts(window_end_s):
+            return self._counted._replace(to_s=math.inf)
+        return self._counted
+
+    def _add_slice(self, disturbed: Sequence[Request]) -> None:
+        if waits := [Disturbance(each.began_s, each.ended_s, bool(each.code)) for each in disturbed]:
+            if self._episode and (self._was_disturbed or waits[0].from_s <= self._episode.to_s):
+                waits.insert(0, self._episode)
+            else:
+                self._end_episode()
+            self._episode = _joined(waits)
+        self._was_disturbed = bool(waits)
+
+    def _end_episode(self) -> bool:
+        """Add the latest episode to the disturbance, unless it is a hiccup. Return whether it was added."""
+        episode = self._episode
+        if episode is None:
+            return False
+        normal_from_s = max(self._command_s, self._counted.to_s) if self._counted else self._command_s
         has_settled = episode.from_s - normal_from_s >= SETTLED_S
         is_short = episode.to_s - episode.from_s <= HICCUP_S_MAX
-        if episode.has_failure or not (has_settled and is_short):
-            counted.append(episode)
-            normal_from_s = max(normal_from_s, episode.to_s)
-    if not counted:
-        return None
-    whole = _joined(counted)
-    if counted[-1] is episodes[-1] and lateness.outlasts(window_end_s):
-        return whole._replace(to_s=math.inf)
-    return whole
+        if has_settled and is_short and not episode.has_failure:
+            return False
+        self._counted = _joined([self._counted or episode, episode])
+        return True
 
 
 def _joined(parts: Sequence[Disturbance]) -> Disturbance:
@@ -105,7 +135,7 @@ def _joined(parts: Sequence[Disturbance]) -> Disturbance:
 class _Lateness:
     """Which of a window's requests are late. A *place* is a request's index in that window."""
 
-    def __init__(self, own: Sequence[Request], normal: Normal, share: float) -> None:
+    def __init__(self, own: Sequence[Request], normal: Normal, share: float, slice_end_s: float) -> None:
         self._own = own
         self._normal = normal
         self._share = share
@@ -116,20 +146,7 @@ class _Lateness:
         for earlier, later in _neighbours(own):
             if self._is_late[earlier] and self._is_late[later]:
                 self._in_a_row |= {earlier, later}
-        self._slices = [*_slices(self._begins_s)]
-
-    def episodes(self) -> list[Disturbance]:
-        """Return the episodes in order. One ends at a normal slice, once its own requests have ended."""
-        episodes: list[Disturbance] = []
-        was_disturbed = False
-        for places in self._slices:
-            waits = [Disturbance(each.began_s, each.ended_s, bool(each.code)) for each in self._disturbed(places)]
-            if waits:
-                if episodes and (was_disturbed or waits[0].from_s <= episodes[-1].to_s):
-                    waits.insert(0, episodes.pop())
-                episodes.append(_joined(waits))
-            was_disturbed = bool(waits)
-        return episodes
+        self.slices = [*_slices(self._begins_s, slice_end_s)]
 
     def outlasts(self, window_end_s: float) -> bool:
         """Whether latency is not normal when the window ends."""
@@ -138,9 +155,9 @@ class _Lateness:
             return True
         first = bisect_right(self._begins_s, self._begins_s[-1] - END_S)
         tail = range(max(0, min(first, end - 2)), end)
-        return bool(self._disturbed(self._slices[-1])) and self._are_many(tail) and self._count(tail) > 1
+        return bool(self.disturbed(self.slices[-1])) and self._are_many(tail) and self._count(tail) > 1
 
-    def _disturbed(self, places: range) -> list[Request]:
+    def disturbed(self, places: range) -> list[Request]:
         """Return the requests of a slice that are late, and not by chance.
 
         One late request is chance, with two exceptions. A sparse route has its second late request in another slice,
@@ -163,10 +180,10 @@ class _Lateness:
         return self._count(places) > self._share * len(places)
 
 
-def _slices(begins_s: Sequence[float]) -> Iterator[range]:
-    """Yield the places of each slice that has requests."""
+def _slices(begins_s: Sequence[float], slice_end_s: float) -> Iterator[range]:
+    """Yield the places of each slice that has requests. One of the slices ends at ``slice_end_s``."""
     first = 0
-    for _, those in groupby(begins_s, lambda began_s: int((begins_s[-1] - began_s) / SLICE_S)):
+    for _, those in groupby(begins_s, lambda began_s: (slice_end_s - began_s) // SLICE_S):
         end = first + len([*those])
         yield range(first, end)
         first = end

@@ -42,8 +42,17 @@ class Request(NamedTuple):
         return not self.code and not self.is_open
 
 
+class Alike(NamedTuple):
+    """A ``number`` of requests of one route that took equally long, and were due in the same window."""
+
+    began_s: float
+    route: Route
+    took_s: float
+    number: int = 1
+
+
 class RequestLog:
-    """Every read and write of a test, in the order in which they were added.
+    """Reads and writes, in the order in which they were added.
 
     The numbers are stored in an array. With one object per request, garbage collection would stall the load generator.
     """
@@ -80,6 +89,13 @@ class RequestLog:
         self._numbers.extend(taken[0])
         self._codes += taken[1]
         self._routes += (self._shared.setdefault((name, method), (name, method)) for name, method in taken[2])
+
+    def pop(self, count: int) -> list[Request]:
+        """Remove the last ``count`` requests, and return them."""
+        first = max(0, len(self) - count)
+        popped = self.requests(first)
+        del self._numbers[4 * first :], self._codes[first:], self._routes[first:]
+        return popped
 
     def ended_between(self, from_s: float, to_s: float) -> list[Request]:
         """Return the requests that ended between ``from_s`` and ``to_s``.

@@ -19,13 +19,12 @@ at 5.21 s.
 from __future__ import annotations
 
 import math
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import groupby
-from operator import attrgetter
-from typing import NamedTuple
+from collections import defaultdict, deque
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Generic, TypeVar
 
-from dkv_harness.results.request_log import Request
+from dkv_harness.results.request_log import Request, Route
 
 RARE_S = 0.5
 """Requests are rare if on average they came further apart than this, which is half of a usual limit on stalls. The time
@@ -33,90 +32,128 @@ until the next one then tells more about the users than about the system.
 """
 
 
-class Outage(NamedTuple):
-    """Failures with no success between them, among the requests of one route or kind."""
-
-    failed: Sequence[int]
-    """The failures' places in the record."""
-    success: Request | None
-    """Of the later successes, the first to end."""
-    is_rare: bool
-    """Whether such requests had been rare until then."""
+Owner = TypeVar("Owner")
+"""What a stall is reported for, such as a row of the table of events."""
 
 
 def stalls_s(ordered: Sequence[Request]) -> list[float]:
     """Return each request's stall. ``ordered`` is the whole record, by the times at which the requests were due."""
     found_s = [each.took_s for each in ordered]
-    record_end_s = max((each.ended_s for each in ordered), default=0.0)
 
-    def prolong(outage: Outage, until_s: float) -> None:
-        for place in outage.failed:
-            if not ordered[place].is_open:
-                found_s[place] = max(found_s[place], until_s - ordered[place].began_s)
+    def prolong(place: int, failure: Request, until_s: float) -> None:
+        found_s[place] = max(found_s[place], until_s - failure.began_s)
 
-    for outage in _outages(ordered, attrgetter("is_write")):
-        if len(outage.failed) > 1 or not outage.is_rare:
-            prolong(outage, _served_s(outage))
-    for outage in _outages(ordered, attrgetter("route", "is_write")):
-        if not outage.is_rare:
-            prolong(outage, _served_s(outage))
-        elif len(outage.failed) > 1:
-            prolong(outage, _end_of_rare_s(outage, ordered, record_end_s))
+    outages = Outages(prolong)
+    for place, request in enumerate(ordered):
+        outages.add(place, request)
+    outages.finish()
     return found_s
 
 
-def _served_s(outage: Outage) -> float:
-    return outage.success.ended_s if outage.success else math.inf
+@dataclass(slots=True)
+class _Outage(Generic[Owner]):
+    """Failures with no success between them, among the requests of one group."""
+
+    began_s: float
+    was_rare_on_average: bool
+    follows_pause: bool
+    count: int = 0
+    failed_until_s: float = -math.inf
+    first_failures: dict[tuple[Owner, Route], Request] = field(default_factory=dict)
+    """The later failures of the same owner and route have shorter stalls."""
+    success: Request | None = None
+    """Of the later successes, the first to end."""
+
+    @property
+    def is_rare(self) -> bool:
+        """The average misleads after a burst, as of logins at the start. So one failure after a pause is rare too."""
+        return self.was_rare_on_average or (self.count == 1 and self.follows_pause)
+
+    @property
+    def served_s(self) -> float:
+        return self.success.ended_s if self.success else math.inf
 
 
-def _end_of_rare_s(outage: Outage, ordered: Sequence[Request], record_end_s: float) -> float:
-    """Return when a rare route's outage ended. Disuse that is longer than the failures is no part of it."""
-    failed_until_s = max(ordered[place].ended_s for place in outage.failed)
-    failed_s = failed_until_s - ordered[outage.failed[0]].began_s
-    next_use_s = outage.success.began_s if outage.success else record_end_s
-    if next_use_s - failed_until_s > failed_s:
-        return failed_until_s
-    return _served_s(outage)
+@dataclass(slots=True)
+class _Group(Generic[Owner]):
+    """The requests of one route, or all reads, or all writes."""
+
+    is_route: bool
+    count: int = 0
+    last_ended_s: float = -math.inf
+    outages: deque[_Outage[Owner]] = field(default_factory=deque)
+    """Those that a later request may still shorten. Their ``served_s`` never falls from one to the next."""
 
 
-def _outages(ordered: Sequence[Request], group_of: Callable[[Request], object]) -> Iterator[Outage]:
-    """Yield the outages within each group of requests. A request that is merely under way shows nothing."""
-    groups = defaultdict[object, list[int]](list)
-    for place, request in enumerate(ordered):
-        if request.code or not request.is_open:
-            groups[group_of(request)].append(place)
-    for places in groups.values():
-        group = [ordered[place] for place in places]
-        next_successes = _next_successes(group)
-        first = 0
-        for has_succeeded, run in groupby(group, attrgetter("has_succeeded")):
-            end = first + len([*run])
-            if not has_succeeded:
-                is_rare = _is_rare(group, first, end, ordered[0].began_s)
-                yield Outage(places[first:end], next_successes[first], is_rare)
-            first = end
+class Outages(Generic[Owner]):
+    """Finds the outages among requests that are added in the order in which they were due, without keeping those.
 
+    ``prolong`` is called with a failure's owner, that failure, and the time until which it has stalled.
+    """
 
-def _next_successes(group: Sequence[Request]) -> list[Request | None]:
-    """Return for each request the success that ends first, among itself and the later ones."""
-    found = []
-    success = None
-    for request in reversed(group):
-        if request.has_succeeded and (success is None or request.ended_s < success.ended_s):
-            success = request
-        found.append(success)
-    return found[::-1]
+    def __init__(self, prolong: Callable[[Owner, Request, float], None]) -> None:
+        self._prolong = prolong
+        self._kinds: defaultdict[bool, _Group[Owner]] = defaultdict(lambda: _Group(is_route=False))
+        self._routes: defaultdict[tuple[Route, bool], _Group[Owner]] = defaultdict(lambda: _Group(is_route=True))
+        self._began_s = math.inf
+        self.ended_s = -math.inf
+        """When the last request ended."""
 
+    def add(self, owner: Owner, request: Request) -> None:
+        ended_s = request.ended_s
+        self._began_s = min(self._began_s, request.began_s)
+        self.ended_s = max(self.ended_s, ended_s)
+        if request.is_open and not request.code:  # A request that is merely under way shows nothing.
+            return
+        for group in (self._kinds[request.is_write], self._routes[request.route, request.is_write]):
+            if request.code:
+                self._add_failure(group, owner, request)
+            elif group.outages:
+                self._add_success(group, request)
+            group.count += 1
+            group.last_ended_s = ended_s
 
-def _is_rare(group: Sequence[Request], first: int, end: int, record_began_s: float) -> bool:
-    """Whether the group's requests had been rare before the failures ``group[first:end]``."""
-    failed_s = group[first].began_s
-    earlier_gaps = first - 1
-    if failed_s - record_began_s > earlier_gaps * RARE_S:
-        return True
-    # The average misleads after a burst, as of logins at the start. So a single failure after a pause is rare too.
-    is_single = end - first == 1
-    return is_single and failed_s - group[first - 1].ended_s > RARE_S
+    def finish(self) -> None:
+        """Report the remaining outages, after the last request."""
+        for group in (*self._kinds.values(), *self._routes.values()):
+            while group.outages:
+                self._report_oldest(group)
+
+    def _add_failure(self, group: _Group[Owner], owner: Owner, failure: Request) -> None:
+        if not group.outages or group.outages[-1].success:
+            earlier_gaps = group.count - 1
+            was_rare = failure.began_s - self._began_s > earlier_gaps * RARE_S
+            follows_pause = failure.began_s - group.last_ended_s > RARE_S
+            group.outages.append(_Outage(failure.began_s, was_rare, follows_pause))
+        outage = group.outages[-1]
+        outage.count += 1
+        outage.failed_until_s = max(outage.failed_until_s, failure.ended_s)
+        if not failure.is_open:
+            outage.first_failures.setdefault((owner, failure.route), failure)
+
+    def _add_success(self, group: _Group[Owner], success: Request) -> None:
+        for outage in reversed(group.outages):
+            if outage.served_s < success.ended_s:
+                break
+            outage.success = success
+        while group.outages and group.outages[0].served_s < success.began_s:
+            self._report_oldest(group)
+
+    def _report_oldest(self, group: _Group[Owner]) -> None:
+        outage = group.outages.popleft()
+        if outage.is_rare and outage.count == 1:
+            return
+        until_s = self._end_of_rare_s(outage) if outage.is_rare and group.is_route else outage.served_s
+        for (owner, _), failure in outage.first_failures.items():
+            self._prolong(owner, failure, until_s)
+
+    def _end_of_rare_s(self, outage: _Outage[Owner]) -> float:
+        """Return when a rare route's outage ended. Disuse that is longer than the failures is no part of it."""
+        failed_s = outage.failed_until_s - outage.began_s
+        next_use_s = outage.success.began_s if outage.success else self.ended_s
+        if next_use_s - outage.failed_until_s > failed_s:
+            return outage.failed_until_s
+        return outage.served_s
 
 
 def unobserved_s(ordered: Iterable[Request], from_s: float, to_s: float) -> float:

@@ -37,6 +37,8 @@ START_S = 180.0
 """The timeout for the process to get ready. Another system may take 90 s to serve, after its disks were mounted."""
 END_S = 60.0
 """The timeout for ending a test. A change of members may be under way, and each silent node delays the healing."""
+PROGRESS_S = 20.0
+"""How often the windows are reported. A command can take longer than Locust keeps single requests."""
 
 
 class Setup(msgspec.Struct):
@@ -61,9 +63,12 @@ class Order(msgspec.Struct):
 
 
 class Report(msgspec.Struct):
-    """A message of the process: it is ``ready`` for an order, event ``number`` is ``done``, or all are ``over``."""
+    """A message of the process: it is ``ready`` for an order, event ``number`` is ``done``, or all are ``over``.
 
-    kind: Literal["ready", "done", "over"]
+    ``progress`` has only the windows so far.
+    """
+
+    kind: Literal["ready", "progress", "done", "over"]
     windows: list[EventWindow] = []
     number: int = 0
     nodes: tuple[Node, ...] = ()
@@ -134,6 +139,11 @@ async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
         parent.send(Report("over", driver.windows))
         cluster.cancelled.wait()
 
+    async def report_progress() -> None:
+        while True:
+            await asyncio.sleep(PROGRESS_S)
+            parent.send(Report("progress", driver.windows))
+
     driver: EventDriver = EventDriver(
         order.events,
         cluster,
@@ -145,6 +155,7 @@ async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
     )
     cluster.cancelled.clear()
     ending = asyncio.create_task(asyncio.to_thread(wait_for_end))
+    reporting = asyncio.create_task(report_progress())
     error = "a defect of the testbed; see its traceback"
     try:
         await driver.run(keep_faults_until_end)
@@ -152,6 +163,7 @@ async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
     except HarnessError as refusal:
         error = str(refusal)
     finally:
+        reporting.cancel()
         parent.send(Report("ready", driver.windows, error=error))
     await ending
 

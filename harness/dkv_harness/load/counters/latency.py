@@ -146,6 +146,10 @@ class Latencies:
     def failed_with(self, code: str) -> int:
         return self._sum(None, *FAILURES)[code]
 
+    def ended_inside(self) -> int:
+        """Return the number of successes and failures within the interval."""
+        return self._sum(None, Part.ANSWERED, Part.FAILED).total()
+
     def open_count(self) -> int:
         return self._sum(None, Part.OPEN).total()
 

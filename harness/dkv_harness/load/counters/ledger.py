@@ -6,17 +6,19 @@ A worker's ledger holds only what it has not yet reported. Times are wall-clock 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy, deepcopy
 from typing import Any, NamedTuple
 
 from dkv_harness.load.clients.replies import NO_FILES, is_write
+from dkv_harness.load.counters.folding import Folded, settled_until_s
 from dkv_harness.load.counters.latency import Part, spellings
 from dkv_harness.load.counters.requirement import Term, counts_failures
 from dkv_harness.load.counters.resources import Quantity, Reading
 from dkv_harness.load.counters.timeline import Timeline, Usage
 from dkv_harness.load.counters.window import PAUSE_S_MIN, Window
-from dkv_harness.results.request_log import RequestLog
+from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.results.request_log import Alike, Request, RequestLog
 from dkv_harness.runtime.masking import masked
 
 NAMES_MAX = 100
@@ -66,6 +68,7 @@ class Ledger:
         self.window = Window(began_s)
         self.timeline = Timeline()
         self.log = RequestLog()
+        self.folded = Folded()
         self.keeps_seconds = self.keeps_requests = False
         self.users: dict[str, Users] = {}
         self.abandoned: list[Wait] = []
@@ -86,6 +89,7 @@ class Ledger:
     def require(self, terms: Iterable[Term]) -> None:
         """Count apart the requests that these terms name."""
         self._terms = [*terms]
+        self.folded.require(self._terms)
         self._rows: dict[tuple[str, str], Row] = {}
 
     def row(self, method: str, name: str) -> Row:
@@ -170,6 +174,25 @@ class Ledger:
     def _keeps_pause(self, age_s: float) -> bool:
         return self.keeps_requests or age_s >= PAUSE_S_MIN
 
+    def fold(self, now_s: float, windows: Sequence[EventWindow]) -> Iterator[None]:
+        """Fold the requests that are old enough, in short steps. A frozen ledger has its own copy of the log."""
+        if self.frozen_s < math.inf:
+            return
+        open_since_s = [wait.began_s for users in self.users.values() for wait in users.open]
+        for _ in self.folded.fold(self.log, self.window.pauses_s, windows, settled_until_s(now_s, open_since_s)):
+            yield
+            if self.frozen_s < math.inf:
+                return
+
+    def requests_around(self, from_s: float, to_s: float) -> list[Request]:
+        """Return the requests between two times that are not folded yet. The bounds may be off by a latency."""
+        return [*self.folded.unfolded(from_s, to_s), *self.log.ended_between(from_s, to_s)]
+
+    def latencies_by_time(self) -> Iterator[Alike]:
+        """Yield all requests of a test that has been judged."""
+        yield from self.folded.table.latencies()
+        yield from (Alike(each.began_s, each.route, each.took_s) for each in self.log.requests())
+
     def prolong(self) -> None:
         """Note that the measurement goes on beyond its list of events."""
         ended = self.at_list_end = copy(self)
@@ -224,6 +247,7 @@ class Ledger:
         self.window = Window(self.window.ended_s)
         self.abandoned = []
         self.reset_s = window.ended_s
+        self.folded.table.reset(self.reset_s)
         return window
 
     def take(self) -> dict[str, Any]:

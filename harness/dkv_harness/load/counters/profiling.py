@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from dkv_harness.load.counters import slow_requests
@@ -13,7 +13,7 @@ from dkv_harness.load.counters.window import Window
 from dkv_harness.results import causes
 from dkv_harness.results.causes import Concentration, Diagnosis, NodeProfile, Profile
 from dkv_harness.results.event_costs import EventWindow
-from dkv_harness.results.request_log import RequestLog
+from dkv_harness.results.request_log import Alike
 from dkv_harness.runtime.node_names import listed
 
 
@@ -72,7 +72,7 @@ class Evidence:
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
     events: Sequence[EventWindow] = ()
-    log: RequestLog = field(default_factory=RequestLog)
+    requests: Callable[[], Iterable[Alike]] = tuple
     resources: Resources = field(default_factory=Resources)
 
 
@@ -82,7 +82,7 @@ def diagnosis_of(window: Window, profile: Profile, terms: Sequence[Term], level:
     if focus is None:
         return causes.diagnose(profile, None, mean_ms=None)
     slow = slow_requests.describe(focus, window, level, evidence.names)
-    if found := slow_requests.event_of(focus, evidence.log, evidence.events):
+    if found := slow_requests.event_of(focus, evidence.requests(), evidence.events):
         event, share = found
         during = Profile(nodes=_nodes(evidence.resources, event.from_s, event.to_s or window.ended_s))
         slow = replace(slow, node=None, event=Concentration(event.title, share, event.nodes, during))

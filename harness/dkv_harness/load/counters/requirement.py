@@ -168,6 +168,8 @@ def missed_so_far(terms: Iterable[Term], costs: Sequence[Cost]) -> list[Finding]
 
 def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
     """Evaluate a term about events. For EACH_EVENT, return the finding of the worst event, or of the row REST."""
+    if incomplete := _incomplete_row(term, costs):
+        return Finding(term, None, f", since requests of {incomplete} were discarded")
     if term.event != EACH_EVENT:
         return Finding(term, _of_event(term, costs[term.event or 0]))
     each = [Finding(term, _of_event(term, cost), f" in event {number}") for number, cost in enumerate(costs)]
@@ -179,6 +181,15 @@ def _of_events(term: Term, costs: Sequence[Cost]) -> Finding:
     sign = -1 if term.measure == RATE else 1
     no_event = Finding(term, None, ", since no event came")
     return max(each, key=lambda found: math.inf if found.value is None else sign * found.value, default=no_event)
+
+
+def _incomplete_row(term: Term, costs: Sequence[Cost]) -> str:
+    """Name a row that the term is about and that lacks requests; "" if there is none."""
+    for number, cost in enumerate(costs[1:], 1):
+        if cost.is_incomplete and term.event in (EACH_EVENT, number):
+            return f"event {number}"
+    rest = costs[0].outside.get(REST) if costs and term.event == EACH_EVENT else None
+    return f"the {REST}" if rest and rest.is_incomplete else ""
 
 
 def _of_event(term: Term, cost: Cost) -> float | None:
@@ -207,6 +218,13 @@ def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
     if term.measure == "mean":
         return _in_unit(latencies.mean_ms(term.name), term)
     return _in_unit(latencies.percentile_ms(100 if term.measure == "max" else float(term.measure[1:]), term.name), term)
+
+
+def is_about(term: Term, route: Route, is_write: bool) -> bool:
+    """Whether a term on a stall or a recovery is about these requests."""
+    if term.name:
+        return term.name in spellings(*route)
+    return term.measure != ("read-stall" if is_write else "write-stall")
 
 
 def counts_failures(terms: Iterable[Term], route: Route) -> bool:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping
 
+from dkv_harness.load.counters.by_second import BySecond
 from dkv_harness.results import wording
 
 WINDOW_S = 5
@@ -12,27 +13,31 @@ WINDOW_S = 5
 
 
 class Shares:
-    """Counts successful requests by wall-clock second and by node."""
+    """Counts successful requests by second and by node."""
 
     def __init__(self) -> None:
-        self.seconds: defaultdict[int, Counter[str]] = defaultdict(Counter)
+        self._nodes: defaultdict[str, BySecond] = defaultdict(BySecond)
 
     def answered(self, node: str, now_s: float) -> None:
-        self.seconds[int(now_s)][node] += 1
+        self._nodes[node].add(int(now_s), 1)
 
     def take(self) -> list[tuple[int, str, int]]:
         """Remove the counts, and return them as plain values for the master's ``add``."""
-        rows = [(at_s, node, count) for at_s, counts in self.seconds.items() for node, count in counts.items()]
-        self.seconds.clear()
+        rows = [(at_s, node, int(count)) for node, counts in self._nodes.items() for at_s, count in counts.items()]
+        self._nodes.clear()
         return rows
 
     def add(self, rows: Iterable[tuple[int, str, int]]) -> None:
         for at_s, node, count in rows:
-            self.seconds[at_s][node] += count
+            self._nodes[node].add(at_s, count)
 
     def total(self) -> Counter[str]:
         """Return each node's count over the whole test."""
-        return sum(self.seconds.values(), Counter[str]())
+        return Counter({node: int(counts.total()) for node, counts in self._nodes.items()})
+
+    def during(self, seconds: range) -> Counter[str]:
+        """Return each node's count in these seconds."""
+        return Counter({node: int(sum(counts.during(seconds))) for node, counts in self._nodes.items()})
 
     def lines(
         self,
@@ -45,13 +50,15 @@ class Shares:
         ``called`` maps addresses to node names, which are shown beside them. ``more`` has further columns, whose cells
         are found by a node's name or else by its address.
         """
-        times = sorted(self.seconds)
-        if not times:
+        if not self._nodes:
             return []
+        first_s = min(min(counts) for counts in self._nodes.values())
+        last_s = max(max(counts) for counts in self._nodes.values())
+        times = range(first_s, last_s + 1)
         spans = {"share": times}
         if len(times) >= 2 * WINDOW_S:
             spans |= {f"first {WINDOW_S} s": times[:WINDOW_S], f"last {WINDOW_S} s": times[-WINDOW_S:]}
-        sums = [sum((self.seconds[at_s] for at_s in span), Counter[str]()) for span in spans.values()]
+        sums = [self.during(span) for span in spans.values()]
         names = sorted({*nodes, *sums[0]})
         labels = {name: f"{(called or {}).get(name, '')} {name}".strip() for name in names}
         width = max(map(len, ("answered by", *labels.values())))

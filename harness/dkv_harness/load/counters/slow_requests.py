@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 from dkv_harness.load.counters.latency import Latencies
 from dkv_harness.load.counters.requirement import Finding, Term, judge
@@ -17,7 +18,7 @@ from dkv_harness.load.counters.window import Window
 from dkv_harness.results import percentiles, wording
 from dkv_harness.results.causes import Concentration, Limiter, SlowRequests
 from dkv_harness.results.event_costs import EventWindow
-from dkv_harness.results.request_log import RequestLog, Route
+from dkv_harness.results.request_log import Alike, Route
 
 SLOW_SHARE = 0.5
 """A request is slow from this share of the latency to explain, so that a p99 stands for more than a few requests."""
@@ -134,17 +135,21 @@ def _node_of(slow: int, slow_by_node: Counter[str], all_by_node: Counter[str]) -
     return None
 
 
-def event_of(focus: Focus, log: RequestLog, events: Sequence[EventWindow]) -> tuple[EventWindow, float] | None:
+def event_of(
+    focus: Focus, requests: Iterable[Alike], events: Sequence[EventWindow]
+) -> tuple[EventWindow, float] | None:
     """Return the event in whose window the slow requests are concentrated, with its share of them."""
     if not events:
         return None
     slow = Counter[int | None]()
     every = Counter[int | None]()
-    for request in log.requests():
-        if request.route in focus.routes:
-            number = _window_at(request.began_s, events)
-            every[number] += 1
-            slow[number] += request.took_s * 1e6 >= focus.from_us
+    window_at = lru_cache(1)(lambda at_s: _window_at(at_s, events))
+    for alike in requests:
+        if alike.route in focus.routes:
+            number = window_at(alike.began_s)
+            every[number] += alike.number
+            if alike.took_s * 1e6 >= focus.from_us:
+                slow[number] += alike.number
     worst = max(range(len(events)), key=slow.__getitem__)
     if slow[worst] >= EVENT_SHARE_MIN * slow.total() and _stands_out(
         slow[worst], every[worst], slow[None], every[None]

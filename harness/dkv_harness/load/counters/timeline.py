@@ -5,13 +5,17 @@ Times are wall-clock times, because workers on several machines share no other c
 
 from __future__ import annotations
 
+import zlib
 from array import array
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from itertools import chain
+from itertools import accumulate, chain, pairwise
 from typing import Any, NamedTuple
 
+import msgspec
+
+from dkv_harness.load.counters.by_second import BySecond
 from dkv_harness.load.counters.latency import rounded
 from dkv_harness.load.counters.resources import Resources
 from dkv_harness.load.counters.shares import Shares
@@ -19,6 +23,10 @@ from dkv_harness.results.percentiles import percentile
 
 BITS = 7
 """The leading bits of a latency that are kept: accurate to 1 %, with a few hundred distinct values per second."""
+UNCOMPRESSED_S = 30
+"""The latencies of older seconds are compressed, from up to 10 KB for each worker to about 300 bytes in all."""
+FIGURES_MAX = 2_000
+"""The most cached steps. A chart has 600, but their length changes as the test goes on."""
 LEADS = "leads"
 JOINS = "joins"
 LEAVES = "leaves"
@@ -89,7 +97,7 @@ class Span:
 class Timeline:
     """Requests, conditions and resource use over time.
 
-    It grows by up to 10 KB per second for each process that generates load, so it is filled only if it will be shown.
+    It grows by about 2 MB per hour at any rate, so it is filled only if it will be shown.
     """
 
     def __init__(self) -> None:
@@ -97,12 +105,14 @@ class Timeline:
         self.resources = Resources()
         self.users: dict[int, int] = {}
         self.spans: list[Span] = []
-        self.cores: defaultdict[str, dict[int, float]] = defaultdict(dict)
-        self.memory_bytes: defaultdict[str, dict[int, int]] = defaultdict(dict)
+        self.cores: defaultdict[str, BySecond] = defaultdict(BySecond)
+        self.memory_bytes: defaultdict[str, BySecond] = defaultdict(BySecond)
+        self._succeeded = BySecond()
         self._failed: Counter[int] = Counter()
         self._packed: defaultdict[int, array[int]] = defaultdict(lambda: array("Q"))
         """For each finished second, a flat array of pairs: a latency in µs, and the number of requests with it."""
-        self._figures: dict[range, tuple[int, tuple[int, int, dict[float, float | None]]]] = {}
+        self._compressed: dict[int, bytes] = {}
+        self._figures: dict[range, tuple[float, tuple[int, int, dict[float, float | None]]]] = {}
         self._at_s = 0
         self._micros: defaultdict[int, int] = defaultdict(int)
         self._open: dict[Condition, Span] = {}
@@ -135,6 +145,8 @@ class Timeline:
     def _pack(self) -> None:
         for micros, count in self._micros.items():
             self._packed[self._at_s].extend((max(micros, 0), count))
+        if self._micros:
+            self._succeeded.add(self._at_s, sum(self._micros.values()))
         self._micros.clear()
 
     def during(self, seconds: Iterable[int]) -> Second:
@@ -144,6 +156,8 @@ class Timeline:
         micros = Counter[int]()
         for at_s in seconds:
             failed += self._failed[at_s]
+            if at_s in self._compressed:
+                micros.update(_decompress(self._compressed[at_s]))
             packed = self._packed.get(at_s, ())
             for latency, count in zip(packed[::2], packed[1::2], strict=True):
                 micros[latency] += count
@@ -156,7 +170,9 @@ class Timeline:
         chart while this process generates load.
         """
         self._pack()
-        version = sum(len(self._packed.get(at_s, ())) + self._failed[at_s] for at_s in seconds)
+        version = sum(self._succeeded.during(seconds)) + sum(self._failed.get(at_s, 0) for at_s in seconds)
+        if len(self._figures) > FIGURES_MAX:
+            del self._figures[next(iter(self._figures))]
         if seconds not in self._figures or self._figures[seconds][0] != version:
             requests = self.during(seconds)
             percentiles_ms = {per_cent: requests.percentile_ms(per_cent) for per_cent in (50.0, 99.0, 100.0)}
@@ -172,13 +188,22 @@ class Timeline:
     def add(self, rows: Iterable[Sequence[Any]]) -> None:
         """Add the requests that a worker's ``take`` returned."""
         for at_s, failed, packed in rows:
-            self._failed[at_s] += failed
+            if failed:
+                self._failed[at_s] += failed
+            self._succeeded.add(at_s, sum(packed[1::2]))
             self._packed[at_s].extend(packed)
+
+    def _compress_old_seconds(self) -> None:
+        while len(self._packed) > UNCOMPRESSED_S:
+            at_s = next(iter(self._packed))
+            self._compressed[at_s] = _compress(self.during([at_s]).micros)
+            del self._packed[at_s]
 
     def note_poll(
         self, now_s: float, conditions: Collection[Condition], users: int, voters: Collection[str] | None = None
     ) -> None:
         """Record a poll: exactly these conditions hold now. A voter that joins or leaves gets a span of length 0."""
+        self._compress_old_seconds()
         for at_s in range(next(reversed(self.users), int(now_s) - 1) + 1, int(now_s)):
             self.users[at_s] = users  # A poll can take longer than a second.
         self.users[int(now_s)] = users
@@ -205,3 +230,17 @@ class Timeline:
                 for at_s in range(int(before_s), int(now_s)):
                     self.cores[node][at_s] = (now.cpu_s - before.cpu_s) / (now_s - before_s)
                     self.memory_bytes[node][at_s] = now.memory_bytes
+
+
+def _compress(micros: Mapping[int, int]) -> bytes:
+    """Store the differences between the sorted latencies, of which there are few distinct ones, and then the counts."""
+    latencies = sorted(micros)
+    numbers = [later - earlier for earlier, later in pairwise([0, *latencies])]
+    numbers += [micros[latency] for latency in latencies]
+    return zlib.compress(msgspec.msgpack.encode(numbers))
+
+
+def _decompress(compressed: bytes) -> dict[int, int]:
+    numbers = msgspec.msgpack.decode(zlib.decompress(compressed))
+    half = len(numbers) // 2
+    return dict(zip(accumulate(numbers[:half]), numbers[half:], strict=True))

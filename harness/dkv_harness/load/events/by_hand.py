@@ -7,9 +7,11 @@ leaders, changes of members and silent nodes. That is all that is known of a clu
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from bisect import bisect_right
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
-from itertools import pairwise
+from functools import cache
+from itertools import accumulate, islice, pairwise
 
 from dkv_harness.cluster.acts import Act
 from dkv_harness.cluster.crashes import Crash
@@ -59,7 +61,8 @@ def windows(
     A window that begins within another takes over the rest of its time. If no events are listed, the time before the
     first is the quiet (baseline) window. If there are no events at all, the result is empty.
     """
-    found = [*_commands(seen, window_s), *_polled(seen, listed, window_s)]
+    ends = ends_s(seen.acts)
+    found = [*_commands(seen, ends, window_s), *_polled(seen, ends, listed, window_s)]
     found += [_window(f"{crash.node} dies", crash.at_s, LEAD_S, crash.at_s + window_s) for crash in seen.crashes]
     found = [each for each in found if began_s + POLLED_LEAD_S < each.from_s and each.at_s < now_s]
     found.sort(key=lambda window: window.at_s)
@@ -95,7 +98,7 @@ def _window(command: str, at_s: float, lead_s: float, to_s: float) -> EventWindo
     return EventWindow(command, at_s - lead_s, at_s, to_s, done_s=at_s)
 
 
-def _commands(seen: Seen, window_s: float) -> Iterator[EventWindow]:
+def _commands(seen: Seen, ends: Mapping[Act, float], window_s: float) -> Iterator[EventWindow]:
     """Yield a window for each command by hand. That of a pause or a slowdown lasts as long as the fault."""
     commands: dict[tuple[int, float], list[Act]] = {}
     for act in seen.acts:
@@ -105,19 +108,26 @@ def _commands(seen: Seen, window_s: float) -> Iterator[EventWindow]:
         first = acts[0]
         done_s = acts[-1].done_s
         at_s, lead_s = (done_s, 0.0) if Event(first.command).ends_a_fault else (first.began_s, LEAD_S)
-        until_s = done_s if first.verb in ("kill", "stop") else ended_s(first, seen.acts)
+        until_s = done_s if first.verb in ("kill", "stop") else ends[first]
         window = _window(f"{first.command}, by hand", at_s, lead_s, max(until_s, done_s + window_s))
         yield replace(window, done_s=done_s, nodes=tuple(dict.fromkeys(name for act in acts for name in act.nodes)))
 
 
-def ended_s(act: Act, acts: Sequence[Act]) -> float:
-    """Return when the fault that ``act`` made was ended, which may be never. Any other act ends when it is done."""
-    if act.verb not in _ENDED_BY:
-        return act.done_s
+def ends_s(acts: Sequence[Act]) -> dict[Act, float]:
+    """Return when the fault that each act made was ended, which may be never. Any other act ends when it is done."""
+    ordered = sorted(acts, key=lambda act: act.done_s)
+    removed_s = {act.nodes: act.done_s for act in reversed(ordered) if act.verb == "remove"}
+    found = {}
+    for place, act in enumerate(ordered):
+        is_member = act.began_s < removed_s.get(act.nodes, math.inf)  # ``remove`` stops its node afterwards.
+        is_fault = is_member and act.verb in _ENDED_BY
+        found[act] = _healed_s(act, islice(ordered, place, None)) if is_fault else act.done_s
+    return found
+
+
+def _healed_s(act: Act, later_acts: Iterable[Act]) -> float:
     left = set(act.nodes)
-    if any(each.verb == "remove" and each.nodes == act.nodes and each.done_s <= act.began_s for each in acts):
-        return act.done_s  # ``remove`` stops the node afterwards, when it is no member any more.
-    for later in acts:
+    for later in later_acts:
         has_left = later.verb in ("leave", "remove") and act.nodes
         if later.done_s > act.done_s and (later.verb in _ENDED_BY[act.verb] or has_left):
             left -= set(later.nodes or act.nodes)
@@ -126,11 +136,23 @@ def ended_s(act: Act, acts: Sequence[Act]) -> float:
     return math.inf
 
 
-def _polled(seen: Seen, listed: Sequence[EventWindow], window_s: float) -> Iterator[EventWindow]:
+def _polled(
+    seen: Seen, ends: Mapping[Act, float], listed: Sequence[EventWindow], window_s: float
+) -> Iterator[EventWindow]:
     """Yield the windows of the polled changes that no act, crash or other fault explains."""
-    faults = [(act, ended_s(act, seen.acts)) for act in seen.acts]
+    faults = ends.items()
     causes = [(act.began_s, to_s) for act, to_s in faults] + [(crash.at_s, math.inf) for crash in seen.crashes]
     causes += [(window.at_s, window.done_s) for window in listed if window.error]
+    slack_s = max(window_s, UNSEEN_S)
+
+    @cache
+    def explained(node: str, state: str) -> _Periods:
+        if state == State.PAUSED:
+            periods = [(act.began_s, to_s) for act, to_s in faults if node in act.nodes and act.verb != "start"]
+        else:
+            periods = causes + [(each.from_s - UNSEEN_S, each.to_s) for each in seen.spans if _causes(each, state)]
+        return _Periods((from_s, to_s + slack_s) for from_s, to_s in periods)
+
     polled_s = max((span.to_s for span in seen.spans), default=0)
     first_leader = next((span for span in seen.spans if span.condition.state == LEADS), None)
     for span in seen.spans:
@@ -138,19 +160,27 @@ def _polled(seen: Seen, listed: Sequence[EventWindow], window_s: float) -> Itera
         state = span.condition.state
         if state not in _POLLED or span is first_leader:
             continue
-        if state == State.PAUSED:
-            periods = [(act.began_s, to_s) for act, to_s in faults if node in act.nodes and act.verb != "start"]
-        else:
-            periods = causes + [(each.from_s - UNSEEN_S, each.to_s) for each in seen.spans if _causes(each, span)]
-        if not any(from_s <= span.from_s <= to_s + max(window_s, UNSEEN_S) for from_s, to_s in periods):
+        if span.from_s not in explained(node if state == State.PAUSED else "", state):
             beginning, end = (name.format(node) for name in _POLLED[state])
             yield _window(beginning, span.from_s, POLLED_LEAD_S, max(span.from_s + window_s, span.to_s if end else 0))
             if end and span.to_s < polled_s:
                 yield _window(end, span.to_s, 0, span.to_s + window_s)
 
 
-def _causes(cause: Span, effect: Span) -> bool:
-    """Whether one polled condition explains another: any fault a new leader, and an injected fault a silence."""
+def _causes(cause: Span, state: str) -> bool:
+    """Whether a polled condition explains a state: any fault a new leader, and an injected fault a silence."""
     if cause.condition.state == LEADS or cause.condition.label == LEADERLESS:
         return False
-    return effect.condition.state == LEADS or (effect.condition.state == SILENT and cause.condition.state != SILENT)
+    return state == LEADS or (state == SILENT and cause.condition.state != SILENT)
+
+
+class _Periods:
+    """Periods that may overlap. A long test has thousands, and is asked for its windows while it generates load."""
+
+    def __init__(self, periods: Iterable[tuple[float, float]]) -> None:
+        ordered = sorted(periods)
+        self._begins_s = [from_s for from_s, _ in ordered]
+        self._latest_ends_s = [*accumulate((to_s for _, to_s in ordered), max, initial=-math.inf)]
+
+    def __contains__(self, at_s: float) -> bool:
+        return at_s <= self._latest_ends_s[bisect_right(self._begins_s, at_s)]

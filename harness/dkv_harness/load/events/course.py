@@ -203,7 +203,7 @@ class Course:
         seconds = window.seconds - self._latency_s
         if window.seconds < quiet.JUDGED_S_MIN or seconds <= 0:
             return None
-        ended = len(run.ledger.log.ended_between(window.began_s, math.inf))
+        ended = window.latencies.ended_inside()
         test_s = window.seconds + flags.planned_s(run.plan.events, run.options.dkv_event_time)
         if shortfall.is_short(rate_per_s * seconds, ended, seconds, test_s):
             return shortfall.rate_to_try(ended / seconds)
@@ -213,7 +213,7 @@ class Course:
         return quiet.is_strained(self._quiet_requests(), self._run.ledger.window.generator_share, self._latency_s)
 
     def _quiet_requests(self) -> list[Request]:
-        return self._run.ledger.log.ended_between(self._events.windows[0].from_s, math.inf)
+        return self._run.ledger.requests_around(self._events.windows[0].from_s, math.inf)
 
     def _carry_out(self, began_s: int) -> None:
         run = self._run

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 
 import gevent
 import gevent.event
@@ -22,9 +23,10 @@ from dkv_harness.load.cluster.event_process import END_S, EventProcess, Order
 from dkv_harness.load.cluster.polling import POLL_S
 from dkv_harness.load.cluster.traffic import Traffic
 from dkv_harness.load.cluster.under_load import UnderLoad
-from dkv_harness.load.counters.timeline import Timeline
+from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.events import by_hand, recorded_clients
 from dkv_harness.load.events.recorded_clients import RecordedClients
+from dkv_harness.load.options import flags
 from dkv_harness.load.patches.raised import RAISED
 from dkv_harness.load.verdict import screen
 from dkv_harness.load.verdict.failures import Disturbances
@@ -32,19 +34,24 @@ from dkv_harness.load.verdict.judging import Happened
 from dkv_harness.results import event_costs
 from dkv_harness.results.event_costs import Cost, EventWindow, costs
 from dkv_harness.results.measurements import EventList
-from dkv_harness.results.request_log import RequestLog
 
 MARGIN_S = 5.0
 """While a test runs, a row is computed from the requests that ended in its window or within this time of it."""
+FOLD_PERIOD_S = 20.0
+"""How often a long test folds its requests. Each time it reads the cluster's whole record of commands."""
+FOLD_PAUSE_S = 0.002
+FOLD_SHARE = 0.25
+"""Folding pauses for the users, and then works for this share of the time that they took. So it delays no request for
+long, and still keeps up in a busy process.
+"""
 
 
 class EventRun:
     """The events of one test. Every test has one, since events may be made by hand; ``prepare`` adds listed events."""
 
-    def __init__(self, cluster: UnderLoad, timeline: Timeline, log: RequestLog, window_s: float) -> None:
+    def __init__(self, cluster: UnderLoad, ledger: Ledger, window_s: float) -> None:
         self._cluster = cluster
-        self._timeline = timeline
-        self._log = log
+        self._ledger = ledger
         self._window_s = window_s
         self.windows: list[EventWindow] = []
         """The quiet window and those of the listed events, as last reported."""
@@ -119,6 +126,8 @@ class EventRun:
             for report in process.reports():
                 self.windows = report.windows or self.windows
                 self.error = report.error
+                if report.kind == "progress":
+                    continue
                 if report.kind != "done":
                     say(end="\n" if is_in_line else "")
                     is_in_line = False
@@ -157,7 +166,7 @@ class EventRun:
     def seen(self) -> by_hand.Seen:
         """Return what has happened to the cluster since the test began."""
         done = acts.read(run_dir, self._began_s) if (run_dir := self._cluster.run_dir) else []
-        return by_hand.Seen(self._timeline.spans, done, self._cluster.crashes(self._began_s), self._listed_by)
+        return by_hand.Seen(self._ledger.timeline.spans, done, self._cluster.crashes(self._began_s), self._listed_by)
 
     def disturbances(self, ended_s: float) -> Disturbances:
         """Return the times of the events, in a test whose load has lasted until ``ended_s``."""
@@ -165,7 +174,8 @@ class EventRun:
 
     def happened(self, measured_s: float, ended_s: float) -> Happened:
         """Return the events of a finished test. They have windows, up to ``measured_s``, if it kept its requests."""
-        windows = self._windows(min(self._ended_s, measured_s)) if self.windows or len(self._log) else []
+        has_requests = self._ledger.log or self._ledger.folded.is_used
+        windows = self._windows(min(self._ended_s, measured_s), self.windows) if self.windows or has_requests else []
         when = "before the first event" if self.windows else "during the test"
         unused = when if self._traffic and self._traffic.is_absent else ""
         history = self.judged.check if self.judged else None
@@ -181,16 +191,38 @@ class EventRun:
         """Return the table of a running test. Finished rows are cached, since computing them delays the load."""
         now_s = time.time()
         rows = list[Cost]()
-        for window in self._windows(self._ended_s or now_s):
+        for window in self._windows(self._ended_s or now_s, self.windows):
             if window.to_s is None or window.to_s > now_s - TAIL_S:
                 rows.append(Cost(window))
                 continue
             if (times_s := (window.from_s, window.to_s)) not in self._rows_so_far:
-                requests = self._log.ended_between(window.from_s - MARGIN_S, window.to_s + MARGIN_S)
+                if window.from_s < self._ledger.folded.table.until_s:
+                    rows.append(self._ledger.folded.table.cost(window))
+                    continue
+                requests = self._ledger.requests_around(window.from_s - MARGIN_S, window.to_s + MARGIN_S)
                 (self._rows_so_far[times_s],) = costs(requests, [window], rows[0] if rows else None)
             rows.append(self._rows_so_far[times_s])
         return rows
 
-    def _windows(self, now_s: float) -> list[EventWindow]:
-        began_s = self.windows[0].from_s if self.windows else self._began_s
-        return by_hand.windows(self.seen(), self.windows, began_s, now_s, self._window_s)
+    def keep_folding(self, collect: Callable[[], None]) -> None:
+        """Fold the requests once there are many, until killed. ``collect`` brings the open requests up to date."""
+        ledger = self._ledger
+        while True:
+            gevent.sleep(FOLD_PERIOD_S)
+            if ledger.folded.is_used or len(ledger.log) + len(ledger.window.pauses_s) >= flags.EVENT_REQUESTS_MAX:
+                collect()
+                self._fold()
+
+    def _fold(self) -> None:
+        now_s = time.time()
+        listed = [replace(each, to_s=each.to_s or now_s) if each.from_s else each for each in self.windows]
+        pause_at_s = 0.0
+        for _ in self._ledger.fold(now_s, self._windows(now_s, listed)):
+            if (paused_s := time.monotonic()) >= pause_at_s:
+                gevent.sleep(FOLD_PAUSE_S)
+                resumed_s = time.monotonic()
+                pause_at_s = resumed_s + FOLD_SHARE * (resumed_s - paused_s)
+
+    def _windows(self, now_s: float, listed: Sequence[EventWindow]) -> list[EventWindow]:
+        began_s = listed[0].from_s if listed else self._began_s
+        return by_hand.windows(self.seen(), listed, began_s, now_s, self._window_s)

@@ -29,7 +29,7 @@ from dkv_harness.history import files as history_files
 from dkv_harness.history.events import Event, EventType, Header
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
 from dkv_harness.interfaces import Client
-from dkv_harness.load.events.by_hand import ended_s
+from dkv_harness.load.events.by_hand import ends_s
 from dkv_harness.report import files as reports
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
@@ -113,8 +113,9 @@ def keep(path: Path, judged: Judged, system: str, acts: Sequence[Act]) -> Path:
 
 
 def _faults(acts: Sequence[Act], judged: Judged) -> Iterator[FaultRecord]:
+    ends = ends_s(acts)
     for number, act in enumerate(acts, 1):
-        for phase, at_s in ((Phase.INJECT, act.began_s), (Phase.HEAL, ended_s(act, acts))):
+        for phase, at_s in ((Phase.INJECT, act.began_s), (Phase.HEAL, ends[act])):
             time_s = min(at_s - judged.began_s, judged.events[-1].time_s)
             yield FaultRecord(fault=number, kind=act.verb, phase=phase, began_s=time_s, ended_s=time_s, nodes=act.nodes)
 

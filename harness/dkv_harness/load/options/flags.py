@@ -27,10 +27,9 @@ EVENTS_RATE_PER_S = 500
 """The default rate of a test with events: a tenth of what two cores serve, and still one request every 2 ms."""
 NEEDS_KV_USER = "--dkv-rate and --dkv-find-limit need a KvUser"
 COMMAND_S = 1
-EVENT_REQUESTS_MAX = 5_000_000
-"""COMMAND_S is about how long an event's command takes. EVENT_REQUESTS_MAX is the most requests that are logged for the
-table of events; that many take a gigabyte.
-"""
+"""About how long an event's command takes."""
+EVENT_REQUESTS_MAX = 200_000
+"""A test with more requests folds them into the rows of its table of events. Judging this many at once takes 80 MB."""
 TIMEOUT_S = 5.0
 WORKER_AWAIT_S_MAX = 45.0
 """A worker's longest wait for answers at a test's end. Locust ends one that has read no heartbeat for a minute."""
@@ -187,7 +186,7 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     rate_per_s, stages = parse_rate(options.dkv_rate)
     required = options.dkv_require.strip()
     terms = parse_requirement(required) if required else ()
-    events = _events(options.dkv_events if listed is None else listed, options, rate_per_s or EVENTS_RATE_PER_S, terms)
+    events = _events(options.dkv_events if listed is None else listed, options, terms)
     if not can_pace and (rate_per_s or options.dkv_find_limit):
         raise NeedsKvUser(
             f"{NEEDS_KV_USER}, since other users keep their own waits: set their load by -u and wait_time"
@@ -262,7 +261,7 @@ def _client(options: Any, events: tuple[Event, ...]) -> str:
     return str(options.dkv_client)
 
 
-def _events(listed: str, options: Any, rate_per_s: float, terms: tuple[Term, ...]) -> tuple[Event, ...]:
+def _events(listed: str, options: Any, terms: tuple[Term, ...]) -> tuple[Event, ...]:
     try:
         events = parse_events(listed) if listed.strip() else ()
     except ValueError as error:
@@ -275,8 +274,6 @@ def _events(listed: str, options: Any, rate_per_s: float, terms: tuple[Term, ...
         return ()
     if options.dkv_find_limit or options.dkv_ramp or ":" in str(options.dkv_rate):
         raise ValueError("--dkv-events compares windows at one rate: leave out the ramp or --dkv-find-limit")
-    if rate_per_s * planned_s(events, options.dkv_event_time) > EVENT_REQUESTS_MAX:
-        raise ValueError(f"--dkv-events keeps {EVENT_REQUESTS_MAX:,} requests at most: lower the rate")
     return events
 
 

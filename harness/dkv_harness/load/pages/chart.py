@@ -11,6 +11,7 @@ from datetime import UTC, datetime
 from html import escape
 
 from dkv.notation import counted
+from dkv_harness.load.counters.by_second import BySecond
 from dkv_harness.load.counters.resources import Quantity
 from dkv_harness.load.counters.timeline import Condition, Span, Timeline
 from dkv_harness.results import wording
@@ -202,29 +203,34 @@ def _panels(timeline: Timeline, axis: Axis) -> dict[str, list[Line]]:
     panels: dict[str, list[Line]] = {
         "Requests per second": [("succeeded", GREEN, rates[0]), ("failed", RED, rates[1])],
         LATENCY: [("p50", BLUE, latencies[50]), ("p99", BROWN, latencies[99]), ("longest", GREY, latencies[100])],
-        "Users": [("running", BLUE, _means(axis, timeline.users))],
+        "Users": [
+            ("running", BLUE, _means(axis, lambda step: [timeline.users[at] for at in step if at in timeline.users]))
+        ],
     }
     if timeline.cores:
         panels["CPU, % of a core"] = _by_node(axis, timeline.cores, 100)
         panels["Memory, MiB"] = _by_node(axis, timeline.memory_bytes, 2**-20)
-    if timeline.shares.seconds:
-        busiest = {at: 100 * max(each.values()) / each.total() for at, each in timeline.shares.seconds.items()}
-        panels["Share of the requests, %"] = [("busiest node", BLUE, _means(axis, busiest))]
+    answered = {step.start: timeline.shares.during(step) for step in axis.steps}
+    if any(answered.values()):
+        busiest = {
+            at: 100 * max(each.values()) / each.total() if each.total() else None for at, each in answered.items()
+        }
+        panels["Share of the requests, %"] = [("busiest node", BLUE, busiest)]
     return panels
 
 
-def _by_node(axis: Axis, nodes: Mapping[str, Mapping[int, float]], factor: float) -> list[Line]:
-    return [(node, colour, _means(axis, nodes[node], factor)) for node, colour in _colours(nodes).items()]
+def _by_node(axis: Axis, nodes: Mapping[str, BySecond], factor: float) -> list[Line]:
+    return [(node, colour, _means(axis, nodes[node].during, factor)) for node, colour in _colours(nodes).items()]
 
 
-def _colours(nodes: Mapping[str, Mapping[int, float]]) -> dict[str, str]:
-    busiest = sorted(nodes, key=lambda node: -sum(nodes[node].values()))[: len(NODE_COLOURS)]
+def _colours(nodes: Mapping[str, BySecond]) -> dict[str, str]:
+    busiest = sorted(nodes, key=lambda node: -nodes[node].total())[: len(NODE_COLOURS)]
     colours = dict(zip(sorted(busiest, key=by_number), NODE_COLOURS, strict=False))
     return colours | {node: FAINT for node in nodes if node not in colours}
 
 
-def _means(axis: Axis, values: Mapping[int, float], factor: float = 1) -> dict[int, float | None]:
-    known = {step.start: [values[at] for at in step if at in values] for step in axis.steps}
+def _means(axis: Axis, during: Callable[[range], Sequence[float]], factor: float = 1) -> dict[int, float | None]:
+    known = {step.start: during(step) for step in axis.steps}
     return {at: factor * sum(those) / len(those) if those else None for at, those in known.items()}
 
 

@@ -22,6 +22,7 @@ import msgspec
 from dkv.notation import counted
 from dkv_harness.errors import how_to_install
 from dkv_harness.history.records import Validity
+from dkv_harness.load.counters.folding import Folded
 from dkv_harness.load.counters.latency import rounded
 from dkv_harness.load.counters.timeline import BITS, Timeline
 from dkv_harness.load.counters.window import Window
@@ -75,6 +76,7 @@ class Outcome:
     listed: EventList | None = None
     """The events of the verdict's table and their conditions; None if there were none."""
     log: RequestLog = field(default_factory=RequestLog)
+    folded: Folded = field(default_factory=Folded)
 
 
 def cell_of(options: Any, plan: Plan, user_names: Sequence[str], users: int, nodes: int) -> Cell:
@@ -174,7 +176,7 @@ def write(path: Path, outcome: Outcome) -> None:
 
 
 def _write_rows(path: Path, rows: Iterator[dict[str, Any]]) -> None:
-    write_atomically(path, b"".join(msgspec.json.encode(row) + b"\n" for row in rows))
+    write_atomically(path, (msgspec.json.encode(row) + b"\n" for row in rows))
 
 
 def _highest_rate(outcome: Outcome) -> Figure:
@@ -208,16 +210,15 @@ def stretches(began_s: float, ended_s: float) -> list[range]:
 
 
 def _stretches_by_name(outcome: Outcome) -> dict[str, list[dict[int, int]]]:
-    """Return each name's successes in each stretch of the time that the log covers, which a long test can outlast."""
+    """Return each name's successes in each stretch of the test."""
     log = outcome.log
-    if not log:
+    if not (log or outcome.folded.is_used):
         return {}
     window = outcome.verdict.window
-    (last,) = log.requests(len(log) - 1)
     routes = window.latencies.routes()
     found: dict[str, list[dict[int, int]]] = {}
-    for seconds in stretches(window.began_s, min(window.ended_s, last.ended_s)):
-        histograms = {route: Counter[int]() for route in routes}
+    for seconds in stretches(window.began_s, window.ended_s):
+        histograms = {route: outcome.folded.successes.during(seconds, route) for route in routes}
         for request in log.ended_between(seconds.start, seconds.stop):
             if request.has_succeeded and request.route in routes:
                 histograms[request.route][rounded(round(request.took_s * 1e6), BITS)] += 1
@@ -252,7 +253,7 @@ def _seconds(timeline: Timeline) -> Iterator[dict[str, Any]]:
             "failed": requests.failed,
             **{name: requests.percentile_ms(at) for name, at in (("p50_ms", 50), ("p99_ms", 99), ("max_ms", 100))},
             "cores": {node: round(cores[at_s], 2) for node, cores in timeline.cores.items() if at_s in cores},
-            "memory_bytes": {node: used[at_s] for node, used in timeline.memory_bytes.items() if at_s in used},
+            "memory_bytes": {node: int(used[at_s]) for node, used in timeline.memory_bytes.items() if at_s in used},
             "conditions": [
                 span.condition.label for span in timeline.spans if span.from_s < at_s + 1 and span.to_s >= at_s
             ],

@@ -203,7 +203,7 @@ class CoordinatingRun(Run):
         self._troubles: list[Reason] = []
         self._edits = Edits(self.options)
         self._rise = Rise(shape.stages if isinstance(shape := self.environment.shape_class, choices.Ramp) else ())
-        self._events = EventRun(self.cluster, self.timeline, self.ledger.log, self.options.dkv_event_time)
+        self._events = EventRun(self.cluster, self.ledger, self.options.dkv_event_time)
         self._course = Course(self, self._events, self._edits)
 
     def _start(self) -> None:
@@ -230,6 +230,8 @@ class CoordinatingRun(Run):
             raise GreenletExit
         super()._start()
         self.tasks.spawn(self._supervise)
+        if self.ledger.keeps_requests:
+            self.tasks.spawn(self._events.keep_folding, self.collect)
         if self.ledger.keeps_seconds:
             self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
         machine = usage.Machine(self.cluster.run_dir, knows_all=self._knows_local_processes())
@@ -255,18 +257,12 @@ class CoordinatingRun(Run):
             self._warnings.append(sentence)
 
     def _supervise(self) -> None:
-        """Count the users, follow the page's edits, and stop logging requests when the log is full."""
+        """Count the users, and follow the page's edits."""
         while True:
             since_s = time.time()
             sleep(polling.POLL_S)
             self.window.user_s += self.environment.runner.user_count * (time.time() - max(since_s, self.window.began_s))
             self._warn(self._edits.follow())
-            is_bounded = self.plan.events and self.plan.rate_per_s  # ``flags`` has refused what would be too many.
-            kept = len(self.ledger.log) + len(self.window.pauses_s)
-            if self.ledger.keeps_requests and not is_bounded and kept >= flags.EVENT_REQUESTS_MAX:
-                self.ledger.keeps_requests = False
-                self._events.stop_clock()
-                self._warn([f"the table of events ends here: it keeps {flags.EVENT_REQUESTS_MAX:,} requests at most"])
 
     def _note_cluster(self) -> None:
         if version := self.cluster.version():
@@ -528,7 +524,9 @@ class CoordinatingRun(Run):
             self._unprinted += screen.lines(Rank.ALWAYS, f"history: {history}")
         listed = self._events.listed(self.plan.listed, verdict.costs)
         log = self.ledger.measured.log
-        results.write(path, results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed, log))
+        folded = self.ledger.folded
+        outcome = results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed, log, folded)
+        results.write(path, outcome)
         self._unprinted += screen.lines(Rank.ALWAYS, f"plots: {path / results.PAGE}")
         self._is_kept = True
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from dkv_harness.load.counters.bottleneck import Cores
-from dkv_harness.load.counters.latency import spellings
+from dkv_harness.load.counters.folding import as_requests
 from dkv_harness.load.counters.ledger import Ledger
-from dkv_harness.load.counters.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term
+from dkv_harness.load.counters.requirement import EACH_EVENT, EVENT_TIMES, Finding, Term, is_about
 from dkv_harness.load.verdict import table
 from dkv_harness.results import stalls, wording
 from dkv_harness.results.event_costs import Cost
@@ -23,9 +23,10 @@ def of_terms(
         texts = ",".join(term.text for term in terms)
         yield f"{texts} has shown nothing: the application sent this cluster no request {unused_cluster}"
     if of_times := [term for term in terms if term.measure in EVENT_TIMES]:
-        ordered = sorted([*ledger.log.requests(), *waiting, *table.silences(ledger), *table.pauses(ledger)])
+        requests = [*ledger.log.requests(), *waiting, *table.silences(ledger), *as_requests(ledger.window.pauses_s)]
         for term in of_times:
-            yield from _of_sparse(term, [request for request in ordered if _is_about(term, request)], costs)
+            own = [request for request in requests if is_about(term, request.route, request.is_write)]
+            yield from _of_sparse(term, sorted(own + ledger.folded.observed(term)), costs)
 
 
 def of_machine(findings: Sequence[Finding], cores: Cores) -> Iterator[str]:
@@ -33,12 +34,6 @@ def of_machine(findings: Sequence[Finding], cores: Cores) -> Iterator[str]:
     recoveries = [finding for finding in findings if finding.term.measure == "recovery" and finding.value is not None]
     if cores.is_machine_full and not all(finding.held for finding in recoveries):
         yield f"the recovery may be that of {cores.cause()}; lower the load, or free some cores"
-
-
-def _is_about(term: Term, request: Request) -> bool:
-    if term.name:
-        return term.name in spellings(*request.route)
-    return term.measure != ("read-stall" if request.is_write else "write-stall")
 
 
 def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[Cost]) -> Iterator[str]:

@@ -11,7 +11,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from functools import cache
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import NamedTuple
 
 from dkv_harness.load.clients.replies import UNANSWERED
@@ -70,7 +70,8 @@ def open_requests(ledger: Ledger, events: Disturbances, plan: Plan) -> Iterator[
     @cache
     def calm_s() -> float:
         """An answer that waited for an event does not show how long one usually takes."""
-        return max((each.took_s for each in log.requests() if events.is_calm(each.began_s)), default=math.inf)
+        requests = chain(log.requests(), ledger.folded.slowest())
+        return max((each.took_s for each in requests if events.is_calm(each.began_s)), default=math.inf)
 
     @cache
     def limit_s(name: str) -> float:

@@ -114,7 +114,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         caveats += _about(["the test ended before the search did, so the limit may be higher."], Affects.LIMIT)
     overtime_s = ledger.window.ended_s - window.ended_s
     events = () if happened.steps else happened.windows[1:]
-    evidence = profiling.Evidence(happened.names, events, measured.log, ledger.timeline.resources)
+    evidence = profiling.Evidence(happened.names, events, measured.latencies_by_time, ledger.timeline.resources)
     return replace(
         verdict, caveats=caveats, profile=profile, evidence=evidence, code_on_error=code_on_error, overtime_s=overtime_s
     )

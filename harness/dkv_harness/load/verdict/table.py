@@ -6,7 +6,8 @@ import math
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
-from dkv_harness.load.clients.replies import UNANSWERED, is_write
+from dkv_harness.load.clients.replies import UNANSWERED
+from dkv_harness.load.counters.folding import as_requests
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.results import event_costs
 from dkv_harness.results.event_costs import REST, Cost, EventWindow
@@ -18,18 +19,26 @@ def rows(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow])
 
     Locust times a streamed answer only up to its headers, so the pauses of its body are added as stalls.
     """
-    if not windows:
+    costs = _of_requests(ledger, waiting, windows)
+    if not costs:
         return []
-    requests = ledger.log.requests() + waiting
-    paused = pauses(ledger)
+    paused = as_requests(ledger.window.pauses_s)
     waits = [*waiting, *silences(ledger), *paused]
-    inside = [_with_waits(row, waits) for row in event_costs.costs(requests, windows)]
-    counted = [each for each in requests if each.ended_s >= ledger.reset_s]
-    quiet, *others = event_costs.with_outside(inside, counted)
+    quiet, *others = (_with_waits(row, waits) for row in costs)
     if in_rest := [(each.took_s, each) for each in paused if _is_in_rest(each.began_s, windows)]:
         rest = _with_stalls(quiet.outside.get(REST, Cost(EventWindow(REST))), in_rest)
         quiet = replace(quiet, outside={**quiet.outside, REST: rest})
     return [quiet, *others]
+
+
+def _of_requests(ledger: Ledger, waiting: list[Request], windows: Sequence[EventWindow]) -> list[Cost]:
+    if ledger.folded.is_used:
+        return ledger.folded.finish(ledger.log, waiting, windows)
+    if not windows:
+        return []
+    requests = ledger.log.requests() + waiting
+    counted = [each for each in requests if each.ended_s >= ledger.reset_s]
+    return event_costs.with_outside(event_costs.costs(requests, windows), counted)
 
 
 def silences(ledger: Ledger) -> list[Request]:
@@ -38,14 +47,6 @@ def silences(ledger: Ledger) -> list[Request]:
     return [
         Request(wait.began_s, wait.age_s, row.is_write, "", is_open=True, route=(row.name, wait.method))
         for wait, row in silent
-    ]
-
-
-def pauses(ledger: Ledger) -> list[Request]:
-    """Return, as requests, the waits for the data of streams."""
-    return [
-        Request(at_s, age_s, is_write(method, name), "", route=(name, method))
-        for (name, method, at_s), age_s in ledger.window.pauses_s.items()
     ]
 
 

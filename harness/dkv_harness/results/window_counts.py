@@ -1,0 +1,160 @@
+"""``WindowCounts`` sums up the requests of one row of the table of events, in bounded memory. Pure.
+
+A row normally leaves out the delays that the load generator itself caused. Whether it may is known only at the
+window's end, so latencies and stalls are counted both *gross*, with those delays, and *net*.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from dkv_harness.results import recovery
+from dkv_harness.results.percentiles import percentile
+from dkv_harness.results.recovery import Disturbance, Recovery
+from dkv_harness.results.request_log import Request, Route
+
+SLOW_S = 0.05
+"""A request that takes longer than this is slow: ten times a usual latency, and below any election timeout."""
+HELD_SHARE_MAX = 0.5
+"""The greatest share of a window's requests whose delay by the load generator is left out. Beyond it too few are left
+to show a stall, so all latencies count in full.
+"""
+LATEST_REQUESTS = 5_000
+"""How many requests of earlier parts are kept, for the latency at a window's end. Each seventh still has a p99."""
+UNJUDGED_REQUESTS = 2_000
+"""The recovery is brought up to date after this many requests, which takes a few milliseconds."""
+
+Kind = bool | None
+"""Chooses the writes (True), the reads (False), or all requests (None)."""
+
+
+@dataclass(slots=True)
+class Times:
+    """The latencies of some requests. ``answers`` and ``waits`` are as in ``percentiles``."""
+
+    requests: int = 0
+    slow: int = 0
+    failures: Counter[str] = field(default_factory=Counter)
+    answers: Counter[float] = field(default_factory=Counter)
+    waits: Counter[float] = field(default_factory=Counter)
+    hung_s: float = 0.0
+    """The age of the oldest request that has failed by getting no answer."""
+
+    @classmethod
+    def of(cls, requests: Sequence[Request], rounded_s: Callable[[float], float] = float) -> Times:
+        succeeded_s = [each.took_s for each in requests if not (each.code or each.is_open)]
+        others = [each for each in requests if each.code or each.is_open]
+        return cls(
+            requests=len(requests),
+            slow=sum(1 for each in requests if each.code or each.took_s > SLOW_S),
+            failures=Counter(each.code for each in others if each.code),
+            answers=Counter(map(rounded_s, filter(None, succeeded_s))),
+            waits=Counter(rounded_s(each.took_s) for each in others),
+            hung_s=max((each.took_s for each in others if each.is_open and each.code), default=0.0),
+        )
+
+    def add(self, other: Times) -> None:
+        self.requests += other.requests
+        self.slow += other.slow
+        self.failures.update(other.failures)
+        self.answers.update(other.answers)
+        self.waits.update(other.waits)
+        self.hung_s = max(self.hung_s, other.hung_s)
+
+    def percentile_ms(self, per_cent: float) -> float | None:
+        """Return a percentile. If no request was answered, return ``hung_s`` in its place."""
+        took_s = percentile(per_cent, self.answers, self.waits) or self.hung_s
+        return took_s * 1e3 if took_s else None
+
+
+class LongestStalls:
+    """The longest stall of each route, by that route and by whether it writes."""
+
+    def __init__(self) -> None:
+        self.gross_s: dict[tuple[Route, bool], float] = {}
+        self.net_s: dict[tuple[Route, bool], float] = {}
+
+    def note(self, request: Request, stall_s: float) -> None:
+        key = request.route, request.is_write
+        if stall_s > self.net_s.get(key, -math.inf):
+            self.gross_s[key] = max(stall_s, self.gross_s.get(key, 0.0))
+            self.net_s[key] = max(stall_s - request.held_s, self.net_s.get(key, 0.0))
+
+
+class WindowCounts:
+    """Gets a window's requests in order, at once or in parts. ``rounded_s`` bounds the number of distinct latencies."""
+
+    def __init__(self, recoveries: Mapping[Kind, Recovery], rounded_s: Callable[[float], float] = float) -> None:
+        self._recoveries = recoveries
+        self._rounded_s = rounded_s
+        self._gross: defaultdict[bool, Times] = defaultdict(Times)
+        self._net: defaultdict[bool, Times] = defaultdict(Times)
+        self._latest: list[Request] = []
+        self._unjudged: list[Request] = []
+        self.requests = 0
+        self.held = 0
+        """The number of requests that the load generator delayed."""
+
+    def add(self, part: Sequence[Request]) -> None:
+        self._drop_earlier_parts()
+        self._latest += part
+        if self._recoveries:
+            self._unjudged += part
+        held = sum(1 for each in part if each.held_s > 0)
+        self.held += held
+        self.requests += len(part)
+        for is_write in (False, True):
+            own = _of_kind(part, is_write)
+            gross = Times.of(own, self._rounded_s)
+            self._gross[is_write].add(gross)
+            self._net[is_write].add(Times.of(_net(own), self._rounded_s) if held else gross)
+
+    def times(self, kind: Kind) -> Times:
+        together = Times()
+        for is_write, times in (self._net if self._is_net else self._gross).items():
+            if kind in (None, is_write):
+                together.add(times)
+        return together
+
+    def latest(self, kind: Kind) -> list[Request]:
+        """Return the requests of the last part, after up to LATEST_REQUESTS earlier ones."""
+        return self._as_counted(self._latest, kind)
+
+    def finish(self, window_end_s: float) -> dict[Kind, Disturbance | None]:
+        """Return the disturbance of each kind that has a ``Recovery``."""
+        return {
+            kind: its_recovery.finish(self._as_counted(self._unjudged, kind), window_end_s)
+            for kind, its_recovery in self._recoveries.items()
+        }
+
+    @property
+    def _is_net(self) -> bool:
+        return self.held <= HELD_SHARE_MAX * self.requests
+
+    def _as_counted(self, requests: Iterable[Request], kind: Kind) -> list[Request]:
+        own = _of_kind(requests, kind)
+        return _net(own) if self._is_net else own
+
+    def _drop_earlier_parts(self) -> None:
+        """The last END_S stay unjudged, since they decide whether latency has recovered if the window ends now."""
+        del self._latest[:-LATEST_REQUESTS]
+        unjudged = self._unjudged
+        if len(unjudged) < UNJUDGED_REQUESTS:
+            return
+        until_s = math.floor(unjudged[-1].began_s - recovery.END_S)
+        if until_s < unjudged[0].began_s:
+            return
+        for kind, its_recovery in self._recoveries.items():
+            its_recovery.add(self._as_counted(unjudged, kind), until_s)
+        self._unjudged = [each for each in unjudged if each.began_s > until_s]
+
+
+def _of_kind(requests: Iterable[Request], kind: Kind) -> list[Request]:
+    return [each for each in requests if kind is None or each.is_write == kind]
+
+
+def _net(requests: Iterable[Request]) -> list[Request]:
+    return [each._replace(took_s=each.took_s - each.held_s) if each.held_s else each for each in requests]
