@@ -17,9 +17,9 @@ from dkv_harness.cluster.verbs.commands import BY_NAME, offered
 from dkv_harness.errors import UsageError
 from dkv_harness.history.text import NoText, decoded
 
-EVENTS_MAX = 200
-"""The most events in a list. A test with events keeps every request in memory until its end, so it has to be short."""
-AT_S_MAX = 3_600
+EVENTS_MAX = 2_000
+"""The most events in a list: three hours of usual windows. Each has a row in the table, and a bar in the chart."""
+AT_S_MAX = 86_400
 """The latest time of an event."""
 FILE_BYTES_MAX = 64 * 1024
 """The greatest size of a list's file."""
