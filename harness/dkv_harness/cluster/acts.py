@@ -1,7 +1,7 @@
 """The record of what was done to a cluster: one JSON line for each ``Act``, in the run directory.
 
 Every process that acts on the cluster appends to it. So a load test knows which faults were its own and which were made
-by hand, however short they were. Times are wall-clock times, because the processes share no other clock.
+by hand, however short they were. Times are those of the acting process's ``shared_clock``.
 """
 
 from __future__ import annotations
@@ -30,6 +30,14 @@ class Act(msgspec.Struct, frozen=True):
     pid: int
     typed: str = ""
     links: tuple[Link, ...] = ()
+    origin_s: float | None = None
+    """That of the clock which gave ``began_s`` and ``done_s``. Versions before 0.15 did not record it."""
+
+    def on_clock(self, origin_s: float) -> Act:
+        """Return this act with the times of another clock, of the same machine and boot."""
+        shift_s = 0 if self.origin_s is None else origin_s - self.origin_s
+        began_s, done_s = self.began_s + shift_s, self.done_s + shift_s
+        return msgspec.structs.replace(self, began_s=began_s, done_s=done_s, origin_s=origin_s)
 
 
 def append(run_dir: RunDir, act: Act) -> None:

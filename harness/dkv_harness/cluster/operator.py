@@ -29,6 +29,7 @@ from dkv_harness.cluster.supervision.control import ANSWER_S, ask
 from dkv_harness.errors import HarnessError
 from dkv_harness.interfaces import Ability, Link
 from dkv_harness.runtime.awake_clock import AwakeDeadline
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.survey.survey import State
 
 GRACE_S = 10.0
@@ -108,13 +109,15 @@ class Operator:
         nodes = list(names)
         given = current_command.get()
         command = given or Command(f"{verb} {','.join(nodes)}".strip())
-        if (early_s := command.due_s - time.time()) > 0:
+        if (early_s := command.due_s - CLOCK.now_s()) > 0:
             time.sleep(early_s)
-        began_s = time.time()
+        origin_s = CLOCK.origin_s
+        began_s = origin_s + time.monotonic()
         yield nodes
         typed = given.text.partition(" ")[0] if given else ""
         hit = tuple(sorted(links))
-        act = Act(verb, tuple(nodes), began_s, time.time(), command.text, command.given_s, os.getpid(), typed, hit)
+        done_s = origin_s + time.monotonic()
+        act = Act(verb, tuple(nodes), began_s, done_s, command.text, command.given_s, os.getpid(), typed, hit, origin_s)
         command.acts.append(act)
         acts.append(self._run_dir, act)
 

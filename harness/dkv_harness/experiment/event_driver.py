@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import time
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
@@ -20,6 +19,7 @@ from dkv_harness.cluster.verbs import commands
 from dkv_harness.errors import HarnessError, NodeDied
 from dkv_harness.experiment.event_list import Event, left_out
 from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.survey.survey import Survey, electing
 
 WARM_S = 1.0
@@ -103,7 +103,7 @@ class EventDriver:
                 continue
             if event.at_s is None:
                 self._settle(before, length_s)
-                due_s = time.time() + (0 if event.ends_a_fault else self._lead_s)
+                due_s = CLOCK.now_s() + (0 if event.ends_a_fault else self._lead_s)
             else:
                 due_s = window.due_s = self._began_s + event.at_s
                 self._finish([future for future, earlier in self._running.items() if not overtakes(event, earlier)])
@@ -114,7 +114,7 @@ class EventDriver:
             length_s = self._healed_s if event.ends_a_fault else self._window_s
         self._settle(before, length_s)
         if not self._cluster.cancelled.is_set():
-            before.to_s = time.time()
+            before.to_s = CLOCK.now_s()
             self._sleep_until(before.to_s + TAIL_S)
 
     def _carry_out(self, number: int, due_s: float, before: EventWindow) -> None:
@@ -126,7 +126,7 @@ class EventDriver:
         event = self._events[number - 1]
         window = self.windows[number]
         command = Command(event.command, due_s)
-        window.at_s = max(due_s, time.time())
+        window.at_s = max(due_s, CLOCK.now_s())
         if not event.ends_a_fault:
             before.to_s = window.from_s = max(window.at_s - self._lead_s, (before.at_s + window.at_s) / 2)
         try:
@@ -137,7 +137,7 @@ class EventDriver:
         except HarnessError as error:
             if not (isinstance(error, NodeDied) and window.to_s):  # Otherwise a later event may have killed the node.
                 window.error = f"{event.command}: {error}"
-        window.done_s = time.time()
+        window.done_s = CLOCK.now_s()
         window.nodes = tuple(dict.fromkeys(name for act in command.acts for name in act.nodes))
         window.at_s = command.acts[0].began_s if command.acts else window.at_s
         if event.ends_a_fault:
@@ -148,8 +148,10 @@ class EventDriver:
 
     def _tally_floods(self) -> None:
         """Give each window what the floods got done in it. No other command may be running."""
+        lead_s = CLOCK.wall_lead_s  # A flood's process has the wall clock.
         for window in self.windows:
-            tallies = (flood.tally(window.from_s, window.to_s or math.inf) for flood in self._floods if window.from_s)
+            times_s = window.from_s + lead_s, (window.to_s or math.inf) + lead_s
+            tallies = (flood.tally(*times_s) for flood in self._floods if window.from_s)
             window.floods = tuple(tally for tally in tallies if tally.seconds)
 
     def _finish(self, futures: Sequence[Future[None]]) -> None:
@@ -166,7 +168,7 @@ class EventDriver:
 
     def _sleep_until(self, time_s: float) -> bool:
         """Return True at ``time_s``, or False as soon as the test is cancelled."""
-        return not self._cluster.cancelled.wait(max(0, time_s - time.time()))
+        return not self._cluster.cancelled.wait(max(0, time_s - CLOCK.now_s()))
 
 
 def overtakes(event: Event, earlier: Event) -> bool:
