@@ -19,6 +19,7 @@ import pytest
 from dkv_harness.load.clients.targets import OPEN, Access, Target, of_master
 from dkv_harness.load.counters.timeline import Condition
 from dkv_harness.load.verdict.verdict import Cause
+from dkv_harness.runtime.shared_clock import CLOCK
 from gevent import GreenletExit
 from gevent.event import Event
 
@@ -40,6 +41,7 @@ OPTIONS = {
 def make(monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
     """A ``Run`` of two nodes, which nobody asks for others; ``environment.told``: failures."""
     monkeypatch.setenv("LOCUST_SKIP_MONKEY_PATCH", "1")  # else its import replaces sockets and threads of all tests
+    monkeypatch.setattr(CLOCK, "_pinned_origin_s", None)  # A run pins it, perhaps to a faked monotonic clock.
     from dkv_harness.load.run import attach
     from dkv_harness.load.users.user import KvUser
     from locust.env import Environment
@@ -313,7 +315,7 @@ def test_the_time_of_a_test_lasts_as_long_as_its_workers_send(make: Make, monkey
     environment.runner = SimpleNamespace(register_message=lambda *_: None, user_count=0)
     worker, master = WorkerRun(environment), MasterRun(environment)
     for now_s, worker.is_running in ((5, True), (9, False)):
-        monkeypatch.setattr("time.time", lambda now_s=now_s: now_s)
+        monkeypatch.setattr(CLOCK, "now_s", lambda now_s=now_s: now_s)
         worker.send(report := {})
         master.receive(report)
     assert master.window.ended_s == 5
@@ -521,7 +523,7 @@ def test_the_measured_time_lies_between_the_locustfiles_listeners(make: Make, mo
         run.record("/cart", 1.5)
 
     clock = SimpleNamespace(now_s=0)
-    monkeypatch.setattr("time.time", lambda: clock.now_s)
+    monkeypatch.setattr(CLOCK, "now_s", lambda: clock.now_s)
     run = make()
     hooks = run.environment.events
     for hook in (hooks.test_start, hooks.test_stopping, hooks.test_stop):

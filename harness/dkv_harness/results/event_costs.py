@@ -3,8 +3,7 @@
 An event is a command given to a cluster under load, such as ``kill leader``. Each event has a window, the period in
 which its effect is measured. The first window of a test has no event: this quiet window is the baseline.
 
-A request belongs to the window in which it was scheduled to start. Times are wall-clock times, because several
-processes share no other clock.
+A request belongs to the window in which it was scheduled to start. Times are those of ``shared_clock``.
 """
 
 from __future__ import annotations

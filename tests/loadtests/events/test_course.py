@@ -39,7 +39,8 @@ def test_a_request_that_is_open_at_the_end_of_a_list_is_answered_or_fails(
     ledger.keeps_requests, ledger.abandoned = True, [Wait(3, 0.01, "GET", "look")]
     ledger.note(2, 0.01, "GET", "look", "")
     monkeypatch.setattr(course, "sleep", slept_s.append)
-    monkeypatch.setattr(course, "time", SimpleNamespace(time=lambda: sum(slept_s), monotonic=lambda: sum(slept_s)))
+    monkeypatch.setattr(course, "time", SimpleNamespace(monotonic=lambda: sum(slept_s)))
+    monkeypatch.setattr(course.CLOCK, "now_s", lambda: sum(slept_s))
     run = SimpleNamespace(environment=None, offer=None, ledger=ledger, plan=plan, collect=collect, say=print)
     run.options = SimpleNamespace(dkv_event_time=0.5)
     events = SimpleNamespace(windows=RESTART.windows, error="", carry_out=lambda *_: None)

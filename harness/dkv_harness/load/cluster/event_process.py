@@ -29,6 +29,7 @@ from dkv_harness.experiment.event_targets import cluster_of
 from dkv_harness.experiment.target import adapted_target
 from dkv_harness.faults.injectors.network_kernel import KernelNetwork
 from dkv_harness.results.event_costs import EventWindow
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
 from dkv_harness.systems.supervised.adapted import AdaptedSystem
@@ -60,6 +61,7 @@ class Order(msgspec.Struct):
     began_s: float
     window_s: float
     lead_s: float
+    clock_origin_s: float
 
 
 class Report(msgspec.Struct):
@@ -144,6 +146,7 @@ async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
             await asyncio.sleep(PROGRESS_S)
             parent.send(Report("progress", driver.windows))
 
+    CLOCK.pin(order.clock_origin_s)
     driver: EventDriver = EventDriver(
         order.events,
         cluster,

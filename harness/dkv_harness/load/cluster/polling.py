@@ -16,6 +16,7 @@ from dkv_harness.load.cluster.usage import Machine
 from dkv_harness.load.counters import profiling
 from dkv_harness.load.counters.ledger import Ledger
 from dkv_harness.load.counters.timeline import LEADS, Condition, Poll, Timeline
+from dkv_harness.runtime.shared_clock import CLOCK
 
 T = TypeVar("T")
 
@@ -48,7 +49,7 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
         harmed_s.update({each.node: noted_s for each in harmed})
         outdated = {Condition.of(node, LEADS) for node, at_s in harmed_s.items() if at_s >= poll_began_s}
         polled = [each for each in poll.conditions if each not in outdated]
-        timeline.note_poll(time.time(), [*polled, *harmed], users(), poll.voters)
+        timeline.note_poll(CLOCK.now_s(), [*polled, *harmed], users(), poll.voters)
 
     def keep_polling() -> None:
         nonlocal poll, poll_began_s
@@ -59,7 +60,7 @@ def conditions(cluster: UnderLoad, timeline: Timeline, users: Callable[[], int],
             note()
             sleep(POLL_S)
 
-    timeline.note_poll(time.time(), (), 0)  # The chart begins now, however long the first poll takes.
+    timeline.note_poll(CLOCK.now_s(), (), 0)  # The chart begins now, however long the first poll takes.
     tasks.spawn(keep_polling)
     while True:
         sleep(PROCESSES_S)
@@ -71,8 +72,8 @@ def usage(machine: Machine, ledger: Ledger) -> None:
     """Read the operating system's counters and Locust's own at each whole second."""
     while True:
         used = _shielded(machine.read)
-        ledger.used(time.time(), used.nodes, [*used.readings, *profiling.of_locust(ledger.window)])
-        sleep(1.001 - time.time() % 1)
+        ledger.used(CLOCK.now_s(), used.nodes, [*used.readings, *profiling.of_locust(ledger.window)])
+        sleep(1.001 - CLOCK.now_s() % 1)
 
 
 def metrics(cluster: UnderLoad, ledger: Ledger) -> None:
@@ -82,7 +83,7 @@ def metrics(cluster: UnderLoad, ledger: Ledger) -> None:
         for address in addresses:
             sleep(gap_s)
             used = _shielded(partial(cluster.scrape, address))
-            ledger.used(time.time(), used.nodes, used.readings)
+            ledger.used(CLOCK.now_s(), used.nodes, used.readings)
         gap_s = max(SCRAPE_GAP_S, SCRAPE_PERIOD_S / len(addresses))
 
 

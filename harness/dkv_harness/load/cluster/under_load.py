@@ -302,11 +302,11 @@ class UnderLoad(ABC):
         """Return those of the cluster's settings that are known, and that two comparable tests must share."""
         return {}
 
-    def crashes(self, since_s: float) -> list[crashes.Crash]:
-        """Return the exits since ``since_s`` that nobody asked for."""
+    def crashes(self) -> list[crashes.Crash]:
+        """Return the exits that nobody asked for."""
         with suppress(FileNotFoundError):
             if self.run_dir is not None:
-                return crashes.since(self.run_dir.supervisor_log.read_text(errors="replace"), since_s, self._exits())
+                return crashes.since(self.run_dir.supervisor_log.read_text(errors="replace"), 0, self._exits())
         return []
 
     @abstractmethod

@@ -14,6 +14,7 @@ import locust
 from gevent import GreenletExit, getcurrent
 
 from dkv_harness.load.counters.ledger import Ledger, Wait
+from dkv_harness.runtime.shared_clock import CLOCK
 
 Name = str | Callable[[], str]
 
@@ -31,7 +32,7 @@ class Calls:
         self.ledger = Ledger(0)
         """That of the current test."""
         self.user_ended_s = 0.0
-        """The wall-clock time at which a user last ended."""
+        """When a user last ended, by ``shared_clock``."""
 
     def reported(self, method: str, name: str) -> None:
         """Note that the current greenlet has reported a request to Locust."""
@@ -41,7 +42,7 @@ class Calls:
 
     def user_ended(self, greenlet: object) -> None:
         self.silent.pop(greenlet, None)
-        self.user_ended_s = time.time()
+        self.user_ended_s = CLOCK.now_s()
 
     def is_cut_off(self) -> bool:
         """Whether a success is reported only because its greenlet is being killed, as by Locust's ``measure``.
@@ -72,7 +73,7 @@ def wait_of(call: tuple[float, str, Name]) -> Wait:
     """Return how long a call of ``Calls`` has waited by now."""
     began_s, method, name = call
     age_s = time.perf_counter() - began_s
-    return Wait(time.time() - age_s, age_s, str(method), str(name() if callable(name) else name))
+    return Wait(CLOCK.now_s() - age_s, age_s, str(method), str(name() if callable(name) else name))
 
 
 def speaks_http(user_class: type) -> bool:

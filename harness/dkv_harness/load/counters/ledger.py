@@ -1,6 +1,6 @@
 """``Ledger`` has the requests of one test: each that began is answered, has failed, or is still open. Pure.
 
-A worker's ledger holds only what it has not yet reported. Times are wall-clock times.
+A worker's ledger holds only what it has not yet reported. Times are those of ``shared_clock``.
 """
 
 from __future__ import annotations
@@ -74,6 +74,8 @@ class Ledger:
         self.abandoned: list[Wait] = []
         """The requests whose users Locust has stopped, with their ages then."""
         self.reset_s = 0.0
+        self.slept_s = 0.0
+        """The longest time for which the machine of any Locust process was suspended during the test."""
         self.is_preparing = False
         """Whether the measured interval has yet to begin."""
         self.closed_s = math.inf
@@ -252,7 +254,7 @@ class Ledger:
 
     def take(self) -> dict[str, Any]:
         """Remove what was counted, and return it as plain values for the master's ``add``."""
-        waits = {"users": self.users, "abandoned": self.abandoned}
+        waits = {"users": self.users, "abandoned": self.abandoned, "slept_s": self.slept_s}
         kept = {"seconds": self.timeline.take(), "nodes": self.timeline.shares.take(), "requests": self.log.take()}
         return self.cut().encode() | waits | kept
 
@@ -260,6 +262,7 @@ class Ledger:
         """Add what a worker's ``take`` returned."""
         pauses_s = [(key, age_s) for key, age_s in taken.get("pauses_s", ()) if self._keeps_pause(age_s)]
         self.window.add(taken | {"pauses_s": pauses_s}, is_later=self.closed_s < math.inf)
+        self.slept_s = max(self.slept_s, taken.get("slept_s", 0))
         self.timeline.shares.add(taken["nodes"])
         self.abandoned += map(Wait._make, taken["abandoned"])
         for process, (requests, silent, *rest) in taken["users"].items():

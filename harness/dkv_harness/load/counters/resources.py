@@ -91,7 +91,7 @@ class _Counter:
 
 
 class Resources:
-    """All counters of one test. Times are wall-clock times."""
+    """All counters of one test. Times are those of ``shared_clock``."""
 
     def __init__(self) -> None:
         self._counters: dict[tuple[Quantity, str], defaultdict[str, _Counter]] = {}

@@ -1,6 +1,6 @@
 """A load test second by second: the users' requests, and the cluster's leader, faults and resource use. Pure.
 
-Times are wall-clock times, because workers on several machines share no other clock.
+Times are those of ``shared_clock``.
 """
 
 from __future__ import annotations

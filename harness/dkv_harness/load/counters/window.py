@@ -35,7 +35,7 @@ BY_PROCESS = ("cpu_s", "core_wait_s", "machine_busy_s", "observed_s", "blocked_s
 
 
 class Window:
-    """The measurements of one period. Times are wall-clock times.
+    """The measurements of one period. Times are those of ``shared_clock``.
 
     A worker regularly sends its window to the master with ``encode``, and begins a new one.
     """

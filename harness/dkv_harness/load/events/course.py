@@ -27,6 +27,7 @@ from dkv_harness.load.pacing.search import Search
 from dkv_harness.load.pacing.warm_up import Paced, WarmUp
 from dkv_harness.load.verdict import failures
 from dkv_harness.results.request_log import Request
+from dkv_harness.runtime.shared_clock import CLOCK
 
 LOWERINGS_MAX = 3
 """How often the default rate is lowered. Each time at least halves it, so after three the rate is not the problem."""
@@ -134,7 +135,7 @@ class Course:
     def _measure_from_now(self) -> None:
         """Leave the warm-up out of the measurement."""
         self._run.collect()
-        self._run.ledger.begin(time.time())
+        self._run.ledger.begin(CLOCK.now_s())
         self._measured_from_s = min(self._measured_from_s, time.monotonic())
 
     def _cut(self) -> Window:
@@ -147,8 +148,8 @@ class Course:
 
     def _begin(self) -> int:
         """Wait for the next whole second, from which the list, the table and the chart count, and return it."""
-        began_s = math.ceil(time.time())
-        sleep(began_s - time.time())
+        began_s = math.ceil(CLOCK.now_s())
+        sleep(began_s - CLOCK.now_s())
         self._run.ledger.timeline.begin_at(began_s)
         self._events.windows = planned_windows(self._run.plan.events, began_s)
         return began_s
@@ -156,9 +157,9 @@ class Course:
     def _wait_quiet(self, began_s: int) -> None:
         times_s = [began_s + event.at_s - ORDER_S for event in self._run.plan.events if event.at_s]
         until_s = min([self._events.windows[0].from_s + self._run.options.dkv_event_time, *times_s])
-        sleep(max(0, until_s - WARM_S - time.time()))
+        sleep(max(0, until_s - WARM_S - CLOCK.now_s()))
         self._events.record()  # The first event should find writes that it could lose.
-        sleep(max(0, until_s - time.time()))
+        sleep(max(0, until_s - CLOCK.now_s()))
 
     def _events_at(self, rate_per_s: float, lowerings: int, *, is_repeat: bool = False) -> None:
         """Carry out the events if the quiet window bears this rate. Else repeat it, then lower the rate or give up."""
@@ -218,7 +219,8 @@ class Course:
     def _carry_out(self, began_s: int) -> None:
         run = self._run
         lead_s = quiet.lead_s(() if run.plan.rate_per_s else self._quiet_requests())
-        self._events.carry_out(Order(run.plan.events, began_s, run.options.dkv_event_time, lead_s), run.say)
+        order = Order(run.plan.events, began_s, run.options.dkv_event_time, lead_s, CLOCK.origin_s)
+        self._events.carry_out(order, run.say)
         if self._events.error:
             return
         until_s = time.monotonic() + OVERTIME_S_MAX
@@ -232,7 +234,7 @@ class Course:
         A hang that began late in the list looks like a request that is merely under way.
         """
         run = self._run
-        ended_s = time.time()
+        ended_s = CLOCK.now_s()
         events = self._events.disturbances(ended_s)
         run.collect()
         run.ledger.prolong()
@@ -245,7 +247,7 @@ class Course:
         run = self._run
         run.collect()
         are_judged = getattr(run.options, "exit_code_on_error", 1)
-        events = self._events.disturbances(time.time())
+        events = self._events.disturbances(CLOCK.now_s())
         return bool(are_judged) and any(
             failures.lasting(run.ledger, events, run.plan, self._events.windows, failures.CHANCE_TO_WAIT)
         )

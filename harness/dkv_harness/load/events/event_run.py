@@ -16,6 +16,7 @@ import gevent.event
 from gevent.pool import Group
 
 from dkv_harness.cluster import acts
+from dkv_harness.cluster.crashes import Crash
 from dkv_harness.experiment.event_driver import TAIL_S, planned_windows
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.cluster.conditions import CALM_POLL_S
@@ -34,6 +35,7 @@ from dkv_harness.load.verdict.judging import Happened
 from dkv_harness.results import event_costs
 from dkv_harness.results.event_costs import Cost, EventWindow, costs
 from dkv_harness.results.measurements import EventList
+from dkv_harness.runtime.shared_clock import CLOCK
 
 MARGIN_S = 5.0
 """While a test runs, a row is computed from the requests that ended in its window or within this time of it."""
@@ -59,8 +61,12 @@ class EventRun:
         """Why the listed events broke off, if they did."""
         self.judged: recorded_clients.Judged | None = None
         """The recorded clients' history and its verdict; final after ``finish``."""
-        self._began_s = time.time()
+        self._began_s = CLOCK.now_s()
         self._ended_s = 0.0
+        self._earlier = {*self._acts(), *cluster.crashes()}
+        """What happened before the test. Its times would not tell that, after a reboot or a step of the clock."""
+        self._crashes: dict[Crash, Crash] = {}
+        """Each crash with the time of the wall clock, and with that of the test."""
         self._process: EventProcess | None = None
         self._of_process = ExitStack()
         self._listed_by = 0
@@ -102,7 +108,7 @@ class EventRun:
     def prepare(self, events: Sequence[Event], system: str) -> None:
         """Start the processes of the events and of the recorded clients, until ``finish``. Raises HarnessError."""
         run_dir = self._cluster.owned()
-        self.windows = planned_windows(events, time.time())
+        self.windows = planned_windows(events, CLOCK.now_s())
         self.judged = recorded_clients.unjudged("Locust ended before they were judged")
         starting = gevent.spawn(RecordedClients, run_dir, system, self._cluster.layout)
         try:
@@ -146,7 +152,7 @@ class EventRun:
     def stop_clock(self) -> None:
         """Mark the end of the measurement: no window extends past the first call, and no further event comes."""
         if not self._ended_s:
-            self._ended_s = time.time()
+            self._ended_s = CLOCK.now_s()
             if self._process is not None and self._listener is not None:
                 self._process.send(None)
 
@@ -165,8 +171,15 @@ class EventRun:
 
     def seen(self) -> by_hand.Seen:
         """Return what has happened to the cluster since the test began."""
-        done = acts.read(run_dir, self._began_s) if (run_dir := self._cluster.run_dir) else []
-        return by_hand.Seen(self._ledger.timeline.spans, done, self._cluster.crashes(self._began_s), self._listed_by)
+        done = [act.on_clock(CLOCK.origin_s) for act in self._acts() if act not in self._earlier]
+        done.sort(key=lambda act: act.began_s)
+        for crash in self._cluster.crashes():
+            if crash not in self._earlier:
+                self._crashes.setdefault(crash, crash._replace(at_s=crash.at_s - CLOCK.wall_lead_s))
+        return by_hand.Seen(self._ledger.timeline.spans, done, [*self._crashes.values()], self._listed_by)
+
+    def _acts(self) -> list[acts.Act]:
+        return acts.read(run_dir, 0) if (run_dir := self._cluster.run_dir) else []
 
     def disturbances(self, ended_s: float) -> Disturbances:
         """Return the times of the events, in a test whose load has lasted until ``ended_s``."""
@@ -189,7 +202,7 @@ class EventRun:
 
     def rows_so_far(self) -> list[Cost]:
         """Return the table of a running test. Finished rows are cached, since computing them delays the load."""
-        now_s = time.time()
+        now_s = CLOCK.now_s()
         rows = list[Cost]()
         for window in self._windows(self._ended_s or now_s, self.windows):
             if window.to_s is None or window.to_s > now_s - TAIL_S:
@@ -214,7 +227,7 @@ class EventRun:
                 self._fold()
 
     def _fold(self) -> None:
-        now_s = time.time()
+        now_s = CLOCK.now_s()
         listed = [replace(each, to_s=each.to_s or now_s) if each.from_s else each for each in self.windows]
         pause_at_s = 0.0
         for _ in self._ledger.fold(now_s, self._windows(now_s, listed)):

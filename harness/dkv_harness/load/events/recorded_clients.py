@@ -31,6 +31,7 @@ from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
 from dkv_harness.interfaces import Client
 from dkv_harness.load.events.by_hand import ends_s
 from dkv_harness.report import files as reports
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.systems import registry
 from dkv_harness.systems.adapter import Node
 from dkv_harness.systems.clients.adapted_client import AdaptedClient
@@ -69,13 +70,16 @@ class Job(msgspec.Struct):
     nodes: Sequence[Node]
     import_paths: list[str]
     """Where Locust finds modules, since a user's adapter may lie beside the locustfile."""
+    clock_origin_s: float
 
 
 class RecordedClients:
     """Starts the process, and waits until it is ready. If it fails, the verdict says why."""
 
     def __init__(self, run_dir: RunDir, system: str, nodes: Sequence[Node]) -> None:
-        self._child = ChildProcess("their process", _work, Job(str(run_dir.path), system, nodes, sys.path))
+        self._child = ChildProcess(
+            "their process", _work, Job(str(run_dir.path), system, nodes, sys.path, CLOCK.origin_s)
+        )
         self._failure = ""
         try:
             self._child.receive(str)
@@ -156,7 +160,7 @@ async def record_and_judge(make_client: Callable[[float], Client], wait_for_end:
 
     await asyncio.gather(*(read_keys() for _ in range(CLIENTS)))
     check = _judge(events, len(unread))
-    return Judged(check, events if check.validity is Validity.INVALID else [], time.time() - time.monotonic() + began_s)
+    return Judged(check, events if check.validity is Validity.INVALID else [], CLOCK.origin_s + began_s)
 
 
 def _judge(events: Sequence[Event], unread: int) -> Check:
@@ -188,6 +192,7 @@ def _client_maker(run_dir: RunDir, system: str, nodes: Sequence[Node]) -> Callab
 
 def _work(job: Job, parent: Parent) -> None:
     sys.path += job.import_paths
+    CLOCK.pin(job.clock_origin_s)
     make_client = _client_maker(RunDir(Path(job.run_dir)), job.system, job.nodes)
     parent.send("ready")
     parent.receive(object)

@@ -65,7 +65,7 @@ Line = tuple[str, str, Mapping[int, float | None]]
 
 @dataclass(frozen=True, slots=True)
 class Axis:
-    """The time axis. ``seconds`` has every wall-clock second in which the test ran."""
+    """The time axis. ``seconds`` has every second in which the test ran."""
 
     seconds: range
 

@@ -42,7 +42,7 @@ from dkv_harness.load.patches.exits import is_success
 from dkv_harness.load.patches.raised import DEFECT, LISTENER, OWN, RAISED, USER
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun
-from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
+from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, WALL_LEAD, Briefing, Workers
 from dkv_harness.load.verdict import profile_text, screen
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.screen import Rank
@@ -51,6 +51,7 @@ from dkv_harness.results import recording
 from dkv_harness.results.measurements import CPU_LIMITER
 from dkv_harness.results.record import Caveat
 from dkv_harness.runtime.masking import masked
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
 
@@ -125,6 +126,7 @@ class CoordinatingRun(Run):
         with self._ending:
             self._phase = Phase.STARTING
             self.verdict = None
+            CLOCK.pin()
             super().starting()
 
     def begin(self, **_: Any) -> None:
@@ -259,9 +261,11 @@ class CoordinatingRun(Run):
     def _supervise(self) -> None:
         """Count the users, and follow the page's edits."""
         while True:
-            since_s = time.time()
+            since_s = CLOCK.now_s()
             sleep(polling.POLL_S)
-            self.window.user_s += self.environment.runner.user_count * (time.time() - max(since_s, self.window.began_s))
+            self.window.user_s += self.environment.runner.user_count * (
+                CLOCK.now_s() - max(since_s, self.window.began_s)
+            )
             self._warn(self._edits.follow())
 
     def _note_cluster(self) -> None:
@@ -342,7 +346,7 @@ class CoordinatingRun(Run):
         if self.options.dkv_require.strip() and not is_by_locustfile and self._is_cut_short(ran_s):
             stopped = f"it was stopped after {ran_s:.1f} s"
             self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
-        self._stopped_s = time.time()
+        self._stopped_s = CLOCK.now_s()
         self._events.stop_clock()
         super()._stop()
 
@@ -546,7 +550,7 @@ class CoordinatingRun(Run):
     def draw(self, **_: Any) -> None:
         """Add dkv's section to the report that Locust has just written. After SIGTERM it has written none."""
         path = Path(self.options.html_file)
-        if path.is_file() and path.stat().st_mtime >= self.timeline.zero_s:
+        if path.is_file() and path.stat().st_mtime - CLOCK.wall_lead_s >= self.timeline.zero_s:
             path.write_text(page.with_section(path.read_text("utf-8"), self.section()), "utf-8")
 
     def section(self) -> str:
@@ -611,6 +615,7 @@ class MasterRun(CoordinatingRun):
             keeps_requests = self.ledger.keeps_requests
             default_host = self.cluster.default_host
             briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, default_host)
+            self.environment.runner.send_message(WALL_LEAD, CLOCK.wall_lead_s, client_id)
             self.environment.runner.send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
@@ -625,10 +630,10 @@ class MasterRun(CoordinatingRun):
         if LEDGER in data:
             if data[LEDGER]["is_running"] and self._awaits_load:  # Until now the workers' own listeners ran.
                 self._awaits_load = False
-                self.ledger.begin(time.time())
+                self.ledger.begin(CLOCK.now_s())
             self.ledger.add(data[LEDGER])
             if data[LEDGER]["is_running"]:
-                self.ledger.advance(time.time())
+                self.ledger.advance(CLOCK.now_s())
         elif "stats_total" in data:
             self.window.counts[BY_LOCUST] += data["stats_total"]["num_failures"]
 

@@ -33,6 +33,7 @@ from dkv_harness.load.options import flags, secret_values
 from dkv_harness.load.patches import listeners, runners
 from dkv_harness.load.patches.raised import DEFECT, RAISED, OwnGreenlets
 from dkv_harness.runtime import masking
+from dkv_harness.runtime.shared_clock import CLOCK, asleep_s
 from dkv_harness.systems import registry
 from dkv_harness.workloads.zipf import Zipf
 
@@ -44,6 +45,8 @@ class Run(ABC):
     """
 
     def __init__(self, environment: Any) -> None:
+        if not CLOCK.is_pinned:  # A worker may have heard from its master already.
+            CLOCK.pin()
         self.environment = environment
         self.options = flags.completed(environment.parsed_options)
         self._system = ""
@@ -51,7 +54,7 @@ class Run(ABC):
         self.plan = flags.Plan()
         self.tasks = OwnGreenlets()
         """The greenlets that end with the test."""
-        self.ledger = Ledger(time.time())
+        self.ledger = Ledger(CLOCK.now_s())
         self.is_running = False
         self.skipped_settings: list[str] = []
         """The warnings on Locust's configuration files, which hold for every test."""
@@ -119,7 +122,7 @@ class Run(ABC):
 
     def starting(self, **_: Any) -> None:
         """Open a test's ledger, before the locustfile's own listeners prepare that test."""
-        self.ledger = Ledger(time.time())
+        self.ledger = Ledger(CLOCK.now_s())
         self.ledger.is_preparing = True
         self.cluster.show_default()
         self.hide_secrets()
@@ -165,9 +168,10 @@ class Run(ABC):
 
     def _clear(self) -> None:
         self._hiccups: Hiccups | None = None
+        self._asleep_before_s = asleep_s()
 
     def _start(self) -> None:
-        self.ledger.begin(time.time())
+        self.ledger.begin(CLOCK.now_s())
         self.tasks.spawn(self.cluster.follow_members)
 
     def _refuse(self, error: str) -> None:
@@ -188,7 +192,7 @@ class Run(ABC):
         **_: Any,
     ) -> None:
         """Count a request of Locust's ``request`` event. ``response_time`` is in milliseconds, or None."""
-        now_s = time.time()
+        now_s = CLOCK.now_s()
         took_s = None if response_time is None else response_time / 1e3
         code = replies.code_of(exception, response) if exception else ""
         if code and missing_credentials.is_cause(exception, response, url, self.cluster.addresses):
@@ -208,7 +212,9 @@ class Run(ABC):
 
     def collect(self) -> None:
         """Bring the ledger up to now."""
-        self.ledger.advance(time.time())
+        self.ledger.advance(CLOCK.now_s())
+        if self.is_running:
+            self.ledger.slept_s = max(self.ledger.slept_s, asleep_s() - self._asleep_before_s)
 
     def _close(self, **_: Any) -> None:
         """End the measured interval."""

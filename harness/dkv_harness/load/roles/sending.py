@@ -32,6 +32,7 @@ from dkv_harness.load.patches import listeners
 from dkv_harness.load.patches.raised import LISTENER, RAISED
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, PROVIDE, Master
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.workloads import ycsb
 
 ANSWERS_POLL_S = 0.01
@@ -66,7 +67,7 @@ class SendingRun(Run):
         plan = self.plan
         options = self.options
         CALLS.ledger = self.ledger
-        CALLS.user_ended_s = time.time()
+        CALLS.user_ended_s = CLOCK.now_s()
         open_files.raise_limit()
         gc.freeze()  # A collection of the imported modules' objects would hold up all users for a tenth of a second.
         if plan.workload:
@@ -82,7 +83,7 @@ class SendingRun(Run):
                 self.nodes.known,
                 self.access,
                 options.dkv_timeout,
-                lambda node: self.timeline.shares.answered(node, time.time()),
+                lambda node: self.timeline.shares.answered(node, CLOCK.now_s()),
                 is_async=plan.client == flags.ASYNC,
                 spreads_reads=options.dkv_reads == flags.SPREAD,
                 expects_failover=bool(plan.events),
@@ -93,9 +94,9 @@ class SendingRun(Run):
             self.tasks.spawn(self._beat)
 
     def _beat(self) -> None:
-        hiccups = self._hiccups = Hiccups(time.time())
+        hiccups = self._hiccups = Hiccups(CLOCK.now_s())
         with get_hub().loop.timer(BEAT_S, BEAT_S) as timer:  # Cheaper than waking a greenlet each time.
-            timer.start(lambda: hiccups.beat(time.time()))
+            timer.start(lambda: hiccups.beat(CLOCK.now_s()))
             try:
                 Event().wait()
             finally:
@@ -213,6 +214,7 @@ class WorkerRun(SendingRun):
     def listen(self, hooks: Any) -> None:
         super().listen(hooks)
         listeners.add(hooks.report_to_master, self.send)
+        listeners.add(hooks.heartbeat_received, self._master.time_heartbeat)
         # Locust calls these in reverse. Its own says farewell to the master, so the last report comes just before that.
         listeners.add_after_locusts(hooks.quitting, self._report_last)
         listeners.add(hooks.quitting, self._quitting)

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import atexit
+import logging
 import math
 import os
 import signal
@@ -19,11 +20,14 @@ from weakref import WeakKeyDictionary
 
 import gevent
 import psutil
-from locust.runners import STATE_RUNNING
+from locust.runners import MASTER_HEARTBEAT_TIMEOUT, STATE_RUNNING
 
 from dkv_harness.load.patches import runners
+from dkv_harness.runtime.shared_clock import CLOCK, wall_origin_s
 
 BRIEFING = "dkv_briefing"
+WALL_LEAD = "dkv_wall_lead"
+"""Has the master's ``CLOCK.wall_lead_s``, by which a worker that joins after a step of the clock gets the same time."""
 RATE = "dkv_rate"
 ASK = "dkv_ask"
 REPORT = "dkv_report"
@@ -71,6 +75,7 @@ def hear_briefings(runner: Any) -> None:
     """Have a worker keep its briefing. One that joins a running test is briefed before Locust fires ``init``."""
     if BRIEFING not in runner.custom_messages:
         runner.register_message(BRIEFING, lambda msg, **_: _briefings.update({runner: Briefing(*msg.data)}))
+        runner.register_message(WALL_LEAD, lambda msg, **_: CLOCK.pin(wall_origin_s() - msg.data))
 
 
 class Workers:
@@ -290,6 +295,7 @@ class Master:
         self._fill_report = send
         self._set_rate = set_rate
         self._delayed: Any = None
+        self._heartbeat_timer: Any = None
         self._order: Mapping[str, Any] = {}
         self._is_ending = False
         self._last_number = 0
@@ -317,6 +323,19 @@ class Master:
         self._is_ending = not is_over
         self._last_number += 1
         self.report(number=self._last_number)
+
+    def time_heartbeat(self, **_: Any) -> None:
+        """Take over the timeout for the master's next heartbeat. Locust's would fire at a step of the wall clock."""
+        self._runner.last_heartbeat_timestamp = None
+        if self._heartbeat_timer is not None:
+            self._heartbeat_timer.kill(block=False)
+        self._heartbeat_timer = gevent.spawn_later(MASTER_HEARTBEAT_TIMEOUT, self._quit_without_master)
+
+    def _quit_without_master(self) -> None:
+        self._heartbeat_timer = None
+        if self._runner.greenlet:  # Otherwise it has quit already.
+            logging.getLogger(__name__).error("dkv: no heartbeat from the master for %g s", MASTER_HEARTBEAT_TIMEOUT)
+            self._runner.quit()
 
     def _take_quitting(self, **_: Any) -> None:
         self.is_quitting = True

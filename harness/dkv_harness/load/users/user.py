@@ -31,6 +31,7 @@ from dkv_harness.load.options import flags
 from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches.http_clients import PacedEvent
 from dkv_harness.load.run import SEED, run_of
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.workloads import ycsb
 
 PAGE = 100
@@ -386,7 +387,7 @@ class KvUser(FastHttpUser):
         nodes = self.run_of.nodes
         if code is None:
             nodes.answered(node, at_leader=at_leader, slot=slot)
-            self.run_of.ledger.timeline.shares.answered(node, time.time())
+            self.run_of.ledger.timeline.shares.answered(node, CLOCK.now_s())
         elif code != NO_FILES:
             nodes.forget_leader(node, slot)
             self.run_of.health.failed(node, status, code)

@@ -31,6 +31,8 @@ LOST_USERS_S_MAX = 1.5
 """The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.
 It allows for one of two workers dying and its users being moved to the other.
 """
+SLEPT_S_MIN = 1.0
+"""A shorter suspend could be a delay between the readings of two clocks."""
 ALLOW = "a term such as failures<1% in --dkv-require allows some"
 NO_EVENTS = Disturbances()
 
@@ -96,6 +98,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
     caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT)
     caveats += _about(_of_proxy(ledger, happened.proxy), Affects.LATENCY, Affects.LIMIT)
+    caveats += _about(_of_sleep(ledger.slept_s), *Affects)
     if early := _stopped_early(measured, happened, plan):
         if plan.terms:
             reasons.append(Reason(Cause.USERS_STOPPED, early))
@@ -150,6 +153,11 @@ def _of_values(window: Window, happened: Happened, plan: Plan) -> Iterator[str]:
         window = happened.steps[0].window
     if happened.unfilled and (window.latencies.successes("kv:get") or window.latencies.successes("kv:scan")):
         yield f"values read may not have {plan.value_bytes:,} bytes, as the keys were not filled: {happened.unfilled}"
+
+
+def _of_sleep(slept_s: float) -> Iterator[str]:
+    if slept_s >= SLEPT_S_MIN:
+        yield f"the machine slept for {slept_s:,.0f} s, which no duration includes; repeat the test without a suspend"
 
 
 def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
