@@ -24,6 +24,7 @@ from dkv_harness.exits import ended, wants_json
 )
 @click.option("--nodes", metavar="N", help="The size of the cluster. [default: 3]")
 @click.option("--groups", metavar="N|per-node|auto", help="The Raft groups that share the keys. [default: 1]")
+@click.option("--keys", metavar="N", help="The keys that are written before the load, such as 1M. [default: 10k]")
 @click.option("--value-size", metavar="SIZE", help="The bytes of a value, such as 100 or 10KB. [default: 100]")
 @click.option("--read-share", metavar="SHARE", help="Only gets and sets, with this share of gets, such as 0.9.")
 @click.option(
@@ -65,7 +66,7 @@ def measure(
     page with plots, and a CSV file.
 
     Options after -- go to Locust: -t is the length of a round (10s), --dkv-rate its rate, --dkv-require sets the
-    requirement, --dkv-events adds the stall, and -f names your own users.
+    requirement, --dkv-events adds each event's stall and recovery, and -f names your own users.
 
     \b
     Examples:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from itertools import product
 
 from dkv_harness.measure import tables
 from dkv_harness.measure.factors import FACTORS, Value
@@ -21,6 +22,9 @@ KINDS = {wording.READS: "read_", wording.WRITES: "write_", wording.ALL: ""}
 """The prefix of each kind's columns."""
 PERCENTILES = {"p50": "Median latency", "p99": "p99 latency"}
 PER_S = "requests per second"
+EVENT_PANELS = {"stall_ms": "longest stall, ms", "recovery_ms": "time to recover, ms"}
+EVENT_LINES_MAX = 4
+"""The most events in one picture. The commands of more would not fit its legend."""
 
 
 class _Axis:
@@ -131,3 +135,39 @@ def overview(curve: Curve, title: str) -> Panels:
         finding = f"{_searches(curve)} {finding}"
     finding += _legend_of_doubts([line for panel in panels for line in panel.lines])
     return Panels("overview", title, finding, curve.factors[0], panels)
+
+
+def of_events(curve: Curve) -> Iterator[Panels]:
+    """Yield each event's stall and recovery. Further events, and each value of a second factor, get more pictures."""
+    numbers = list(curve.events)
+    parts = [numbers[first : first + EVENT_LINES_MAX] for first in range(0, len(numbers), EVENT_LINES_MAX)]
+    second_values = dict.fromkeys(row.variant.values[1:] for row in curve.rows)
+    for place, (values, part) in enumerate(product(second_values, parts), 1):
+        rows = [row for row in curve.rows if row.variant.values[1:] == values]
+        panels = tuple(_event_panel(curve, rows, part, column) for column in EVENT_PANELS)
+        lines = [line for panel in panels for line in panel.lines]
+        title = ", ".join(
+            [f"What each event costs the clients, by {curve.factors[0]}", *(each.title for each in values)]
+        )
+        finding = f"{tables.pace(curve)}. Medians and ranges of the rounds.{_legend_of_doubts(lines)}"
+        if any(math.isinf(point.y.high) for line in lines for point in line.points):
+            finding += " No mark: endless."
+        if any(line.points for line in lines):
+            yield Panels("events" if place == 1 else f"events-{place}", title, finding, panels[0].x_label, panels)
+
+
+def _event_panel(curve: Curve, rows: Sequence[Row], numbers: Sequence[int], column: str) -> Curves:
+    axis = _Axis(rows)
+    lines = []
+    for number, style in zip(numbers, wording.SERIES_STYLES, strict=False):
+        points = [
+            Point(axis.places[row.variant.values[0]], values, row.is_affected("stall_ms"))
+            for row in rows
+            if (values := row.event_spread(number, column))
+        ]
+        points.sort(key=lambda point: point.x)
+        label = f"{number}. {curve.events[number]}"
+        lines.append(Line(label, tuple(points), style=replace(style, label=label)))
+    x_label = FACTORS[curve.factors[0]].axis or curve.factors[0]
+    ticks = axis.ticks(len(EVENT_PANELS))
+    return Curves(column, "", "", x_label, EVENT_PANELS[column], ticks, tuple(lines), axis.is_logarithmic)

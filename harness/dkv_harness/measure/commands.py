@@ -97,8 +97,9 @@ def _facts(curve: Curve, fixed: Mapping[str, str], keys: int) -> dict[str, str]:
     if "nodes" not in curve.factors:
         facts["nodes"] = str(curve.rows[0].variant.spec.count)
     facts |= {name: masked(text) for name, text in fixed.items()}
+    if "keys" not in curve.factors:
+        facts["keys"] = f"{keys:,}"
     return facts | {
-        "keys": f"{keys:,}",
         "command": manifest["command"],
         "testbed": f"dkv {dkv.BUILD}",
         "host": f"{host['system']}, {counted(host['processors'], 'CPU')}, "

@@ -29,9 +29,11 @@ LINES_MAX = len(wording.SERIES_STYLES)
 """The most values of a second factor. More lines could not be told apart."""
 USERS_MAX = 100_000
 """One machine has no ports for more connections."""
+KEYS_FLAG = "--dkv-keys"
 RATE_FLAG = "--dkv-rate"
 USERS_FLAG = "--users"
 
+_MULTIPLES = {"": 1, "k": 1_000, "M": 1_000_000}
 _ANSWERS = {"no": False, "off": False, "false": False, "yes": True, "on": True, "true": True}
 
 
@@ -46,6 +48,15 @@ def _nodes(text: str) -> int:
 
 def _groups(text: str) -> int | str | None:
     return layout.parse(text, None, None).groups
+
+
+def _keys(text: str) -> int:
+    least, most = flags.LIMITS["dkv_keys"]
+    found = re.fullmatch(r"(\d{1,9})([kM]?)", text)
+    keys = int(found[1]) * _MULTIPLES[found[2]] if found else 0
+    if not least <= keys <= most:
+        raise ValueError(f"expected a number from {least} to {wording.short(most)}, such as 5000, 100k or 1M")
+    return keys
 
 
 def _value_size(text: str) -> int:
@@ -108,6 +119,7 @@ class Factor:
 FACTORS = {
     "nodes": Factor("nodes", _nodes),
     "groups": Factor("groups", _groups),
+    "keys": Factor(KEYS_FLAG, _keys, "keys in the store"),
     "value-size": Factor("--dkv-value-size", _value_size),
     "read-share": Factor("--dkv-read-share", _read_share),
     "level": Factor("--dkv-level", _level),

@@ -49,6 +49,8 @@ COUNTS_BY_KIND = {
 }
 COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND
 """The quantities by their names in the CSV file."""
+OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms"}
+"""The quantities of each event, with their headings."""
 LIMIT = "limit_per_s"
 RATIOS = {LIMIT: "limit ratio", "rate_per_s": "per s ratio", "p50_ms": "p50 ratio", "p99_ms": "p99 ratio"}
 """The quantities whose ratio to the first row is shown, with the headings of those columns."""
@@ -94,6 +96,17 @@ class Row:
         """Return a quantity of COLUMNS over the rounds, or None if no round has it."""
         values = [value for value in map(COLUMNS[column].of, self.rounds) if value is not None]
         return statistics.spread(values) if values else None
+
+    def event_spread(self, number: int, column: str) -> Spread | None:
+        """Return a quantity of OF_EVENTS over the rounds, for the event with this number in the list."""
+        times_ms = [run.events[number - 1].time_ms(column) for run in self.rounds if number <= len(run.events)]
+        known_ms = [time_ms for time_ms in times_ms if time_ms is not None]
+        return statistics.spread(known_ms) if known_ms else None
+
+    @property
+    def stored_keys(self) -> int | None:
+        """The fewest keys with which a run began, if that is known."""
+        return min((run.stored_keys for run in self.runs.values() if run.stored_keys is not None), default=None)
 
     def value(self, column: str) -> float | None:
         """Return the LIMIT, or the median of a quantity of COLUMNS."""
@@ -145,6 +158,12 @@ class Curve:
         if not first or value is None or math.isinf(first):
             return None
         return value / first
+
+    @property
+    def events(self) -> dict[int, str]:
+        """The commands of the listed events, by their numbers."""
+        listed = max((run.events for row in self.rows for run in row.rounds), key=len, default=())
+        return {number: event.command for number, event in enumerate(listed, 1)}
 
     @property
     def factors(self) -> list[str]:

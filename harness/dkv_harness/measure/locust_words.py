@@ -19,7 +19,7 @@ from dkv_harness.errors import UsageError
 from dkv_harness.load.clients import records
 from dkv_harness.load.counters.requirement import RATE
 from dkv_harness.load.options import flags
-from dkv_harness.measure.factors import RATE_FLAG, USERS_FLAG, Variant
+from dkv_harness.measure.factors import KEYS_FLAG, RATE_FLAG, USERS_FLAG, Variant
 
 USERS_FILE = Path(load.__file__).with_name("dkv_users.py")
 FLAGS_FILE = Path(load.__file__).with_name("dkv_measure.py")
@@ -70,12 +70,17 @@ class LocustWords:
         self._given |= typed
 
         value_bytes = 0
+        self.preload_s: dict[str, float] = {}
+        """About how long the keys take to write, by the variant's title."""
         for variant in variants:
             options, self._plan = _planned(self._given | _options_of(variant))
             value_bytes = max(value_bytes, self._plan.value_bytes)
+            keys = options.dkv_keys if flags.are_keys_given(options) else 0
+            self.preload_s[variant.title] = keys / max(1, records.fillable_keys(self._plan.value_bytes))
         self.keys: int = options.dkv_keys
         """The number of keys. By default it is the same for all variants, and small enough for a fast fill."""
-        if "dkv_keys" not in self._given and records.fillable_keys(value_bytes) < self.keys:
+        are_keys_given = "dkv_keys" in self._given or KEYS_FLAG in variants[0].load_flags
+        if not are_keys_given and records.fillable_keys(value_bytes) < self.keys:
             self.keys = max(1, records.fillable_keys(value_bytes))
             self._words.append(f"--dkv-keys={self.keys}")
 

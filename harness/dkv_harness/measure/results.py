@@ -29,7 +29,8 @@ def write_csv(out: Path, curve: Curve) -> None:
 def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
     """Write the page, each of its plots as a file too, and their overview. ``facts`` describe the set-up."""
     title = f"Throughput and latency by {' and '.join(curve.factors)}"
-    grids = "".join(pages.grid(cells) for cells in (tables.overall(curve), tables.by_kind(curve)) if cells)
+    every_table = tables.overall(curve), tables.by_kind(curve), tables.by_event(curve)
+    grids = "".join(pages.grid(cells) for cells in every_table if cells)
     parts = [
         f'<header class="dkv"><h1>{title}</h1></header>',
         pages.banner("FAILED", tables.failures(curve)),
@@ -37,7 +38,8 @@ def write_page(out: Path, curve: Curve, facts: Mapping[str, str]) -> None:
         f'<div class="dkv">{grids}{pages.paragraphs(tables.remarks(curve))}</div>',
     ]
     (out / PLOTS).mkdir(exist_ok=True)
-    for chart in charts.charts(curve):
+    drawn: list[plots.Chart] = [*charts.of_events(curve), *charts.charts(curve)]
+    for chart in drawn:
         image = plots.svg(chart)
         write_atomically(out / PLOTS / f"{chart.stem}.svg", image.encode())
         parts.append(pages.picture(chart.title, image))

@@ -55,6 +55,7 @@ class Series:
         self._began_s = time.monotonic()
         rows = curve.rows
         overhead_s = RUN_OVERHEAD_S + NODE_START_S * fmean(row.variant.spec.count for row in rows)
+        overhead_s += fmean(locust.preload_s.values())
         self._of_searches = Estimate(len(rows) if finds_limits else 0, SEARCH_STEPS * locust.step_s + overhead_s)
         self._of_rounds = Estimate(rounds * len(rows), locust.round_s + overhead_s)
 
@@ -125,8 +126,9 @@ class Series:
         failures = len(row.failures)
         began_s = time.monotonic()
         words = [*words, *runs.for_workers(self._workers)]
+        expected_s = estimate.guess_s + self._locust.preload_s[row.variant.title]
         try:
-            row.add(name, await runs.run(row.variant.spec, words, folder, estimate.guess_s, show_step))
+            row.add(name, await runs.run(row.variant.spec, words, folder, expected_s, show_step))
         except runs.Unpaced:
             raise
         except HarnessError as error:

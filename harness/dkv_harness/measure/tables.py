@@ -12,6 +12,7 @@ from dkv_harness.measure.figures import (
     COUNTS_BY_KIND,
     LATENCY_BY_KIND,
     LIMIT,
+    OF_EVENTS,
     OVERALL,
     RATIOS,
     Curve,
@@ -21,6 +22,7 @@ from dkv_harness.measure.files import SEARCH
 from dkv_harness.results import wording
 from dkv_harness.results.causes import Limiter
 from dkv_harness.results.record import MARK, MARK_LEGEND
+from dkv_harness.results.statistics import Spread
 from dkv_harness.runtime.terminal import table
 
 SHORT_OF_CPU = ("the machine", "the load generator")
@@ -59,6 +61,24 @@ def by_kind(curve: Curve) -> list[list[str]]:
     if not any(row.rounds for row in curve.rows):
         return []
     return _grid(curve, [_cells(curve, row, LATENCY_BY_KIND) | {"cause": _cause(row)} for row in curve.rows])
+
+
+def by_event(curve: Curve) -> list[list[str]]:
+    """Return the table of each event's stall and recovery. It is empty without events."""
+    lines = []
+    for number, command in curve.events.items():
+        for row in curve.rows:
+            labels = [value.label for value in row.variant.values]
+            lines.append([f"{number} {command}", *labels, *(_event_cell(row, number, column) for column in OF_EVENTS)])
+    return [["event", *curve.factors, *OF_EVENTS.values()], *lines] if lines else []
+
+
+def _event_cell(row: Row, number: int, column: str) -> str:
+    values = row.event_spread(number, column)
+    if values is None:
+        return wording.NOTHING
+    text = wording.number(values.median) if values.count == 1 else wording.spread(values)
+    return text + (MARK if row.is_affected("stall_ms") else "")
 
 
 def _cause(row: Row) -> str:
@@ -100,6 +120,8 @@ def text(curve: Curve) -> str:
     lines = []
     for cells in filter(None, (overall(curve), by_kind(curve))):
         lines += [*table(cells, 0), ""]
+    if cells := by_event(curve):
+        lines += [*table(cells, 1), ""]
     lines += remarks(curve)
     lines += [f"WARNING: {warning}" for warning in warnings(curve)]
     lines += [f"FAILED: {failure}" for failure in failures(curve)]
@@ -189,6 +211,8 @@ def records(curve: Curve) -> Iterator[dict[str, Any]]:
             **{f"{column}_ratio": _rounded(curve.ratio(row, column)) for column in (*RATIOS, *LATENCY_BY_KIND)},
             "cause_node": row.diagnosis.node if row.diagnosis else "",
             "cause_event": row.diagnosis.event if row.diagnosis else "",
+            "stored_keys": row.stored_keys,
+            **_event_ranges(curve, row),
         }
 
 
@@ -197,10 +221,24 @@ def _rounded(ratio: float | None) -> float | None:
 
 
 def _ranges(row: Row, columns: Iterable[str]) -> dict[str, Any]:
-    fields = {}
+    fields: dict[str, Any] = {}
     for column in columns:
-        values = row.spread(column)
-        fields[column] = values and round(values.median, 3)
-        fields[f"least_{column}"] = values and round(values.low, 3)
-        fields[f"greatest_{column}"] = values and round(values.high, 3)
+        fields |= _range(column, row.spread(column))
     return fields
+
+
+def _event_ranges(curve: Curve, row: Row) -> dict[str, Any]:
+    fields: dict[str, Any] = {}
+    for number, command in curve.events.items():
+        fields[f"event_{number}"] = command
+        for column in OF_EVENTS:
+            fields |= _range(f"event_{number}_{column}", row.event_spread(number, column))
+    return fields
+
+
+def _range(column: str, values: Spread | None) -> dict[str, Any]:
+    return {
+        column: values and round(values.median, 3),
+        f"least_{column}": values and round(values.low, 3),
+        f"greatest_{column}": values and round(values.high, 3),
+    }

@@ -6,8 +6,10 @@ percentiles, so that each of them can ask for any percentile and gets the same a
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Mapping
 from enum import StrEnum
+from typing import Literal
 
 import msgspec
 
@@ -78,6 +80,25 @@ class Limit(msgspec.Struct, frozen=True):
     steps: tuple[SearchStep, ...] = ()
 
 
+class EventResult(msgspec.Struct, frozen=True):
+    """What one listed event cost the clients. JSON has no infinity, so an endless time is "never"."""
+
+    command: str
+    stall_ms: float | Literal["never"] | None = None
+    recovery_ms: float | Literal["never"] | None = None
+
+    @classmethod
+    def of(cls, command: str, stall_ms: float | None, recovery_ms: float | None) -> EventResult:
+        return cls(
+            command, "never" if stall_ms == math.inf else stall_ms, "never" if recovery_ms == math.inf else recovery_ms
+        )
+
+    def time_ms(self, name: str) -> float | None:
+        """Return one of the two times as a number."""
+        value = getattr(self, name)
+        return math.inf if value == "never" else value
+
+
 class Result(msgspec.Struct, frozen=True, kw_only=True):
     """Everything that one load test has found.
 
@@ -103,6 +124,9 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     warnings: tuple[Caveat, ...] = ()
     held: bool = True
     missed: tuple[str, ...] = ()
+    stored_keys: int | None = None
+    """The number of all keys in the store when the load began. It is known where dkv tries to preload its keys."""
+    events: tuple[EventResult, ...] = ()
 
     def at_rate(self, offered_per_s: int) -> Requests:
         """Return all requests of the last step at this rate, or of the whole test if it was no search."""

@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from dkv_harness.workloads.zipf import Zipf
 
 PREFIX = "load:"
-BATCH_COMMANDS_MAX = 500
+BATCH_COMMANDS_MAX = 1_000
 BATCH_BYTES_MAX = 512 * 1024
 """The limits of one batch when records are preloaded. They are well within what a node accepts."""
 QUICK_FILL_BYTES = 10_000_000
 FILL_BYTES_MAX = 100_000_000
-"""What dkv writes in about a second, and the most that is preloaded without ``--dkv-workload``."""
+"""What dkv writes in about a second, and the most that is preloaded without ``--dkv-keys`` or a workload."""
 FILL_QUOTA_SHARE_MAX = 0.5
 """The most of a store's quota that is preloaded unasked. A full store would refuse the test's writes."""
 RECORD_COST_BYTES_MIN = 1_000

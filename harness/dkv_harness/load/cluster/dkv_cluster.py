@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, closing, suppress
-from itertools import chain, count
+from itertools import count
 from typing import Any
 
 import gevent
@@ -25,7 +25,7 @@ from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
 from dkv_harness.load.clients.health import Health
 from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
-from dkv_harness.load.cluster import conditions, traffic, usage
+from dkv_harness.load.cluster import conditions, store_contents, traffic, usage
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
@@ -177,14 +177,28 @@ class DkvCluster(UnderLoad):
             with suppress(Unanswered):  # Until the next attempt, redirects lead to the right nodes.
                 self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
 
-    def _write(self, batches: Batches) -> str | None:
+    def _client(self, timeout_s: float) -> Client:
         healthy = [node for node in self.addresses if not self._is_avoided(node)] or self.addresses
+        return Client(healthy, timeout_s, idempotent=False, token=self.access.token, ca=self.access.tls)
+
+    def _write(self, batches: Batches) -> str | None:
+        is_sharded = len(self._ask_any("/v1/shards", "groups").get("groups", ())) > 1
         try:
-            with Client(healthy, FILL_S, idempotent=False, token=self.access.token, ca=self.access.tls) as client:
-                answers = chain.from_iterable(map(client.batch, batches))
-                return next((str(answer) for answer in answers if isinstance(answer, DkvError)), None)
+            with self._client(FILL_S) as client:
+                store_contents.write(client, batches, is_sharded=is_sharded)
         except DkvError as error:
             return str(error)
+        return None
+
+    def quota_share_after(self, keys: int, value_bytes: int) -> float | None:
+        with suppress(DkvError), self._client(FILL_S) as client:
+            return store_contents.quota_share_after(client, keys, value_bytes, self._ask_any("/v1/shards", "groups"))
+        return None
+
+    def key_count(self) -> int | None:
+        with suppress(DkvError), self._client(conditions.STATUS_S) as client:
+            return client.count(level="weak")
+        return None
 
     def event_process(self) -> AbstractContextManager[EventProcess]:
         return closing(EventProcess(Setup(str(self.owned().path))))

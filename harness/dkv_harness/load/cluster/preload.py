@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import sys
+import time
 from collections.abc import Callable
 from typing import Any
 
 from dkv_harness.load.clients import records
 from dkv_harness.load.clients.targets import NoCluster
 from dkv_harness.load.cluster.under_load import UnderLoad
-from dkv_harness.load.options.flags import Plan
+from dkv_harness.load.options.flags import Plan, are_keys_given
 from dkv_harness.runtime.masking import masked
+
+QUOTA_SHARE_MAX = 0.85
+"""The keys that a user asks for must leave the store below this share of its quota, so that it still takes writes."""
+PROGRESS_S = 5.0
 
 
 class Preload:
@@ -22,6 +28,8 @@ class Preload:
         """The host, the number of keys and the size of values."""
         self.why_not = ""
         """Why the keys were not written, if a user would expect that."""
+        self.stored_keys: int | None = None
+        """The number of all keys in the store before the load, if the store tells it."""
 
     @property
     def is_done(self) -> bool:
@@ -31,19 +39,43 @@ class Preload:
         """Note that a load has changed the keys."""
         self._tried_for = None
 
-    def write_if_small(self, cluster: UnderLoad, host: str, plan: Plan) -> None:
-        """Write the keys, unless that would take long or leave the store too little room."""
-        room_bytes = min(records.FILL_BYTES_MAX, records.FILL_QUOTA_SHARE_MAX * cluster.quota_bytes())
-        keys_max = records.fillable_keys(plan.value_bytes, room_bytes)
-        if self._options.dkv_keys <= keys_max:
-            self.write(cluster, host, plan)
+    def skip(self, why_not: str) -> None:
+        """Note that this test gets no preload."""
+        self.why_not = why_not
+        self.stored_keys = None
+
+    def write_if_fitting(self, cluster: UnderLoad, host: str, plan: Plan) -> None:
+        """Write the keys, unless that would leave the store too little room, or take long without being asked for."""
+        if self._tried_for == self._wanted(host, plan):
+            return
+        if obstacle := self._obstacle(cluster, plan):
+            self.why_not = obstacle
+            self.stored_keys = cluster.key_count()
+            self._tried_for = None
         else:
-            self.why_not = f"that needs --dkv-keys {keys_max} or fewer"
+            self.write(cluster, host, plan)
+
+    def _obstacle(self, cluster: UnderLoad, plan: Plan) -> str:
+        keys = self._options.dkv_keys
+        room_bytes = min(records.FILL_BYTES_MAX, records.FILL_QUOTA_SHARE_MAX * cluster.quota_bytes())
+        if keys <= records.fillable_keys(plan.value_bytes, room_bytes):
+            return ""
+        if not are_keys_given(self._options):
+            return "so much data is written only if --dkv-keys is given"
+        share = cluster.quota_share_after(keys, plan.value_bytes)
+        if share is None:
+            return "the cluster did not tell whether they fit"
+        if share >= QUOTA_SHARE_MAX:
+            return f"{keys:,} keys would fill {share:.0%} of the quota, and the limit is {QUOTA_SHARE_MAX:.0%}"
+        return ""
+
+    def _wanted(self, host: str, plan: Plan) -> tuple[str, int, int]:
+        return host, self._options.dkv_keys, plan.value_bytes
 
     def write(self, cluster: UnderLoad, host: str, plan: Plan) -> None:
         """Write each key once. Raises NoCluster only for a workload, since any other test can do without the keys."""
         options = self._options
-        wanted = (host, options.dkv_keys, plan.value_bytes)
+        wanted = self._wanted(host, plan)
         if self._tried_for == wanted:
             return
         name = options.dkv_system
@@ -52,10 +84,24 @@ class Preload:
         self._say(f"{name}: writing {options.dkv_keys:,} records first")
         self.why_not = ""
         try:
-            cluster.fill("v" * plan.value_bytes)
+            cluster.fill("v" * plan.value_bytes, self._progress(name))
         except NoCluster as error:
             if plan.workload:
                 raise
             self.why_not = "the cluster did not take them"
             self._say(masked(f"{name}: {error}"))
         self._tried_for = wanted
+        self.stored_keys = cluster.key_count()
+
+    def _progress(self, name: str) -> Callable[[int], None]:
+        keys = self._options.dkv_keys
+        began_s = said_s = time.monotonic()
+
+        def show(sent: int) -> None:
+            nonlocal said_s
+            if time.monotonic() - said_s >= PROGRESS_S and sent < keys:
+                said_s = time.monotonic()
+                left_s = (said_s - began_s) * (keys - sent) / sent
+                print(f"{name}: sent {sent:,} of {keys:,} records, about {left_s:,.0f} s left", file=sys.stderr)
+
+        return show

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Any
 
@@ -233,9 +233,25 @@ class UnderLoad(ABC):
         """Return how much the store may hold; infinite if it has no limit, or tells none."""
         return math.inf
 
-    def fill(self, value: str) -> None:
-        """Write each record once, as YCSB does before it measures. Raises NoCluster."""
-        if trouble := self._write(records.batches(self._options.dkv_keys, value)):
+    def quota_share_after(self, keys: int, value_bytes: int) -> float | None:
+        """Estimate the share of its quota that the store would use with these records; None if it does not answer."""
+        return 0.0
+
+    def key_count(self) -> int | None:
+        """Return the number of all keys in the store, if it tells that."""
+        return None
+
+    def fill(self, value: str, on_sent: Callable[[int], None] = lambda _: None) -> None:
+        """Write each record once, as YCSB does. ``on_sent`` gets the number of records so far. Raises NoCluster."""
+
+        def batches() -> Batches:
+            sent = 0
+            for batch in records.batches(self._options.dkv_keys, value):
+                yield batch
+                sent += len(batch)
+                on_sent(sent)
+
+        if trouble := self._write(batches()):
             raise NoCluster(f"the records could not be written before the test: {trouble}")
 
     @abstractmethod

@@ -20,6 +20,7 @@ from dkv_harness.workloads import ycsb
 
 NODES = 3
 """The size of a cluster that the load test starts itself, unless ``--dkv-nodes`` says otherwise."""
+KEYS = 10_000
 NO_WORKLOAD = "none"
 CLIENTS = AUTO, RAW, SYNC, ASYNC = "auto", "raw", "Client", "AsyncClient"
 SPREAD = "spread"
@@ -65,6 +66,19 @@ class _Joined(argparse.Action):
         setattr(namespace, self.dest, f"{before}{self.const}{value}" if before and value else value)
 
 
+class _GivenKeys(argparse.Action):
+    """Notes that the number of keys was given, since it may equal the default."""
+
+    def __call__(self, parser: Any, namespace: Any, value: Any, option_string: str | None = None) -> None:
+        namespace.dkv_keys = value
+        namespace.dkv_keys_given = True
+
+
+def are_keys_given(options: Any) -> bool:
+    """Whether the user has chosen the number of keys. A script and Locust's page set it without the parser."""
+    return options.dkv_keys != KEYS or hasattr(options, "dkv_keys_given")
+
+
 def _one_line(events: str) -> str:
     """Drop a list's comments and line ends, which would affect a list after it, and which the page's field lacks."""
     return ("; ".join(parts_of(events)) or ";") if {"#", "\n"} & set(events) else events
@@ -102,7 +116,7 @@ def add_flags(parser: Any) -> None:
     workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
     add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
     add("--dkv-read-share", "of gets, from 0 to 1; the rest are sets", default="", metavar="SHARE")
-    add("--dkv-keys", "how many there are", type=int, default=10_000)
+    add("--dkv-keys", "how many there are", type=int, default=KEYS, action=_GivenKeys)
     add("--dkv-zipf", "skew of the keys; 0 is uniform", type=float, default=ycsb.THETA)
     size = f"bytes, or such as 1KB (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})"
     add("--dkv-value-size", size, default="", metavar="SIZE")

@@ -354,6 +354,8 @@ def _workload(outcome: Outcome) -> dict[str, str]:
     if verdict.plan.has_our_users:
         facts["values"] = counted(outcome.cell.value_bytes, "byte")
         facts["keys"] = f"{outcome.cell.keys:,}, with a skew of {outcome.manifest['load']['zipf']:g}"
+    if verdict.stored_keys is not None:
+        facts["keys in the store"] = f"{verdict.stored_keys:,} at the start"
     return facts
 
 

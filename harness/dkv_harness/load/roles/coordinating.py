@@ -177,11 +177,11 @@ class CoordinatingRun(Run):
     def _preload_if_harmless(self) -> None:
         """Only the load writes to a cluster outside the testbed, and a locustfile's users may have other keys."""
         if self.cluster.run_dir and self._has_only_packaged_users:
-            self._preload.write_if_small(self.cluster, self.environment.host, self.plan)
+            self._preload.write_if_fitting(self.cluster, self.environment.host, self.plan)
         elif self._has_our_users and str(self.options.dkv_value_size).strip():
-            self._preload.why_not = "here only --dkv-workload does that"
+            self._preload.skip("here only --dkv-workload does that")
         else:
-            self._preload.why_not = ""
+            self._preload.skip("")
 
     def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
@@ -451,6 +451,7 @@ class CoordinatingRun(Run):
             wanted_users=self._wanted_users,
             own_exit_code=self.environment.process_exit_code,
             unfilled=self._preload.why_not,
+            stored_keys=self._preload.stored_keys,
             given_up=self._course.trouble,
             proxy=self.cluster.proxy,
             unapplied=[*self.skipped_settings, *self._warnings],

@@ -9,6 +9,7 @@ import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+from dkv.notation import counted
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES
@@ -61,6 +62,7 @@ class Happened:
     """When the cluster is known to have had no request of the application, in words; "" if it had one or may have."""
     unfilled: str = ""
     """Why the keys were not written before the test; "" if they were, or if nobody expects that."""
+    stored_keys: int | None = None
     given_up: str = ""
     """Why the load could not be made, if the test was given up for that before its events."""
     proxy: str = ""
@@ -96,7 +98,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     caveats = [*map(Caveat, happened.unapplied)]
     caveats += _about(doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
     caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
-    caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT)
+    caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT, Affects.EVENTS)
     caveats += _about(_of_proxy(ledger, happened.proxy), Affects.LATENCY, Affects.LIMIT)
     caveats += _about(_of_sleep(ledger.slept_s), *Affects)
     if early := _stopped_early(measured, happened, plan):
@@ -119,7 +121,13 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     events = () if happened.steps else happened.windows[1:]
     evidence = profiling.Evidence(happened.names, events, measured.latencies_by_time, ledger.timeline.resources)
     return replace(
-        verdict, caveats=caveats, profile=profile, evidence=evidence, code_on_error=code_on_error, overtime_s=overtime_s
+        verdict,
+        caveats=caveats,
+        profile=profile,
+        evidence=evidence,
+        code_on_error=code_on_error,
+        overtime_s=overtime_s,
+        stored_keys=happened.stored_keys,
     )
 
 
@@ -148,10 +156,13 @@ def _of_generator(verdict: Verdict) -> Iterator[Caveat]:
 
 
 def _of_values(window: Window, happened: Happened, plan: Plan) -> Iterator[str]:
-    """Yield a warning if keys were read that this test has not filled."""
+    """Yield a warning if the store lacked the keys that this test names."""
     if happened.steps:
         window = happened.steps[0].window
-    if happened.unfilled and (window.latencies.successes("kv:get") or window.latencies.successes("kv:scan")):
+    if happened.unfilled and happened.stored_keys is not None:
+        held = f"the store held {counted(happened.stored_keys, 'key')} at the start"
+        yield f"{held}, as the test's keys were not filled: {happened.unfilled}"
+    elif happened.unfilled and (window.latencies.successes("kv:get") or window.latencies.successes("kv:scan")):
         yield f"values read may not have {plan.value_bytes:,} bytes, as the keys were not filled: {happened.unfilled}"
 
 

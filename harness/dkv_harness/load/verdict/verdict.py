@@ -27,7 +27,7 @@ from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.screen import Line, Rank, lines
 from dkv_harness.results import event_costs
 from dkv_harness.results.causes import Profile
-from dkv_harness.results.record import Caveat, Result
+from dkv_harness.results.record import Caveat, EventResult, Result
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
 OVERTIME = "failures lasted beyond the list, so the load went on for {:.1f} s; only Locust's own tables have that time"
@@ -91,6 +91,7 @@ class Verdict:
     profile: Profile = field(default_factory=Profile)
     """That of ``explained``."""
     evidence: Evidence = field(default_factory=Evidence)
+    stored_keys: int | None = None
 
     @property
     def warnings(self) -> list[str]:
@@ -116,6 +117,7 @@ class Verdict:
         explained = self.explained
         diagnosis = profiling.diagnosis_of(explained, self.profile, self.plan.terms, self.plan.level, self.evidence)
         stall_ms = max((cost.stall_ms for cost in self.costs[1:] if cost.stall_ms is not None), default=None)
+        listed = self.costs[1 : len(self.plan.events) + 1]
         return msgspec.structs.replace(
             self.shown.latencies.result(self.shown.seconds),
             nodes=explained.by_node.record(explained.seconds, self.evidence.names),
@@ -127,6 +129,8 @@ class Verdict:
             warnings=tuple(self.caveats),
             held=self.held,
             missed=tuple(self.missed),
+            stored_keys=self.stored_keys,
+            events=tuple(EventResult.of(cost.command, cost.stall_ms, cost.recovery_ms) for cost in listed),
         )
 
     @property

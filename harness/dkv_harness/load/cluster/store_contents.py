@@ -1,0 +1,96 @@
+"""Fills a dkv cluster with a test's records, and tells beforehand how full that would make it."""
+
+from __future__ import annotations
+
+import math
+import secrets
+import time
+from collections import Counter, deque
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from statistics import fmean
+from typing import Any
+
+import gevent
+
+from dkv.client import Client
+from dkv.client.requests import calls
+from dkv.errors import BadRequest, DkvError, RouteNotFound, TooLarge, UpgradePending
+from dkv.runtime.transfer_window import TransferWindow
+from dkv_harness.load.clients import records
+
+IN_FLIGHT_MAX = 4
+"""The most batches in flight, as in ``dkv import``. A slow link gets fewer."""
+RECORD_OVERHEAD_BYTES = 190
+"""What a node counts against its quota for a record, besides the value: the key, its revision, and Python's objects."""
+SAMPLED_KEYS = 32
+"""How many records are read, to estimate how much of the store a preload merely replaces."""
+
+Batch = list[dict[str, Any]]
+
+
+def write(client: Client, batches: Iterable[Batch], *, is_sharded: bool) -> None:
+    """Write batches of sets that have no key in common, several at a time. Raises DkvError."""
+    window = TransferWindow(1, IN_FLIGHT_MAX)
+    in_flight: deque[gevent.Greenlet] = deque()
+
+    def send(batch: Batch, window_size: int) -> DkvError | None:
+        began_s = time.monotonic()
+        try:
+            _write_batch(client, batch, is_sharded=is_sharded)
+        except DkvError as error:
+            return error
+        window.record(window_size, time.monotonic() - began_s)
+        return None
+
+    def wait_for_oldest() -> None:
+        if error := in_flight[0].get():
+            raise error
+        in_flight.popleft()
+
+    try:
+        for batch in batches:
+            while len(in_flight) >= window.size:
+                wait_for_oldest()
+            in_flight.append(gevent.spawn(send, batch, window.size))
+        while in_flight:
+            wait_for_oldest()
+    finally:
+        gevent.killall(in_flight)
+
+
+def _write_batch(client: Client, batch: Batch, *, is_sharded: bool) -> None:
+    """Use the cheapest request: a transaction without replies, or over several groups a batch that is not atomic."""
+    if not is_sharded:
+        with suppress(BadRequest, RouteNotFound, TooLarge, UpgradePending):  # An old node may still take a batch.
+            client._run(calls.sets_in_txn(batch, secrets.token_urlsafe(12)))
+            return
+    for answer in client.batch(batch, atomic=not is_sharded):
+        if isinstance(answer, DkvError):
+            raise answer
+
+
+def quota_share_after(client: Client, keys: int, value_bytes: int, shards: Mapping[str, Any]) -> float:
+    """Estimate the share of its quota that a node uses once the records are written. Raises DkvError.
+
+    ``shards`` is the reply of ``/v1/shards``, if the nodes have that route.
+    """
+    memory = client.status().get("memory") or {}
+    node_keys = keys * _greatest_share_of_keys(shards)
+    others_bytes = max(0, memory.get("used_bytes", 0) - node_keys * _mean_stored_bytes(client, keys))
+    own_bytes = node_keys * (value_bytes + RECORD_OVERHEAD_BYTES)
+    return float((others_bytes + own_bytes) / (memory.get("limit_bytes") or math.inf))
+
+
+def _greatest_share_of_keys(shards: Mapping[str, Any]) -> float:
+    slots = Counter[str]()
+    for group in shards.get("groups", ()):
+        slots.update(dict.fromkeys(group["replicas"], group["slots"]))
+    return max(slots.values()) / len(shards["slots"]) if slots else 1.0
+
+
+def _mean_stored_bytes(client: Client, keys: int) -> float:
+    """Sample evenly, but not the first keys: an earlier test has written those even if it had no preload."""
+    numbers = {int(keys * (part + 0.5) / SAMPLED_KEYS) for part in range(SAMPLED_KEYS)}
+    values = (client.get(records.key(number)) for number in numbers)
+    return fmean(0 if value is None else len(value) + RECORD_OVERHEAD_BYTES for value in values)
