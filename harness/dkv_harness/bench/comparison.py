@@ -33,6 +33,7 @@ from dkv_harness.results.measurements import (
     CGROUP,
     CPU_LIMITER,
     DEFINITIONS,
+    FAULTS,
     HIGHEST_RATE,
     LIMIT_GAP,
     LIMITED_BY,
@@ -582,6 +583,8 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
         differ = _differences(a.manifest.get(what), b.manifest.get(what))
         if differ:
             yield f"Different {what}: {differ}."
+    if (a.manifest.get(FAULTS) or b.manifest.get(FAULTS)) and (differ := _differences(_faults(a), _faults(b))):
+        yield f"Different faults at the start: {clean(differ)}."
     if "locust" in (a.manifest.get("kind"), b.manifest.get("kind")):
         yield "The rounds of a load test are stretches of one test, so they are more alike than two tests would be."
         if not (a.results and b.results):
@@ -595,6 +598,11 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     peers = [row for row in rows if row.system not in OUR_SYSTEMS and row.verdict in (Change.FASTER, Change.SLOWER)]
     if peers:
         yield f"Peers changed too, in {counted(len(peers), 'row')}: the machine was another one, or they are."
+
+
+def _faults(run: Recording) -> str:
+    faults = run.manifest.get(FAULTS)
+    return "unknown" if faults is None else "; ".join(faults) or "none"
 
 
 def _of_run(name: str, run: Recording) -> Iterator[str]:

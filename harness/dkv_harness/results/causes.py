@@ -116,6 +116,13 @@ class NodeProfile(msgspec.Struct, frozen=True, kw_only=True):
 Nodes = Mapping[str, NodeProfile]
 
 
+class Fault(msgspec.Struct, frozen=True):
+    """A fault that was active before the test began. ``slows`` is the disk or the network, if it slows one of them."""
+
+    sentence: str
+    slows: Limiter | None = None
+
+
 class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The means of the nodes, of Locust's busiest process and of Locust's machine, over one period of a test."""
 
@@ -136,6 +143,7 @@ class Profile(msgspec.Struct, frozen=True, kw_only=True):
     """The number of cores on which the nodes may run, and the share of the time for which those were busy."""
     unseen: tuple[str, ...] = ()
     """What could not be measured, and why."""
+    faults: tuple[Fault, ...] = ()
 
     @property
     def core_wait(self) -> float:
@@ -171,6 +179,9 @@ class SlowRequests:
     requests: str
     measure: str = ""
     latency_ms: float
+    """Their percentile or maximum, as ``measure`` says. Otherwise the latency that halves their waiting time."""
+    from_ms: float = 0.0
+    """The latency from which a request counts as slow."""
     share: float = 1.0
     """Their share of all requests of their type."""
     waits_for: frozenset[Limiter] = frozenset()
@@ -184,7 +195,22 @@ class SlowRequests:
     def subject(self) -> str:
         if self.measure.startswith("p"):
             return f"{self.requests} at {self.measure}"
-        return self.requests if self.share > 1 / 2 else f"the slowest {self.requests}"
+        return self.requests if self.share > 1 / 2 else f"slow {self.requests}"
+
+    @property
+    def statistic(self) -> str:
+        """The name of ``latency_ms``."""
+        is_percentile = self.measure.startswith("p") or self.measure == "max"
+        return f"{self.measure if is_percentile else 'time-weighted median'} latency"
+
+    @property
+    def took(self) -> str:
+        return f"{self.requests} had a {self.statistic} of {wording.duration(self.latency_ms)}"
+
+    @property
+    def population(self) -> str:
+        """The requests of which a ``Concentration`` has a share."""
+        return f"the {self.requests} of {wording.duration(self.from_ms)} or more"
 
 
 def distortion(profile: Profile) -> str:
@@ -218,15 +244,18 @@ def diagnose(profile: Profile, slow: SlowRequests | None, *, mean_ms: float | No
         return _in_whole_test(profile, SlowRequests(requests="", latency_ms=0), None, 0) or Diagnosis()
     found = _in_event(slow, slow.event) if slow.event else _in_whole_test(profile, slow, mean_ms, rate_per_s)
     if found is None:
-        took = f"{slow.subject} took {wording.duration(slow.latency_ms)}"
-        found = Diagnosis(sentence=took if slow.event or slow.node else f"{took}, and no measured quantity stands out")
+        is_located = slow.event or slow.node
+        found = Diagnosis(sentence=slow.took if is_located else f"{slow.took}, and no measured quantity stands out")
+    if profile.faults:
+        faults = counted(len(profile.faults), "fault")
+        found = Diagnosis(found.cause, f"{found.sentence}; {faults} active from the start")
     found = msgspec.structs.replace(found, requests=slow.requests, measure=slow.measure)
     if event := slow.event:
-        sentence = f"{found.sentence}; {event.share:.0%} of the slow {slow.requests} came with the event {event.name}"
+        sentence = f"{found.sentence}; {event.share:.0%} of {slow.population} came with the event {event.name}"
         node = event.nodes[0] if len(event.nodes) == 1 else ""
         return msgspec.structs.replace(found, sentence=sentence, node=node, event=event.name)
     if slow.node:
-        sentence = f"{found.sentence}; {slow.node.name} answered {slow.node.share:.0%} of the slow {slow.requests}"
+        sentence = f"{found.sentence}; {slow.node.name} answered {slow.node.share:.0%} of {slow.population}"
         return msgspec.structs.replace(found, sentence=sentence, node=slow.node.name)
     return found
 
@@ -245,6 +274,7 @@ def _in_whole_test(profile: Profile, slow: SlowRequests, mean_ms: float | None, 
     needed = _needed_nodes(profile, slow)
     return (
         _delay(profile, slow, long_ms)
+        or _active_fault(profile, slow)
         or _quota(profile, QUOTA_THROTTLED_SHARE_MIN)
         or _other_programs(profile, needed)
         or _load_generator(profile, mean_ms)
@@ -356,9 +386,8 @@ def _costly_requests(nodes: Nodes, slow: SlowRequests, rate_per_s: float) -> Dia
     request_ms = 1e3 * node.cpu / rate_per_s
     if not max(REQUEST_CPU_MS_MIN, LATENCY_SHARE_MIN * slow.latency_ms) <= request_ms <= slow.latency_ms:
         return None
-    took = f"{slow.subject} took {wording.duration(slow.latency_ms)}"
     return Diagnosis(
-        Limiter.NODE_CPU, f"{took}, and {name} used {wording.duration(request_ms)} of CPU time per request"
+        Limiter.NODE_CPU, f"{slow.took}, and {name} used {wording.duration(request_ms)} of CPU time per request"
     )
 
 
@@ -402,17 +431,39 @@ def _full_machine(profile: Profile) -> Diagnosis | None:
 
 def _delay(profile: Profile, slow: SlowRequests, least_ms: float) -> Diagnosis | None:
     """Name the disk or the network, whichever takes longer, if that is ``least_ms`` and much of the latency."""
-    node = profile.nodes.get(slow.node.name) if slow.node else None
-    nodes = [node] if node else [*profile.nodes.values()]
+    nodes = _nodes_of(profile, slow)
     lag_ms = _typical_ms(each.loop_lag_ms for each in nodes)
     least_ms = max(least_ms, DELAY_LAGS_MIN * lag_ms, LATENCY_SHARE_MIN * slow.latency_ms)
     for delay_ms, cause in sorted(_delays(nodes), reverse=True):
         if cause in slow.waits_for and least_ms <= delay_ms < 1.5 * slow.latency_ms:
             part = "most" if delay_ms > slow.latency_ms / 2 else "much"
-            quantity = "fsync" if cause is Limiter.DISK else "peer round trip"
-            times = f"{wording.duration(delay_ms)} of {wording.duration(slow.latency_ms)}"
-            return Diagnosis(cause, f"{slow.subject} spend {part} of their time on the {cause}: {quantity} {times}")
+            times = f"{_mean(cause, delay_ms)}, {slow.statistic} {wording.duration(slow.latency_ms)}"
+            return Diagnosis(cause, f"{slow.subject} spend {part} of their time on the {cause}: {times}")
     return None
+
+
+def _active_fault(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
+    """Name the disk or the network if a fault is known to slow it, and if that shows in its mean.
+
+    Lost messages delay some round trips by far more than others, so that mean need not be close to the latency.
+    """
+    slowed = slow.waits_for & {fault.slows for fault in profile.faults}
+    nodes = _nodes_of(profile, slow)
+    lag_ms = _typical_ms(each.loop_lag_ms for each in nodes)
+    least_ms = max(DELAY_MS_MIN, DELAY_LAGS_MIN * lag_ms, min(LONG_DELAY_MS, LATENCY_SHARE_MIN * slow.latency_ms))
+    for delay_ms, cause in sorted(_delays(nodes), reverse=True):
+        if cause in slowed and delay_ms >= least_ms:
+            return Diagnosis(cause, f"a fault slows the {cause}: {_mean(cause, delay_ms)}, and {slow.took}")
+    return None
+
+
+def _mean(cause: Limiter, delay_ms: float) -> str:
+    return f"mean {'fsync' if cause is Limiter.DISK else 'peer round trip'} {wording.duration(delay_ms)}"
+
+
+def _nodes_of(profile: Profile, slow: SlowRequests) -> list[NodeProfile]:
+    node = profile.nodes.get(slow.node.name) if slow.node else None
+    return [node] if node else [*profile.nodes.values()]
 
 
 def _delays(nodes: Sequence[NodeProfile]) -> Iterator[tuple[float, Limiter]]:

@@ -22,6 +22,8 @@ LIMITED_BY = "limited_by"
 CPU_LIMITER = "cpu_limiter"
 """The field of a manifest that names how a CPU limit was applied. A run without it has used a cgroup's quota."""
 CGROUP = "cgroup"
+FAULTS = "active_faults"
+"""The field of a load test's manifest that lists the faults from before the test; None or absent if unknown."""
 DEFINITIONS = "definitions"
 """The field of a manifest or an event's row that numbers the definitions of its figures; one that is not named has the
 number 1. Raise a figure's number when its meaning changes, since ``compare`` judges only figures of equal numbers.

@@ -25,8 +25,8 @@ def test_a_file_with_comments_and_times_is_read_as_workers_get_it(tmp_path: Path
 @pytest.mark.parametrize(
     ("text", "told"),
     [
-        (";", "expected 1 to 200"),
-        ("all;" * 6, "expected 1 to 200"),
+        (";", "expected 1 to 2000"),
+        pytest.param("add;" * 2_001, "expected 1 to 2000", id="too many"),
         ("explode", "is no event"),
         ("at soon kill leader", "is no event"),
         ("kill", "expected kill SELECTOR"),
@@ -51,6 +51,11 @@ def test_a_fault_that_a_system_lacks_is_left_out_with_the_command_that_ends_it()
     assert reasons == ["no links", "the fault that it ends is left out", "no links", "", "", "", ""]
 
 
+def test_a_list_may_last_for_hours_at_any_rate() -> None:
+    options = Namespace(dkv_events="transfer;" * 999 + "at 5h transfer", dkv_rate="5000")
+    assert len(flags.plan_of(flags.completed(options)).events) == 1_000
+
+
 def test_a_node_must_be_there_or_have_been_added() -> None:
     check_names(parse_events("kill n1; add; kill n2"), ["n1"])
     with pytest.raises(ValueError, match="there is no n2, only n1"):
@@ -62,7 +67,6 @@ def test_a_node_must_be_there_or_have_been_added() -> None:
     [
         {"dkv_find_limit": True},
         {"dkv_rate": "5s:5"},
-        {"dkv_rate": "1000000", "dkv_events": "churn"},
         {"dkv_system": "etcd", "dkv_client": "Client"},
         {"dkv_require": "2.stall<1s"},
         {"dkv_require": "1.stall<1s", "dkv_events": ""},

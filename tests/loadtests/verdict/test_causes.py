@@ -7,11 +7,12 @@ from dkv_harness.load.counters.timeline import Usage
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.judging import Happened, judge
-from dkv_harness.results.causes import Concentration, Limiter, NodeProfile, Profile, SlowRequests, diagnose
+from dkv_harness.results.causes import Concentration, Fault, Limiter, NodeProfile, Profile, SlowRequests, diagnose
 
 IDLE = {"cpu": 0.2, "core_wait": 0.01, "fsync_ms": 0.6, "round_trip_ms": 0.3, "loop_lag_ms": 0.2}
 STARVED = {"core_wait": 0.45, "fsync_ms": 8.3, "round_trip_ms": 2.3, "loop_lag_ms": 2.5}
 BUSY_LOOPS = {"other_programs": 0.7, "machine_busy": 1.0}
+LOSS = BUSY_LOOPS | {"faults": (Fault("20% of the messages are lost", Limiter.NETWORK),)}
 AT_QUOTA = {"cpu": 0.148, "cpu_limit": 0.15, "throttled": 0.8, "fsync_ms": 30}
 IN_CONTAINER = STARVED | {"cpu": 0.1, "quota": 0.4, "quota_throttled": 0.6}
 LOCUST_IN_CONTAINER = {"locust_quota": 0.2, "locust_quota_throttled": 0.6}
@@ -44,6 +45,9 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6, at=None):
         pytest.param(18, STARVED, BUSY_LOOPS, "other-programs", id="busy loops inflate the fsync"),
         pytest.param(18, STARVED, BUSY_LOOPS | {"locust_late_ms": 9}, "other-programs", id="and make Locust late"),
         pytest.param(310, STARVED | {"fsync_ms": 208}, BUSY_LOOPS, "disk", id="but not by 200 ms"),
+        pytest.param(210, STARVED | {"round_trip_ms": 439}, LOSS, "network", id="loss, with a long mean round trip"),
+        pytest.param(3000, STARVED | {"round_trip_ms": 439}, LOSS, "network", id="loss, with a queue"),
+        pytest.param(18, STARVED, LOSS, "other-programs", id="loss on links that no majority needs"),
         pytest.param(9.7, {"fsync_ms": 6}, {"other_programs": 0.5}, "disk", id="other programs on spare cores"),
         pytest.param(50, {}, {"locust_late_ms": 45, "locust_blocked": 0.3}, "load-generator", id="blocked at a rate"),
         pytest.param(50, {}, {"locust_late_ms": 45}, "unclear", id="late because a stall holds all users"),
@@ -86,7 +90,10 @@ def test_cause(write_ms, nodes, machine, cause):
 
 def test_sentence_has_the_measurements():
     sentence = diagnosis(9.7, {"fsync_ms": 6}, {}).sentence
-    assert sentence == "writes spend most of their time on the disk: fsync 6.00 ms of 9.70 ms"
+    assert (
+        sentence
+        == "writes spend most of their time on the disk: mean fsync 6.00 ms, time-weighted median latency 9.70 ms"
+    )
 
 
 @pytest.mark.parametrize(

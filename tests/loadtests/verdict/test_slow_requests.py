@@ -81,7 +81,7 @@ def test_latency_by_answering_node():
     result = msgspec.json.decode(msgspec.json.encode(result_of(SPREAD, SLOW_FOLLOWER)), type=Result)
     assert profile_text.tails(result)["write p99"] == {"n1": "64.9 ms"}
     assert profile_text.latency_table(result)[3] == ["n3", "90", "411 ms", "411 ms", "0", "–", "–"]
-    assert result.diagnosis.sentence.endswith("; n3 answered 100% of the slow reads")
+    assert result.diagnosis.sentence.endswith("; n3 answered 100% of the reads of 205 ms or more")
 
 
 @pytest.mark.parametrize(

@@ -15,11 +15,13 @@ from dkv_harness.cluster.access import observe, security
 from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exchange
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.simple_faults import SLOW_DISK
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.cluster.verbs import partitions
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients.targets import Access
 from dkv_harness.load.counters.timeline import LEADERLESS, LEADS, SILENT, STARTING, Condition, Poll
+from dkv_harness.results.causes import Fault, Limiter
 from dkv_harness.survey.status import NO_LEADER, NodeStatus
 from dkv_harness.survey.survey import Member, State, Survey
 
@@ -50,6 +52,26 @@ def of_processes(run_dir: RunDir) -> list[Condition]:
     states_told = [Condition.of(name, state) for name, state in states.items() if state not in _NORMAL_STATES]
     stopping = [f"{node['name']} stopping" for node in nodes if node["running"] and node["asked"] == "stop"]
     return [*states_told, *map(Condition, stopping)]
+
+
+def active_faults(run_dir: RunDir) -> list[Fault]:
+    """Return the faults that ``dkv-harness status`` shows: those that were injected, and voters that do not run."""
+    try:
+        broken = partitions.current_faults(run_dir)
+        states = {node["name"]: observe.state_of(node) for node in ask(run_dir, "state")["nodes"]}
+        down = {name: state for name, state in states.items() if state is not State.RUNNING}
+        voters = observe.survey(run_dir).voters if State.STOPPED in down.values() else ()
+    except HarnessError:
+        return []
+    of_links = Broken(broken.cuts, broken.shapes, names=broken.names)
+    of_disks = Broken(settings={SLOW_DISK.key: broken.flush_delays_s}, names=broken.names)
+    slows = dict.fromkeys(of_links.sentences(), Limiter.NETWORK) | dict.fromkeys(of_disks.sentences(), Limiter.DISK)
+    faults = [Fault(sentence, slows.get(sentence)) for sentence in broken.sentences()]
+    for name, state in down.items():
+        has_left = state is State.STOPPED and voters and name not in voters
+        if not has_left:
+            faults.append(Fault(Condition.of(name, state).label))
+    return faults
 
 
 class ClusterPoller:

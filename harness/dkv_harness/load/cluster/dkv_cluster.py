@@ -31,6 +31,7 @@ from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
 from dkv_harness.load.counters.timeline import Poll
 from dkv_harness.load.options import flags
+from dkv_harness.results.causes import Fault
 
 FOLLOW_S = 1.0
 """The interval at which the cluster is asked for its members."""
@@ -213,6 +214,9 @@ class DkvCluster(UnderLoad):
             return self._poller.poll()
         self._close_poller()
         return conditions.of_nodes(self.polled, self.access, self._kept) if self.polled else Poll(())
+
+    def active_faults(self) -> list[Fault]:
+        return conditions.active_faults(own) if (own := self.run_dir) else []
 
     def is_calm(self) -> bool:
         return self._poller is not None and self._poller.is_calm()

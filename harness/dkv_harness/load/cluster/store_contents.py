@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import math
-import secrets
 import time
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping
-from contextlib import suppress
 from statistics import fmean
 from typing import Any
 
 import gevent
 
 from dkv.client import Client
-from dkv.client.requests import calls
-from dkv.errors import BadRequest, DkvError, RouteNotFound, TooLarge, UpgradePending
+from dkv.errors import DkvError
 from dkv.runtime.transfer_window import TransferWindow
 from dkv_harness.load.clients import records
 
@@ -37,11 +34,11 @@ def write(client: Client, batches: Iterable[Batch], *, is_sharded: bool) -> None
     def send(batch: Batch, window_size: int) -> DkvError | None:
         began_s = time.monotonic()
         try:
-            _write_batch(client, batch, is_sharded=is_sharded)
+            answers = client.batch(batch, atomic=not is_sharded)  # That needs no two-phase commit.
         except DkvError as error:
             return error
         window.record(window_size, time.monotonic() - began_s)
-        return None
+        return next((answer for answer in answers if isinstance(answer, DkvError)), None)
 
     def wait_for_oldest() -> None:
         if error := in_flight[0].get():
@@ -57,17 +54,6 @@ def write(client: Client, batches: Iterable[Batch], *, is_sharded: bool) -> None
             wait_for_oldest()
     finally:
         gevent.killall(in_flight)
-
-
-def _write_batch(client: Client, batch: Batch, *, is_sharded: bool) -> None:
-    """Use the cheapest request: a transaction without replies, or over several groups a batch that is not atomic."""
-    if not is_sharded:
-        with suppress(BadRequest, RouteNotFound, TooLarge, UpgradePending):  # An old node may still take a batch.
-            client._run(calls.sets_in_txn(batch, secrets.token_urlsafe(12)))
-            return
-    for answer in client.batch(batch, atomic=not is_sharded):
-        if isinstance(answer, DkvError):
-            raise answer
 
 
 def quota_share_after(client: Client, keys: int, value_bytes: int, shards: Mapping[str, Any]) -> float:

@@ -23,6 +23,7 @@ from dkv_harness.load.counters.calls import speaks_http
 from dkv_harness.load.counters.timeline import Condition, Poll
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches.raised import package_of
+from dkv_harness.results.causes import Fault
 from dkv_harness.systems.adapter import Node
 
 FILL_S = 30.0
@@ -288,6 +289,10 @@ class UnderLoad(ABC):
     @abstractmethod
     def poll(self) -> Poll:
         """Poll the cluster for its leader and its faults."""
+
+    def active_faults(self) -> list[Fault]:
+        """Return the faults that the cluster has now, as far as the testbed knows them."""
+        return [Fault(condition.label) for condition in self.harmed()]
 
     def is_calm(self) -> bool:
         """Whether the cluster is known to have had no fault and no command lately, so that fewer polls will do."""

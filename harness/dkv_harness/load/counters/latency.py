@@ -220,7 +220,9 @@ class Latencies:
         """Return a line on the requests outside the interval, and one on the open ones, if there are any."""
         lines = []
         if outside := self._sum(None, Part.ANSWERED_OUTSIDE, Part.ANSWERED_LATER).total():
-            lines.append(f"in no rate: {counted(outside, 'request')} that ended before or after the measured time")
+            lines.append(
+                f"the throughput excludes {counted(outside, 'successful request')} outside the measured period"
+            )
         if ages := self._sum(None, Part.OPEN):
             oldest = wording.duration(max(ages) / 1e3)
             lines.append(

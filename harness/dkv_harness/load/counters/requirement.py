@@ -58,6 +58,11 @@ class Term(NamedTuple):
     """The number of the event that it is about, or EACH_EVENT; None if it is about the whole test."""
 
     @property
+    def per_cent(self) -> float:
+        """The percentile of a term such as ``p99<1s`` or ``max<1s``."""
+        return 100 if self.measure == "max" else float(self.measure[1:])
+
+    @property
     def limit_ms(self) -> float | None:
         """The requirement's limit in milliseconds, or None if it is not about latency."""
         return self.limit * _MICROS[self.unit] / 1_000 if self.unit in _MICROS else None
@@ -217,7 +222,7 @@ def _value(term: Term, latencies: Latencies, seconds: float) -> float | None:
         return per_cent if term.unit or per_cent is None else latencies.failure_count(term.name)
     if term.measure == "mean":
         return _in_unit(latencies.mean_ms(term.name), term)
-    return _in_unit(latencies.percentile_ms(100 if term.measure == "max" else float(term.measure[1:]), term.name), term)
+    return _in_unit(latencies.percentile_ms(term.per_cent, term.name), term)
 
 
 def is_about(term: Term, route: Route, is_write: bool) -> bool:

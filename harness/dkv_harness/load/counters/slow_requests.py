@@ -72,7 +72,10 @@ def focus_of(window: Window, terms: Iterable[Term]) -> Focus | None:
     latency_us = limit_us * _excess(missed)
     from_us = max(min(limit_us, latency_us), SLOW_SHARE * latency_us)
     title = max(times, key=lambda title: _count_from(times[title], from_us))
-    return Focus(title, kinds[title], latency_us, from_us, missed.term.measure)
+    own_ms = latencies.percentile_ms(missed.term.per_cent, kinds[title])  # The term may be on both kinds together.
+    if own_ms is None:  # None of them was answered.
+        return Focus(title, kinds[title], max(times[title]), from_us, "max")
+    return Focus(title, kinds[title], 1e3 * own_ms, from_us, missed.term.measure)
 
 
 def _most_missed(window: Window, terms: Iterable[Term]) -> Finding | None:
@@ -113,6 +116,7 @@ def describe(focus: Focus, window: Window, level: str, names: Mapping[str, str])
         requests=focus.title,
         measure=focus.measure,
         latency_ms=focus.latency_us / 1e3,
+        from_ms=focus.from_us / 1e3,
         share=slow / _times(latencies, focus.routes).total(),
         waits_for=frozenset(cause for cause, count in waiting.items() if count > slow / 2),
         answered_by=frozenset(node for node, count in slow_by_node.items() if count >= many),

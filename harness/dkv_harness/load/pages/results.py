@@ -36,6 +36,7 @@ from dkv_harness.results import plots, record, statistics, wording
 from dkv_harness.results.event_costs import kept_rows
 from dkv_harness.results.measurements import (
     DEFINITIONS,
+    FAULTS,
     HIGHEST_RATE,
     LIMITED_BY,
     Cell,
@@ -368,6 +369,7 @@ def _facts(outcome: Outcome) -> Iterator[tuple[str, str]]:
         "events": "; ".join(events),
         "definition": "; ".join(manifest.get("definition", {}).values()),
         "conditions": manifest.get("conditions"),
+        "faults at the start": "; ".join(manifest.get(FAULTS) or ()),
         "through": manifest.get("load", {}).get("through"),
         **_workload(outcome),
         "reads": manifest.get("load", {}).get("reads"),

@@ -44,11 +44,12 @@ from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun
 from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, WALL_LEAD, Briefing, Workers
 from dkv_harness.load.verdict import profile_text, screen
-from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.results import recording
-from dkv_harness.results.measurements import CPU_LIMITER
+from dkv_harness.results.causes import Fault
+from dkv_harness.results.measurements import CPU_LIMITER, FAULTS
 from dkv_harness.results.record import Caveat
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.shared_clock import CLOCK
@@ -85,6 +86,8 @@ class CoordinatingRun(Run):
         self._out: Path | None = None
         self._preload = Preload(self.options, self.say)
         self._manifest: dict[str, Any] = {}
+        self._faults: list[Fault] = []
+        """Those that were active before the test."""
         self._unprinted: list[screen.Line] = []
         self._concluded: list[str] = []
         """The conclusion that was printed for the last test."""
@@ -106,6 +109,7 @@ class CoordinatingRun(Run):
         listeners.add(hooks.quit, self.decide)  # Once more, for what the locustfile's ``quit`` listeners have raised.
         listeners.add(hooks.quit, self.report)
         listeners.add(hooks.spawning_complete, self.spawned)
+        listeners.add(hooks.reset_stats, self._clear_page)
         if getattr(self.options, "html_file", None):
             listeners.add(hooks.quit, self.draw)
         if self.environment.web_ui:
@@ -166,6 +170,7 @@ class CoordinatingRun(Run):
             return
         if sentence := self.cluster.aim(plan.events, may_start=may_start):
             self.say(sentence)
+        self._note_faults()
         if plan.events:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
@@ -173,6 +178,12 @@ class CoordinatingRun(Run):
             self._preload.write(self.cluster, self.environment.host, plan)
         elif plan.events or may_start:
             self._preload_if_harmless()
+
+    def _note_faults(self) -> None:
+        """A test is prepared twice, and names each fault once. That is before its preload, which a fault can slow."""
+        known, self._faults = self._faults, self.cluster.active_faults()
+        for warning in fault_warnings(fault for fault in self._faults if fault not in known):
+            self.say(f"dkv: {warning}")
 
     def _preload_if_harmless(self) -> None:
         """Only the load writes to a cluster outside the testbed, and a locustfile's users may have other keys."""
@@ -201,6 +212,7 @@ class CoordinatingRun(Run):
         self._users_max = self._added_before = 0
         self._stopped_s = math.inf
         self._wanted_users = False
+        self._is_page_cleared = False
         self._warnings: list[str] = []
         self._troubles: list[Reason] = []
         self._edits = Edits(self.options)
@@ -312,6 +324,11 @@ class CoordinatingRun(Run):
         if self.is_running and not self.plan.finds_limit:
             self.cut()
             self.timeline.shares.take()
+
+    def _clear_page(self, **_: Any) -> None:
+        """After a test, the page's Reset removes dkv's section. The verdict still decides the exit code."""
+        if self._phase is Phase.OVER:
+            self._is_page_cleared = True
 
     # Ending a test.
 
@@ -457,6 +474,7 @@ class CoordinatingRun(Run):
             unapplied=[*self.skipped_settings, *self._warnings],
             has_cluster=bool(self._nodes_at_start),
             names=self.cluster.names(),
+            faults=self._faults,
         )
 
     def _judge(self) -> None:
@@ -493,6 +511,7 @@ class CoordinatingRun(Run):
                 verdict = replace(verdict, reasons=[*verdict.reasons, unsaved])
         self._unprinted += verdict.ranked_table(self.timeline.zero_s)
         self.verdict = verdict
+        self._faults = []
 
     @property
     def _users_at_most(self) -> int:
@@ -513,6 +532,7 @@ class CoordinatingRun(Run):
         cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
         manifest["conditions"] = self.cluster.conditions if self.cluster.run_dir else None
+        manifest[FAULTS] = [fault.sentence for fault in self._faults] if self.cluster.run_dir else None
         manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
         is_mixed = self.plan.rate_per_s and len(names) > 1 and not self.plan.workload
         manifest["load"] |= {"mix": "by weight"} if is_mixed else {}
@@ -558,7 +578,7 @@ class CoordinatingRun(Run):
         """Render dkv's section of the web UI and reports. During a test it shows what was missed so far."""
         if self.refusal:
             return page.banner("The test did not start", [self.refusal])
-        if not self.timeline.users:
+        if self._is_page_cleared or not self.timeline.users:
             return ""
         if self.verdict is not None:
             rows = self.verdict.costs
@@ -568,6 +588,7 @@ class CoordinatingRun(Run):
             missed = verdict_lines(missed_so_far(self.plan.terms, rows))
             top = page.banner("Failing", [*map(str, self._crashes()), *missed])
             top += page.banner("Not applied", self._warnings, page.AMBER)
+            top += page.banner("Warning", fault_warnings(self._faults), page.AMBER)
         result = self.verdict.result if self.verdict else None
         return top + page.section(
             self.timeline, rows, result, is_closed_loop=not self.plan.rate_per_s, conditions=self.cluster.conditions

@@ -9,6 +9,8 @@ import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+import msgspec
+
 from dkv.notation import counted
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.clients import open_files
@@ -72,6 +74,7 @@ class Happened:
     has_cluster: bool = False
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
+    faults: Sequence[causes.Fault] = ()
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
@@ -96,6 +99,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons += _of_failures(ledger, costs, happened, plan)
     reasons += _of_load(ledger, happened, plan)
     caveats = [*map(Caveat, happened.unapplied)]
+    caveats += _about(fault_warnings(happened.faults))
     caveats += _about(doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
     caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
     caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT, Affects.EVENTS)
@@ -112,6 +116,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons.append(Reason(Cause.OWN_EXIT_CODE, f"it has set the exit code {happened.own_exit_code}"))
     verdict = Verdict(plan, window, reasons, findings, costs, happened.steps, happened.history, happened.lost_users_s)
     profile = profiling.profile_of(verdict.explained, ledger.timeline.resources, has_cluster=happened.has_cluster)
+    profile = msgspec.structs.replace(profile, faults=tuple(happened.faults))
     caveats += _of_other_programs(profile, plan)
     if Cause.NO_LOAD not in verdict.causes:  # That reason says it all.
         caveats += _of_generator(verdict)
@@ -129,6 +134,10 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         overtime_s=overtime_s,
         stored_keys=happened.stored_keys,
     )
+
+
+def fault_warnings(faults: Iterable[causes.Fault]) -> list[str]:
+    return [f"a fault was active before the test: {fault.sentence}" for fault in faults]
 
 
 def _about(texts: Iterable[str], *affects: Affects) -> list[Caveat]:
