@@ -146,6 +146,10 @@ class Latencies:
     def failed_with(self, code: str) -> int:
         return self._sum(None, *FAILURES)[code]
 
+    def ended_inside(self) -> int:
+        """Return the number of successes and failures within the interval."""
+        return self._sum(None, Part.ANSWERED, Part.FAILED).total()
+
     def open_count(self) -> int:
         return self._sum(None, Part.OPEN).total()
 
@@ -216,7 +220,9 @@ class Latencies:
         """Return a line on the requests outside the interval, and one on the open ones, if there are any."""
         lines = []
         if outside := self._sum(None, Part.ANSWERED_OUTSIDE, Part.ANSWERED_LATER).total():
-            lines.append(f"in no rate: {counted(outside, 'request')} that ended before or after the measured time")
+            lines.append(
+                f"the throughput excludes {counted(outside, 'successful request')} outside the measured period"
+            )
         if ages := self._sum(None, Part.OPEN):
             oldest = wording.duration(max(ages) / 1e3)
             lines.append(

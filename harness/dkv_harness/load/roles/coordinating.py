@@ -42,15 +42,17 @@ from dkv_harness.load.patches.exits import is_success
 from dkv_harness.load.patches.raised import DEFECT, LISTENER, OWN, RAISED, USER
 from dkv_harness.load.roles.run_state import Run
 from dkv_harness.load.roles.sending import SendingRun
-from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
+from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, WALL_LEAD, Briefing, Workers
 from dkv_harness.load.verdict import profile_text, screen
-from dkv_harness.load.verdict.judging import Happened, judge
+from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
 from dkv_harness.results import recording
-from dkv_harness.results.measurements import CPU_LIMITER
+from dkv_harness.results.causes import Fault
+from dkv_harness.results.measurements import CPU_LIMITER, FAULTS
 from dkv_harness.results.record import Caveat
 from dkv_harness.runtime.masking import masked
+from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
 
@@ -84,6 +86,8 @@ class CoordinatingRun(Run):
         self._out: Path | None = None
         self._preload = Preload(self.options, self.say)
         self._manifest: dict[str, Any] = {}
+        self._faults: list[Fault] = []
+        """Those that were active before the test."""
         self._unprinted: list[screen.Line] = []
         self._concluded: list[str] = []
         """The conclusion that was printed for the last test."""
@@ -105,6 +109,7 @@ class CoordinatingRun(Run):
         listeners.add(hooks.quit, self.decide)  # Once more, for what the locustfile's ``quit`` listeners have raised.
         listeners.add(hooks.quit, self.report)
         listeners.add(hooks.spawning_complete, self.spawned)
+        listeners.add(hooks.reset_stats, self._clear_page)
         if getattr(self.options, "html_file", None):
             listeners.add(hooks.quit, self.draw)
         if self.environment.web_ui:
@@ -125,6 +130,7 @@ class CoordinatingRun(Run):
         with self._ending:
             self._phase = Phase.STARTING
             self.verdict = None
+            CLOCK.pin()
             super().starting()
 
     def begin(self, **_: Any) -> None:
@@ -164,6 +170,7 @@ class CoordinatingRun(Run):
             return
         if sentence := self.cluster.aim(plan.events, may_start=may_start):
             self.say(sentence)
+        self._note_faults()
         if plan.events:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
@@ -172,14 +179,20 @@ class CoordinatingRun(Run):
         elif plan.events or may_start:
             self._preload_if_harmless()
 
+    def _note_faults(self) -> None:
+        """A test is prepared twice, and names each fault once. That is before its preload, which a fault can slow."""
+        known, self._faults = self._faults, self.cluster.active_faults()
+        for warning in fault_warnings(fault for fault in self._faults if fault not in known):
+            self.say(f"dkv: {warning}")
+
     def _preload_if_harmless(self) -> None:
         """Only the load writes to a cluster outside the testbed, and a locustfile's users may have other keys."""
         if self.cluster.run_dir and self._has_only_packaged_users:
-            self._preload.write_if_small(self.cluster, self.environment.host, self.plan)
+            self._preload.write_if_fitting(self.cluster, self.environment.host, self.plan)
         elif self._has_our_users and str(self.options.dkv_value_size).strip():
-            self._preload.why_not = "here only --dkv-workload does that"
+            self._preload.skip("here only --dkv-workload does that")
         else:
-            self._preload.why_not = ""
+            self._preload.skip("")
 
     def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
@@ -199,11 +212,12 @@ class CoordinatingRun(Run):
         self._users_max = self._added_before = 0
         self._stopped_s = math.inf
         self._wanted_users = False
+        self._is_page_cleared = False
         self._warnings: list[str] = []
         self._troubles: list[Reason] = []
         self._edits = Edits(self.options)
         self._rise = Rise(shape.stages if isinstance(shape := self.environment.shape_class, choices.Ramp) else ())
-        self._events = EventRun(self.cluster, self.timeline, self.ledger.log, self.options.dkv_event_time)
+        self._events = EventRun(self.cluster, self.ledger, self.options.dkv_event_time)
         self._course = Course(self, self._events, self._edits)
 
     def _start(self) -> None:
@@ -230,6 +244,8 @@ class CoordinatingRun(Run):
             raise GreenletExit
         super()._start()
         self.tasks.spawn(self._supervise)
+        if self.ledger.keeps_requests:
+            self.tasks.spawn(self._events.keep_folding, self.collect)
         if self.ledger.keeps_seconds:
             self.tasks.spawn(polling.conditions, self.cluster, self.timeline, self._users, self.tasks)
         machine = usage.Machine(self.cluster.run_dir, knows_all=self._knows_local_processes())
@@ -255,18 +271,14 @@ class CoordinatingRun(Run):
             self._warnings.append(sentence)
 
     def _supervise(self) -> None:
-        """Count the users, follow the page's edits, and stop logging requests when the log is full."""
+        """Count the users, and follow the page's edits."""
         while True:
-            since_s = time.time()
+            since_s = CLOCK.now_s()
             sleep(polling.POLL_S)
-            self.window.user_s += self.environment.runner.user_count * (time.time() - max(since_s, self.window.began_s))
+            self.window.user_s += self.environment.runner.user_count * (
+                CLOCK.now_s() - max(since_s, self.window.began_s)
+            )
             self._warn(self._edits.follow())
-            is_bounded = self.plan.events and self.plan.rate_per_s  # ``flags`` has refused what would be too many.
-            kept = len(self.ledger.log) + len(self.window.pauses_s)
-            if self.ledger.keeps_requests and not is_bounded and kept >= flags.EVENT_REQUESTS_MAX:
-                self.ledger.keeps_requests = False
-                self._events.stop_clock()
-                self._warn([f"the table of events ends here: it keeps {flags.EVENT_REQUESTS_MAX:,} requests at most"])
 
     def _note_cluster(self) -> None:
         if version := self.cluster.version():
@@ -313,6 +325,11 @@ class CoordinatingRun(Run):
             self.cut()
             self.timeline.shares.take()
 
+    def _clear_page(self, **_: Any) -> None:
+        """After a test, the page's Reset removes dkv's section. The verdict still decides the exit code."""
+        if self._phase is Phase.OVER:
+            self._is_page_cleared = True
+
     # Ending a test.
 
     def _end_test(self) -> None:
@@ -346,7 +363,7 @@ class CoordinatingRun(Run):
         if self.options.dkv_require.strip() and not is_by_locustfile and self._is_cut_short(ran_s):
             stopped = f"it was stopped after {ran_s:.1f} s"
             self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
-        self._stopped_s = time.time()
+        self._stopped_s = CLOCK.now_s()
         self._events.stop_clock()
         super()._stop()
 
@@ -451,11 +468,13 @@ class CoordinatingRun(Run):
             wanted_users=self._wanted_users,
             own_exit_code=self.environment.process_exit_code,
             unfilled=self._preload.why_not,
+            stored_keys=self._preload.stored_keys,
             given_up=self._course.trouble,
             proxy=self.cluster.proxy,
             unapplied=[*self.skipped_settings, *self._warnings],
             has_cluster=bool(self._nodes_at_start),
             names=self.cluster.names(),
+            faults=self._faults,
         )
 
     def _judge(self) -> None:
@@ -492,6 +511,7 @@ class CoordinatingRun(Run):
                 verdict = replace(verdict, reasons=[*verdict.reasons, unsaved])
         self._unprinted += verdict.ranked_table(self.timeline.zero_s)
         self.verdict = verdict
+        self._faults = []
 
     @property
     def _users_at_most(self) -> int:
@@ -512,6 +532,7 @@ class CoordinatingRun(Run):
         cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
         manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
         manifest["conditions"] = self.cluster.conditions if self.cluster.run_dir else None
+        manifest[FAULTS] = [fault.sentence for fault in self._faults] if self.cluster.run_dir else None
         manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
         is_mixed = self.plan.rate_per_s and len(names) > 1 and not self.plan.workload
         manifest["load"] |= {"mix": "by weight"} if is_mixed else {}
@@ -528,7 +549,9 @@ class CoordinatingRun(Run):
             self._unprinted += screen.lines(Rank.ALWAYS, f"history: {history}")
         listed = self._events.listed(self.plan.listed, verdict.costs)
         log = self.ledger.measured.log
-        results.write(path, results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed, log))
+        folded = self.ledger.folded
+        outcome = results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed, log, folded)
+        results.write(path, outcome)
         self._unprinted += screen.lines(Rank.ALWAYS, f"plots: {path / results.PAGE}")
         self._is_kept = True
 
@@ -548,14 +571,14 @@ class CoordinatingRun(Run):
     def draw(self, **_: Any) -> None:
         """Add dkv's section to the report that Locust has just written. After SIGTERM it has written none."""
         path = Path(self.options.html_file)
-        if path.is_file() and path.stat().st_mtime >= self.timeline.zero_s:
+        if path.is_file() and path.stat().st_mtime - CLOCK.wall_lead_s >= self.timeline.zero_s:
             path.write_text(page.with_section(path.read_text("utf-8"), self.section()), "utf-8")
 
     def section(self) -> str:
         """Render dkv's section of the web UI and reports. During a test it shows what was missed so far."""
         if self.refusal:
             return page.banner("The test did not start", [self.refusal])
-        if not self.timeline.users:
+        if self._is_page_cleared or not self.timeline.users:
             return ""
         if self.verdict is not None:
             rows = self.verdict.costs
@@ -565,6 +588,7 @@ class CoordinatingRun(Run):
             missed = verdict_lines(missed_so_far(self.plan.terms, rows))
             top = page.banner("Failing", [*map(str, self._crashes()), *missed])
             top += page.banner("Not applied", self._warnings, page.AMBER)
+            top += page.banner("Warning", fault_warnings(self._faults), page.AMBER)
         result = self.verdict.result if self.verdict else None
         return top + page.section(
             self.timeline, rows, result, is_closed_loop=not self.plan.rate_per_s, conditions=self.cluster.conditions
@@ -613,6 +637,7 @@ class MasterRun(CoordinatingRun):
             keeps_requests = self.ledger.keeps_requests
             default_host = self.cluster.default_host
             briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, default_host)
+            self.environment.runner.send_message(WALL_LEAD, CLOCK.wall_lead_s, client_id)
             self.environment.runner.send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
@@ -627,10 +652,10 @@ class MasterRun(CoordinatingRun):
         if LEDGER in data:
             if data[LEDGER]["is_running"] and self._awaits_load:  # Until now the workers' own listeners ran.
                 self._awaits_load = False
-                self.ledger.begin(time.time())
+                self.ledger.begin(CLOCK.now_s())
             self.ledger.add(data[LEDGER])
             if data[LEDGER]["is_running"]:
-                self.ledger.advance(time.time())
+                self.ledger.advance(CLOCK.now_s())
         elif "stats_total" in data:
             self.window.counts[BY_LOCUST] += data["stats_total"]["num_failures"]
 
