@@ -132,8 +132,9 @@ class Config:
     on_damage: str = "mend"
     """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
     on_slow_leader: str = "transfer"
-    on_cut_link: str = "transfer"
     """What a leader that is much slower than its followers does: "transfer" its leadership, or "stay"."""
+    on_cut_link: str = "transfer"
+    """The same for a leader that cannot reach a running node."""
     value_bytes_max: int | None = None
     """The cluster-wide size limit of a value. It can only raise the cluster's limit; None leaves that unchanged."""
     cors_origin: tuple[str, ...] = ()
