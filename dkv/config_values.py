@@ -133,6 +133,8 @@ class Config:
     """What a node with damaged data does: "mend" sets them aside and rejoins the cluster, "stop" refuses to run."""
     on_slow_leader: str = "transfer"
     """What a leader that is much slower than its followers does: "transfer" its leadership, or "stay"."""
+    on_cut_link: str = "transfer"
+    """The same for a leader that cannot reach a running node."""
     value_bytes_max: int | None = None
     """The cluster-wide size limit of a value. It can only raise the cluster's limit; None leaves that unchanged."""
     cors_origin: tuple[str, ...] = ()
@@ -316,6 +318,7 @@ class Config:
             "connections_max": self.connections_max,
             "on_damage": self.on_damage,
             "on_slow_leader": self.on_slow_leader,
+            "on_cut_link": self.on_cut_link,
             "value_bytes_max": self.value_bytes_max,
             "cors_origin": list(self.cors_origin),
             "allowed_hosts": list(self.allowed_hosts),

@@ -40,6 +40,8 @@ certificate's lifetime. Tools that renew automatically do so earlier, even for c
 
 CODES: Final = (
     "damaged",
+    "yielded",
+    "duplicate",
     "digests_differ",
     "disk_full",
     "disk_nearly_full",
@@ -52,6 +54,7 @@ CODES: Final = (
     "certificate_expired",
     "certificate_expiring",
     "certificate_unusable",
+    "certificate_lost_host",
     "falling_behind",
     "snapshot",
     "disk_slow",
@@ -93,6 +96,7 @@ class Certificate(NamedTuple):
     left_s: float
     lifetime_s: float
     problem: str = ""
+    lost_host: str = ""
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,6 +109,10 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     name: str
+    yields_because: str = ""
+    """Why this restored node refuses requests, if it does."""
+    duplicates: Sequence[tuple[str, str]] = ()
+    """The identity and address of each process that runs on a copy of a running member's directory."""
     room: Room = Room.ALL
     room_advice: str = ""
     """A sentence that names files which may be deleted, if there are any."""
@@ -134,12 +142,26 @@ def damaged(name: str, what: str, waiting_for: str) -> Trouble:
     return Trouble("damaged", f"{name} is damaged ({what}), and waits to rejoin: {waiting_for}", "started")
 
 
+def duplicate(name: str, original: str) -> Trouble:
+    """Return the trouble of a process that is a duplicate of the node at ``original``. It reports no other."""
+    text = (
+        f"this process runs on a copy of the data directory of {name}, which answered at {original}, so it serves "
+        "nothing. Stop it, and never start the copy again. To use its data, run: dkv restore COPY --data-dir NEW_DIR"
+    )
+    return Trouble("duplicate", text, "started")
+
+
 def troubles(node: Condition) -> list[Trouble]:
     """Return the node's troubles, the worst first."""
     return list(_troubles(node))
 
 
 def _troubles(node: Condition) -> Iterator[Trouble]:
+    if node.yields_because:
+        yield Trouble("yielded", node.yields_because, "cluster")
+    for identity, address in node.duplicates:
+        text = f"runs on a copy of {name_in(identity)}'s data directory, and is kept out of the cluster: stop it"
+        yield Trouble("duplicate", f"a process at {address} {text}")
     if node.dissenters:
         whose = "; ".join(f"{', '.join(sorted(names))} in group {group}" for group, names in node.dissenters.items())
         yield Trouble("digests_differ", f"{node.name} has another state at the same index than {whose}")
@@ -227,6 +249,10 @@ def _certificate_troubles(name: str, certificate: Certificate) -> Iterator[Troub
         yield Trouble("certificate_expired", f"{whose} expired {_span(-left_s)} ago: new connections fail")
     elif left_s < min(RENEWAL_S, certificate.lifetime_s * RENEWAL_SHARE):
         yield Trouble("certificate_expiring", f"{whose} expires in {_span(left_s)}")
+    if host := certificate.lost_host:
+        advice = f"issue it again with all its hosts, as in dkv certs DIR {name}={host}"
+        text = f"is not valid for its advertised host {host}, so clients cannot connect there: {advice}"
+        yield Trouble("certificate_lost_host", f"{name}'s new certificate {text}")
     if certificate.problem:
         text = f"keeps its old certificate, because the new files are unusable: {certificate.problem.rstrip('.')}"
         yield Trouble("certificate_unusable", f"{name} {text}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from typing import Any
 
@@ -23,6 +23,7 @@ from dkv_harness.load.counters.calls import speaks_http
 from dkv_harness.load.counters.timeline import Condition, Poll
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.patches.raised import package_of
+from dkv_harness.results.causes import Fault
 from dkv_harness.systems.adapter import Node
 
 FILL_S = 30.0
@@ -233,9 +234,25 @@ class UnderLoad(ABC):
         """Return how much the store may hold; infinite if it has no limit, or tells none."""
         return math.inf
 
-    def fill(self, value: str) -> None:
-        """Write each record once, as YCSB does before it measures. Raises NoCluster."""
-        if trouble := self._write(records.batches(self._options.dkv_keys, value)):
+    def quota_share_after(self, keys: int, value_bytes: int) -> float | None:
+        """Estimate the share of its quota that the store would use with these records; None if it does not answer."""
+        return 0.0
+
+    def key_count(self) -> int | None:
+        """Return the number of all keys in the store, if it tells that."""
+        return None
+
+    def fill(self, value: str, on_sent: Callable[[int], None] = lambda _: None) -> None:
+        """Write each record once, as YCSB does. ``on_sent`` gets the number of records so far. Raises NoCluster."""
+
+        def batches() -> Batches:
+            sent = 0
+            for batch in records.batches(self._options.dkv_keys, value):
+                yield batch
+                sent += len(batch)
+                on_sent(sent)
+
+        if trouble := self._write(batches()):
             raise NoCluster(f"the records could not be written before the test: {trouble}")
 
     @abstractmethod
@@ -273,6 +290,10 @@ class UnderLoad(ABC):
     def poll(self) -> Poll:
         """Poll the cluster for its leader and its faults."""
 
+    def active_faults(self) -> list[Fault]:
+        """Return the faults that the cluster has now, as far as the testbed knows them."""
+        return [Fault(condition.label) for condition in self.harmed()]
+
     def is_calm(self) -> bool:
         """Whether the cluster is known to have had no fault and no command lately, so that fewer polls will do."""
         return False
@@ -302,11 +323,11 @@ class UnderLoad(ABC):
         """Return those of the cluster's settings that are known, and that two comparable tests must share."""
         return {}
 
-    def crashes(self, since_s: float) -> list[crashes.Crash]:
-        """Return the exits since ``since_s`` that nobody asked for."""
+    def crashes(self) -> list[crashes.Crash]:
+        """Return the exits that nobody asked for."""
         with suppress(FileNotFoundError):
             if self.run_dir is not None:
-                return crashes.since(self.run_dir.supervisor_log.read_text(errors="replace"), since_s, self._exits())
+                return crashes.since(self.run_dir.supervisor_log.read_text(errors="replace"), 0, self._exits())
         return []
 
     @abstractmethod

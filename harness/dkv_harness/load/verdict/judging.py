@@ -9,6 +9,9 @@ import math
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
+import msgspec
+
+from dkv.notation import counted
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.load.clients import open_files
 from dkv_harness.load.clients.replies import NO_FILES
@@ -31,6 +34,8 @@ LOST_USERS_S_MAX = 1.5
 """The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.
 It allows for one of two workers dying and its users being moved to the other.
 """
+SLEPT_S_MIN = 1.0
+"""A shorter suspend could be a delay between the readings of two clocks."""
 ALLOW = "a term such as failures<1% in --dkv-require allows some"
 NO_EVENTS = Disturbances()
 
@@ -59,6 +64,7 @@ class Happened:
     """When the cluster is known to have had no request of the application, in words; "" if it had one or may have."""
     unfilled: str = ""
     """Why the keys were not written before the test; "" if they were, or if nobody expects that."""
+    stored_keys: int | None = None
     given_up: str = ""
     """Why the load could not be made, if the test was given up for that before its events."""
     proxy: str = ""
@@ -68,6 +74,7 @@ class Happened:
     has_cluster: bool = False
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
+    faults: Sequence[causes.Fault] = ()
 
 
 def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1) -> Verdict:
@@ -92,10 +99,12 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons += _of_failures(ledger, costs, happened, plan)
     reasons += _of_load(ledger, happened, plan)
     caveats = [*map(Caveat, happened.unapplied)]
+    caveats += _about(fault_warnings(happened.faults))
     caveats += _about(doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
     caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
-    caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT)
+    caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT, Affects.EVENTS)
     caveats += _about(_of_proxy(ledger, happened.proxy), Affects.LATENCY, Affects.LIMIT)
+    caveats += _about(_of_sleep(ledger.slept_s), *Affects)
     if early := _stopped_early(measured, happened, plan):
         if plan.terms:
             reasons.append(Reason(Cause.USERS_STOPPED, early))
@@ -107,6 +116,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         reasons.append(Reason(Cause.OWN_EXIT_CODE, f"it has set the exit code {happened.own_exit_code}"))
     verdict = Verdict(plan, window, reasons, findings, costs, happened.steps, happened.history, happened.lost_users_s)
     profile = profiling.profile_of(verdict.explained, ledger.timeline.resources, has_cluster=happened.has_cluster)
+    profile = msgspec.structs.replace(profile, faults=tuple(happened.faults))
     caveats += _of_other_programs(profile, plan)
     if Cause.NO_LOAD not in verdict.causes:  # That reason says it all.
         caveats += _of_generator(verdict)
@@ -114,10 +124,20 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         caveats += _about(["the test ended before the search did, so the limit may be higher."], Affects.LIMIT)
     overtime_s = ledger.window.ended_s - window.ended_s
     events = () if happened.steps else happened.windows[1:]
-    evidence = profiling.Evidence(happened.names, events, measured.log, ledger.timeline.resources)
+    evidence = profiling.Evidence(happened.names, events, measured.latencies_by_time, ledger.timeline.resources)
     return replace(
-        verdict, caveats=caveats, profile=profile, evidence=evidence, code_on_error=code_on_error, overtime_s=overtime_s
+        verdict,
+        caveats=caveats,
+        profile=profile,
+        evidence=evidence,
+        code_on_error=code_on_error,
+        overtime_s=overtime_s,
+        stored_keys=happened.stored_keys,
     )
+
+
+def fault_warnings(faults: Iterable[causes.Fault]) -> list[str]:
+    return [f"a fault was active before the test: {fault.sentence}" for fault in faults]
 
 
 def _about(texts: Iterable[str], *affects: Affects) -> list[Caveat]:
@@ -145,11 +165,19 @@ def _of_generator(verdict: Verdict) -> Iterator[Caveat]:
 
 
 def _of_values(window: Window, happened: Happened, plan: Plan) -> Iterator[str]:
-    """Yield a warning if keys were read that this test has not filled."""
+    """Yield a warning if the store lacked the keys that this test names."""
     if happened.steps:
         window = happened.steps[0].window
-    if happened.unfilled and (window.latencies.successes("kv:get") or window.latencies.successes("kv:scan")):
+    if happened.unfilled and happened.stored_keys is not None:
+        held = f"the store held {counted(happened.stored_keys, 'key')} at the start"
+        yield f"{held}, as the test's keys were not filled: {happened.unfilled}"
+    elif happened.unfilled and (window.latencies.successes("kv:get") or window.latencies.successes("kv:scan")):
         yield f"values read may not have {plan.value_bytes:,} bytes, as the keys were not filled: {happened.unfilled}"
+
+
+def _of_sleep(slept_s: float) -> Iterator[str]:
+    if slept_s >= SLEPT_S_MIN:
+        yield f"the machine slept for {slept_s:,.0f} s, which no duration includes; repeat the test without a suspend"
 
 
 def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
