@@ -20,9 +20,64 @@ from dkv_harness.exits import ended, wants_json
 
 MATRICES = ("quick", "ycsb", "full", "builds", "shards", "events", "none")
 LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
+HELP_SECTIONS = {
+    "Values of --matrix": {
+        "quick": "the main operations; about 20 minutes",
+        "ycsb": "the YCSB workloads A to F",
+        "full": "the largest matrix; about two hours",
+        "builds": "this dkv against each --build; about 3 minutes. Each round loads new clusters in alternating slices "
+        "of 0.2 s, for --seconds (2) each. With --tolerance and without --rounds, noise adds rounds for up to "
+        "5 minutes",
+        "shards": "several Raft groups against one, in samples of 3 s; about 12 minutes. --build adds another version "
+        "with one group",
+        "events": "the impact of each of --events, under 300 sets and 300 gets per second. Each event is measured for "
+        "--seconds (8), in --rounds (3)",
+        "none": "only --figures",
+    },
+    "Values of --figures": {
+        "overview": "one client, 64 clients, and reads under write load",
+        "failover": "from kill -9 of the leader to the next acknowledged write",
+        "first-write": "startup of 3 and 5 nodes",
+        "costs": "CPU time, disk and network per set",
+        "keys": "memory, disk and restart with 1e5 and 1e6 keys",
+        "install": "a snapshot installed under load",
+        "openloop": "latency by offered load",
+        "growth-nodes": "write throughput with 3, 5 and 7 nodes",
+        "growth-keys": "write throughput with 1e3, 1e5 and 1e6 keys",
+        "watches": "latency from a set to its event",
+        "pipelining": "one connection against 64",
+        "clients": "1 and 8 clients and one AsyncClient, against each --build",
+        "import": "dkv import, against each --build",
+        "calm": "elections in ten minutes of full load",
+    },
+    "Words of --only": {
+        "names": 'A case is named like "set@leader 64c 16B 3n 1000keys": operation@target, concurrent requests, value '
+        "size, nodes, keys. All words must match, and may contain * and ?",
+        "operations": "set, get-linearizable, get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-a to ycsb-f",
+        "targets": "leader, follower, spread",
+    },
+    "Words of --only with --matrix shards": {
+        "costs": "sets and batches",
+        "placement": "idle cost, balance, and a node that joins",
+        "moves": "64 slots move under load",
+        "hot": "skewed keys before and after balancing",
+        "per-node": "a set and a batch with a group for each node",
+        "growth": "3, 6 and 9 nodes with equal shares of a core",
+    },
+}
 
 
-@click.command("bench", epilog=exit_codes("dkv-harness bench"))
+class BenchCommand(click.Command):
+    """A command whose help explains the options' values after the options."""
+
+    def format_options(self, context: click.Context, formatter: click.HelpFormatter) -> None:
+        super().format_options(context, formatter)
+        for heading, rows in HELP_SECTIONS.items():
+            with formatter.section(heading):
+                formatter.write_dl(list(rows.items()))
+
+
+@click.command("bench", cls=BenchCommand, epilog=exit_codes("dkv-harness bench"))
 @click.option(
     "--against",
     default="etcd",
@@ -80,39 +135,10 @@ LOADTESTS = Path(__file__).parent.parent / "load" / "dkv_users.py"
 @output_option
 @click.pass_context
 def bench(context: click.Context, /, output: str | None, **options: Any) -> None:
-    """Measure dkv and its peers side by side. They get the same operations, in turn, on this machine.
+    """Measure dkv and other stores side by side. They get the same operations, in turn, on this machine.
 
-    One system at a time is loaded while the others are paused. Systems alternate in each round, so noise affects all
-    alike; compare ratios rather than absolute results of two runs. A cell is one workload with a fixed number of
-    requests in flight, and each system uses its fastest number of connections. The matrix quick takes about twenty
-    minutes and has the main operations; ycsb has the workloads A to F; full takes about two hours; none runs only
-    --figures.
-
-    --figures adds individual measurements: failover (kill -9 of the leader to the next acknowledged write), first-write
-    (startup of 3 and 5 nodes), costs (CPU time, disk and network per set), keys (memory, disk and restart with 1e5 and
-    1e6 keys), install (a snapshot under load), openloop (latency by offered load), growth-nodes and growth-keys (write
-    throughput with 3, 5, 7 nodes; with 1e3, 1e5, 1e6 keys), watches (latency from a set to its event), pipelining (one
-    connection against 64), clients (1 and 8 clients, one AsyncClient) and import (both against each --build), calm
-    (elections in ten minutes of full load), overview (one client, 64 clients, and reads under write load).
-
-    --into RUN adds measurements to an existing run of the same machine and commit, or completes an interrupted run.
-    Rounds that it already has for all these systems are skipped. The summary shows which part each result comes from.
-
-    --only selects the cells whose name matches all given words, with * and ?. A name looks like "set@leader 64c 16B 3n
-    1000keys": operation@target, concurrent requests, value size, nodes, keys. Operations are set, get-linearizable,
-    get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-a to ycsb-f; targets are leader, follower, spread.
-
-    --matrix builds compares this dkv with each --build, in about three minutes. Each round starts new clusters and
-    loads them in alternating slices of 0.2 s, for --seconds (2) each. With --tolerance and without --rounds, it adds
-    rounds while noise leaves the verdict open, for five minutes at most.
-
-    --matrix shards compares several groups with one, in about 12 minutes, with samples of 3 s. Its --only takes parts:
-    costs (sets and batches), placement (idle cost, balance, a node joins), moves (64 slots under load), hot (skewed
-    keys before and after balancing), per-node (a set and a batch with a group for each node), growth (3, 6 and 9 nodes
-    with equal shares of a core). Its --build adds another version, measured with one group.
-
-    --matrix events measures the impact of each event on each system, under 300 sets and 300 gets per second. The lists
-    are those of Locust's --dkv-events. Here --seconds is the length of an event's window (8), and --rounds is 3.
+    One system at a time is loaded while the others are paused, so noise affects all alike. Compare the ratios within a
+    run, rather than the absolute results of two runs.
 
     \b
     Examples:
@@ -126,7 +152,7 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
       dkv-harness bench --build ../dkv-main --tolerance 10%
       dkv-harness bench --into results/evening --matrix none --figures growth-keys --against none
 
-    An interrupted run keeps its partial results.
+    An interrupted run keeps its partial results. --into completes or extends a run of the same machine and commit.
     """
     from dkv_harness.bench import commands  # Imported late, so that the other subcommands start quickly.
 
@@ -182,9 +208,9 @@ def compare(context: click.Context, /, before: Path, after: Path, tolerance: flo
 @output_option
 @click.pass_context
 def loadtests(context: click.Context, /, output: str | None) -> None:
-    """Print the path of the users for Locust.
+    """Print the path of dkv's locustfile.
 
-    They load the nodes of --host, else the cluster that `up` started, else the nodes of DKV_NODES, else at a terminal
+    It loads the nodes of --host, else the cluster that `up` started, else the nodes of DKV_NODES, else at a terminal
     a temporary cluster. Give these flags to `locust`:
 
     \b
@@ -195,7 +221,7 @@ def loadtests(context: click.Context, /, output: str | None) -> None:
       --dkv-workload W      a workload of YCSB, a to f, in place of the tasks
       --dkv-read-share S    only gets and sets, with this share of gets: 0.9
       --dkv-keys N          the number of keys (10000)
-      --dkv-zipf S          the skew of the keys; 0 draws all alike (0.99)
+      --dkv-zipf S          the skew of the keys; 0 is uniform (0.99)
       --dkv-value-size N    the bytes of a value, or 1KB (100; with YCSB 1000)
       --dkv-level L         read level: linearizable, weak, none or strong
       --dkv-client C        Client or AsyncClient, which retry, or raw

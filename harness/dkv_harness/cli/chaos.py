@@ -52,6 +52,23 @@ HEADINGS = {
     "After a violation": "--keep-going --hold --replay --shrink --reruns --shrink-time",
 }
 """The headings of the help, with their options. The rest follow under "Other options"."""
+FAMILY_HELP = {
+    "kill": "Kill or stop nodes, and restart them",
+    "pause": "Freeze nodes with SIGSTOP",
+    "partition": "Cut links between nodes",
+    "links": "Degrade links between nodes",
+    "messages": "Delay, drop or duplicate one type of Raft message",
+    "clients": "Disturb the links between clients and nodes",
+    "resets": "Reset TCP connections",
+    "slow": "Slow one node down for several seconds",
+    "clock": "Make clocks jump or drift",
+    "disk": "Make disk writes fail or stall",
+    "power": "Kill nodes, and discard unflushed writes",
+    "points": "Crash a node at a chosen point in its code",
+    "corruption": "Damage a node's files",
+    "members": "Change the members or the leader",
+    "shards": "Move data between groups, and fail their leaders",
+}
 LONGEST_S = 86_400.0
 RATE_MAX = 100_000.0
 EVERY_S_MIN = 0.1
@@ -95,15 +112,17 @@ class ChaosCommand(click.Command):
         families: dict[str, list[str]] = {}
         for name, kind in KINDS.items():
             families.setdefault(kind.family, []).append(name)
-        sections["Families and kinds of fault"] = [(family, _in_lines(names)) for family, names in families.items()]
+        sections["Families and kinds of fault"] = [
+            (family, _in_lines(FAMILY_HELP[family], names)) for family, names in families.items()
+        ]
         for heading, its_rows in sections.items():
             with formatter.section(heading):
                 formatter.write_dl(its_rows, col_max=22)
 
 
-def _in_lines(names: list[str]) -> str:
+def _in_lines(summary: str, names: list[str]) -> str:
     """Wrap names for the help. Click would break them at their hyphens, unless the text begins with a backspace."""
-    return "\b\n" + textwrap.fill(", ".join(names), 64, break_on_hyphens=False)
+    return f"\b\n{summary}:\n" + textwrap.fill(", ".join(names), 64, break_on_hyphens=False)
 
 
 def _seeds(_: click.Context, __: click.Parameter, text: str | None) -> tuple[int, ...]:

@@ -315,7 +315,7 @@ class Cluster:
         with suppress(HarnessError):
             if cuts := self.operator.links.current().cuts:
                 return f"Links are {Broken(cuts).sentences()[0]}; `dkv-harness heal` restores them"
-        return "`dkv-harness status` tells more"
+        return "`dkv-harness status` shows more"
 
     def raise_if_dead(self, survey: Survey, names: Iterable[str]) -> None:
         """Raise NodeDied, with the end of the node's log, for the first of ``names`` whose process has ended."""

@@ -252,7 +252,7 @@ class Supervisor:
         """Forget a node that has ended; its files stay until ``clean``."""
         name = request["name"]
         if self._known(name).running:
-            raise Refused(f"{name} still runs")
+            raise Refused(f"{name} is still running")
         self._save(roster.without_node(self._roster, name))
         del self._children[name]
         if name in self._held:

@@ -76,7 +76,7 @@ def leave(cluster: Cluster, selector: str, timeout_s: float | None = None) -> li
         cluster.raise_if_dead(cluster.survey(), [member.name])
     seen = described(cluster.survey(detailed=True).member(member.name).gossip)
     ask(cluster.run_dir, "drop", name=member.name)
-    gossip = f" (gossip has it as {seen})" if seen else ""
+    gossip = f" (gossip state: {seen})" if seen else ""
     return [f"{member.name} left and ended by itself{gossip}; its files stay until `clean`"]
 
 
@@ -110,7 +110,7 @@ def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) ->
     leader = _leader(survey)
     target = cluster.choose_one(name, survey, avoids_leader=True) if name else _best_follower(survey, leader)
     if target.name == leader.name:
-        return [f"{leader.name} leads already"]
+        return [f"{leader.name} is already the leader"]
     with cluster.operator.acting("transfer", [leader.name, target.name]):
         reply = _call(cluster, leader, "POST", "/leader", {"target": target.name}, timeout_s=timeout_s)
         if reply is not None and reply.status >= 300:
