@@ -50,7 +50,7 @@ def test_commands_go_on_after_removals_by_a_client(harness):
         run(harness, "kill", "n4")
         client.remove("n4")
         status = run(harness, "status")
-        assert "n4 was removed from the cluster" in status
+        assert "n4 is not a member of the cluster" in status
         assert "skipped n4" in run(harness, "start", "all")
 
         client.remove("n3")

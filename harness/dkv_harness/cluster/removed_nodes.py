@@ -8,7 +8,7 @@ its data directory to let it join again.
 from __future__ import annotations
 
 from dkv_harness.cluster.configuration.rundir import RunDir
-from dkv_harness.survey.survey import Member, Survey
+from dkv_harness.survey.survey import Member, State, Survey
 
 _LOGGED_REASONS = ("stopping: left the cluster", "stopping: this node was removed from the cluster")
 LOG_LINES = 50
@@ -16,12 +16,12 @@ LOG_LINES = 50
 
 
 def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
-    """Return the stopped nodes that once were members, and are neither voters nor learners now."""
+    """Return the stopped nodes that have data, but are neither voters nor learners. Crashed ones are left out."""
     if survey.is_adapted or survey.leader is None:
         return ()
     members = {*survey.voters, *survey.statuses[survey.leader.name].learners}
-    stopped = [member.name for member in survey.members if member.pid is None]
-    return tuple(name for name in stopped if name not in members and run_dir.was_ready(name))
+    stopped = [member.name for member in survey.members if member.state in (State.STOPPED, State.KILLED)]
+    return tuple(name for name in stopped if name not in members and not run_dir.is_empty(name))
 
 
 def has_logged_removal(run_dir: RunDir, member: Member) -> bool:
