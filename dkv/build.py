@@ -78,7 +78,9 @@ class Compile(BuildHookInterface):
         if version == "editable":
             return
         if not _is_wanted():
-            self.app.display_warning("dkv is built plain: DKV_COMPILE is 0, or a C compiler or Python.h is missing.")
+            self.app.display_warning(
+                "dkv is built as pure Python: DKV_COMPILE is 0, or a C compiler or Python.h is missing."
+            )
             return
         self._scratch = tempfile.TemporaryDirectory()  # Keep a reference until the build ends.
         scratch = Path(self._scratch.name)
@@ -98,7 +100,9 @@ class Compile(BuildHookInterface):
             if (own := [file for file in files if file.startswith(f"{package.name}/")])
         ]
         if {compiler.wait() for compiler in compilers} != {0}:
-            raise RuntimeError("dkv could not be compiled; DKV_COMPILE=0 builds the plain form, which does the same.")
+            raise RuntimeError(
+                "dkv could not be compiled; DKV_COMPILE=0 builds pure Python, which has the same features."
+            )
         libraries = [path for package in packages for path in (scratch / package.name).rglob("*.so")]
         made = {str(path): str(path.relative_to(scratch)) for path in libraries}
         build_data["force_include"] |= made

@@ -146,7 +146,9 @@ def _initial_members(where: str, value: Any) -> tuple[str, ...]:
 def _addresses(where: str, value: Any) -> tuple[Address, ...]:
     addresses = tuple(address_setting(where, part) for part in _listed(value))
     if portless := [str(address) for address in addresses if not address.port]:
-        raise StartupError(f"{where} {portless[0]!r}: the gossip address of a member, HOST:PORT, with its real port.")
+        raise StartupError(
+            f"{where} {portless[0]!r}: expected the gossip address of a member, HOST:PORT, with its real port."
+        )
     return addresses
 
 
@@ -163,7 +165,7 @@ def _each(parse: Callable[[str], str]) -> Callable[[str, Any], tuple[str, ...]]:
 def _port(where: str, value: Any) -> int:
     text = str(value).strip()
     if not re.fullmatch(r"[0-9]{1,5}", text) or int(text) > 65535:
-        raise StartupError(f"{where} {quoted(text)}: a port, and no host: it is open on 127.0.0.1 only.")
+        raise StartupError(f"{where} {quoted(text)}: expected a port without a host: it is open on 127.0.0.1 only.")
     return int(text)
 
 
@@ -171,8 +173,7 @@ def _value_bytes_max(where: str, value: Any) -> int:
     text = str(value).strip()
     if not (text.isascii() and text.isdecimal() and VALUE_BYTES_MAX <= int(text[:12]) <= VALUE_BYTES_MOST):
         raise StartupError(
-            f"{where} {quoted(text)}: expected a number of bytes from {VALUE_BYTES_MAX}, which is always allowed, to "
-            f"{VALUE_BYTES_MOST}, which one entry of the log holds."
+            f"{where} {quoted(text)}: expected a number of bytes from {VALUE_BYTES_MAX} to {VALUE_BYTES_MOST}."
         )
     return int(text)
 
@@ -221,8 +222,8 @@ def _state_bytes_max(where: str, value: Any) -> int:
     elif (size_bytes := parse_size(text)) is not None and size_bytes >= STATE_BYTES_LEAST:
         return size_bytes
     raise StartupError(
-        f"{where} {quoted(text)}: expected a share of this machine's memory, such as 33%, or a size from "
-        f"{format_size(STATE_BYTES_LEAST)} on, such as 2GiB."
+        f"{where} {quoted(text)}: expected a share of this machine's memory, such as 33%, or a size of at least "
+        f"{format_size(STATE_BYTES_LEAST)}, such as 2GiB."
     )
 
 
@@ -253,7 +254,7 @@ def _label(where: str, value: Any) -> str:
     except UnicodeEncodeError:
         raise StartupError(f"{where} {quoted(text)}: this is not UTF-8.") from None
     if size > LABEL_BYTES_MAX:
-        raise StartupError(f"{where} {quoted(text)}: at most {LABEL_BYTES_MAX} bytes.")
+        raise StartupError(f"{where} {quoted(text)}: expected at most {LABEL_BYTES_MAX} bytes.")
     return text
 
 
@@ -273,7 +274,7 @@ def _table(options: type[T]) -> Callable[[str, Any], T]:
     def parse(where: str, value: Any) -> T:
         if not isinstance(value, dict):
             raise StartupError(
-                f"{where} {quoted(value)}: these settings stand in a table of the file that --config names."
+                f"{where} {quoted(value)}: these settings can be given only as a table in the file that --config names."
             )
         if unknown := [name for name in value if name not in whole]:
             raise StartupError(f"{where}: unknown setting {unknown[0]!r}; known: {', '.join(sorted(whole))}.")

@@ -209,9 +209,9 @@ class Config:
         """Check the constraints between settings. Raises ``StartupError``."""
         self._validate_addresses()
         if self.initial_members and not self.join:
-            raise StartupError("--initial-members takes --join as well, which says where to look for them.")
+            raise StartupError("--initial-members requires --join as well, which says where to look for them.")
         if self.token_file is None and self.probes == "token":
-            raise StartupError("--probes token takes --token-file: without it there are no tokens to ask for.")
+            raise StartupError("--probes token requires --token-file: without it there are no tokens to ask for.")
         if self.token_file is None and self.anonymous != "allow" and is_wildcard(self.rest.host):
             raise StartupError(
                 f"--rest {self.rest} lets every network of this machine read and change all keys. Give --token-file "
@@ -222,9 +222,11 @@ class Config:
         tls = {"--tls-cert": self.tls_cert, "--tls-key": self.tls_key, "--tls-ca": self.tls_ca}
         missing = [flag for flag, path in tls.items() if path is None]
         if 0 < len(missing) < len(tls):
-            raise StartupError(f"{missing[0]} is needed as well: TLS takes {', '.join(tls)}; `dkv certs` makes them.")
+            raise StartupError(
+                f"{missing[0]} is needed as well: TLS requires {', '.join(tls)}; `dkv certs` makes them."
+            )
         if missing and self.plain_http == "refuse":
-            raise StartupError(f"--plain-http refuse takes a certificate: {', '.join(tls)}.")
+            raise StartupError(f"--plain-http refuse requires a certificate: {', '.join(tls)}.")
 
     def _validate_addresses(self) -> None:
         _check_apart(self._listening())

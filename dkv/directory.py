@@ -70,7 +70,7 @@ def recall_targets(path: Path, targets: Sequence[str], files: Files) -> tuple[st
         raise StartupError(f"{path}: {error.strerror}.") from None
     except (msgspec.DecodeError, ValueError) as error:
         raise StartupError(
-            f"{path} does not say whom to join: {error}. Delete it and name a member in --join."
+            f"{path} has no readable list of members to join: {error}. Delete it and name a member in --join."
         ) from None
 
 
@@ -234,7 +234,7 @@ class HintsFile:
     def _written(self, outcome: object) -> None:
         self._writing = False
         if isinstance(outcome, OSError):
-            log.warning("%s could not be written, which matters little: %s", self._path, outcome)
+            log.warning("%s could not be written, which does not affect the data: %s", self._path, outcome)
         elif isinstance(outcome, Exception):
             raise outcome
         if self._next is not None:

@@ -95,7 +95,7 @@ class EventStream:
 
     def behind(self, place: Offsets) -> bytes:
         text = (
-            "This node no longer has the next changes: you read too slowly, or it installed a snapshot. Come back "
+            "This node no longer has the next changes: you read too slowly, or it installed a snapshot. Reconnect "
             "with the last id; a node that has them will resume, or else you are told that changes were missed."
         )
         return self.farewell(place, Compacted(text))

@@ -236,7 +236,7 @@ class Exchange:
         """The parameter ``freshness`` of a read at ``level``, or None. Raises ``BadRequest``."""
         text = self.parameters.get("freshness")
         if text is not None and level is not Level.NONE:
-            raise BadRequest(f"freshness goes with level=none only; {level.value} reads are not bounded by age.")
+            raise BadRequest(f"freshness requires level=none; {level.value} reads are not bounded by age.")
         return None if text is None else parse_freshness(text)
 
     def deadline(self, default_s: float) -> float:
@@ -427,16 +427,16 @@ class StreamedExchange(Exchange):
             raise BadRequest("The body is compressed (Content-Encoding); send it as it is. Nothing was done.")
         if _CONTENT_RANGE in headers:
             raise BadRequest(
-                "The body is a part of something (Content-Range), and would replace the whole. Nothing was done; "
-                "send the whole, without Content-Range."
+                "The body is partial (Content-Range), and would replace the whole value. Nothing was done; send the "
+                "whole value, without Content-Range."
             )
         kind = headers.get(CONTENT_TYPE, "").lower()
         if not ("charset" in kind or "multipart" in kind) or not self.request.body_exists:
             return ""
         if self.request.content_type == "multipart/form-data":
             raise BadRequest(
-                "The body is a form of several parts (curl -F makes them). Nothing was done; send the content alone "
-                "(curl --data-binary)."
+                "The body is a multipart form (curl -F makes them). Nothing was done; send the content alone (curl "
+                "--data-binary)."
             )
         charset = (self.request.charset or "").lower()
         if charset in _UTF_8 or self.request.content_type.endswith("json"):  # JSON is always UTF-8 (RFC 8259).
@@ -465,7 +465,7 @@ class StreamedExchange(Exchange):
         except TimeoutError:
             raise SlowRequest(
                 f"The body's next {BODY_PART_BYTES // 1024} KiB, or its end, did not arrive within "
-                f"{self._limits.body_timeout_s:g} s ({len(body)} bytes did in all). Nothing was done."
+                f"{self._limits.body_timeout_s:g} s ({len(body)} bytes received so far). Nothing was done."
             ) from None
         except web.RequestPayloadError as error:
             raise BadRequest(f"The body is not well-formed HTTP: {str(error).rstrip('.')}. Nothing was done.") from None
@@ -540,8 +540,8 @@ def scheme_of(transport: asyncio.BaseTransport | None) -> str:
 
 def _other_charset(charset: str) -> BadRequest:
     return BadRequest(
-        f"The body's charset is {charset[:40]!r} (Content-Type). Nothing was done; send UTF-8, which iconv -t UTF-8 "
-        "makes of it, and say charset=utf-8."
+        f"The body's charset is {charset[:40]!r} (Content-Type). Nothing was done; send UTF-8, for example with iconv "
+        "-t UTF-8, and say charset=utf-8."
     )
 
 

@@ -84,14 +84,14 @@ class FaultPort:
                 _log.warning("faults healed")
                 self._faults.heal()
             elif request.method != "GET":
-                raise MethodNotAllowed("/faults has GET and DELETE.")
+                raise MethodNotAllowed("/faults supports only GET and DELETE.")
             return self._faults.status()
         part = request.path.removeprefix(_PREFIX)
         if part not in self._faults.parts:
             known = ", ".join(f"{_PREFIX}{name}" for name in self._faults.parts)
             raise RouteNotFound(f"There is nothing at {request.path[:200]!r}; there are /faults, {known}.")
         if request.method != "PUT":
-            raise MethodNotAllowed(f"{request.path} has PUT; GET /faults shows all that is in force.")
+            raise MethodNotAllowed(f"{request.path} supports only PUT; GET /faults shows the active faults.")
         self._faults.set(part, await _body(request))
         _log.warning("faults set: %s", part, extra={"faults": self._faults.status()[part]})
         return self._faults.status()
@@ -102,7 +102,7 @@ async def _body(request: web.BaseRequest) -> Any:
     while len(content) <= BODY_BYTES_MAX and not request.content.at_eof():
         content += await request.content.read(BODY_BYTES_MAX + 1 - len(content))
     if len(content) > BODY_BYTES_MAX:
-        raise TooLarge(f"A body of more than {BODY_BYTES_MAX} bytes. No fault was changed.")
+        raise TooLarge(f"The body exceeds {BODY_BYTES_MAX} bytes. No fault was changed.")
     try:
         return msgspec.json.decode(content)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:

@@ -127,7 +127,9 @@ class Handling:
         if is_broken_invariant(error):
             _logger.critical("broken invariant", exc_info=error, extra={"request_id": exchange.request_id})
             self._on_fatal(error)
-            return self._envelope.error(exchange, InternalError("This node found itself broken, and stops."))
+            return self._envelope.error(
+                exchange, InternalError("This node detected a fatal internal error, and is stopping.")
+            )
         if isinstance(error, ConnectionError):  # A client that has closed only its own side still reads this reply.
             return self._envelope.error(exchange, BadRequest("The connection was closed.", outcome=Outcome.UNKNOWN))
         if isinstance(error, TimeoutError):
@@ -162,7 +164,7 @@ class Handling:
 
     def _bug(self, exchange: Exchange, error: Exception) -> Response:
         self._errors.note(self._clock.now(), error, request_id=exchange.request_id, route=exchange.meter.template)
-        message = "This node met an error of its own; its log has the details under this request_id."
+        message = "This node had an internal error; its log has the details under this request_id."
         response = self._envelope.error(exchange, InternalError(message))
         response.closes = True
         return response

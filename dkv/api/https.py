@@ -43,4 +43,4 @@ class Https:
         self._certificates.refusals += 1
         now = self._clock.now()
         if self._reminders.is_due((host, why), now):
-            self._complaints.note(now, logging.WARNING, f"no TLS with a client: {why}", client=host)
+            self._complaints.note(now, logging.WARNING, f"TLS handshake with a client failed: {why}", client=host)

@@ -51,5 +51,5 @@ def parse_stamp(header: str) -> Stamp:
     """Raises ``BadRequest``."""
     found = _HEADER.fullmatch(header)
     if found is None:
-        raise BadRequest("X-DKV-Stamp is for nodes, and this is no node's. Nothing was done; send Idempotency-Key.")
+        raise BadRequest("X-DKV-Stamp is reserved for requests between nodes. Nothing was done; send Idempotency-Key.")
     return Stamp(found[1], int(found[2]), int(found[3]) / 1000)

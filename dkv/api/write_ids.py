@@ -110,7 +110,7 @@ class WriteIds:
     def _refuse_early(self, level: int) -> None:
         self._store.keys.check_leader()
         raise NoLeader(
-            f"This node's log has not come to feature level {level}, from which the request's mark is. Nothing was "
+            f"This node has not yet reached feature level {level}, which the request's X-DKV-Mark needs. Nothing was "
             "done; retry in a moment, or try another node.",
             retry_after_s=0.05,
         )

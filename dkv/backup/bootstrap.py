@@ -55,9 +55,9 @@ def load(data: Iterator[bytes]) -> KeyValue:
     records = map(bytes, chain.from_iterable(map(Records().feed, data)))
     replicas = [unshard.Replica(part.group, _replayed(part, records)) for part in seed.parts]
     if next(records, None) is not None:
-        raise BadBlocks("The restored state goes on after its end.")
+        raise BadBlocks("The restored state has extra data after its end marker.")
     if not unshard.has_each_slot_once({replica.group: replica.ownership for replica in replicas}):
-        raise BadBlocks("The groups of the backup do not have all slots among them.")
+        raise BadBlocks("The backup is incomplete: some slots belong to none of its groups.")
     machine = replicas[0].machine
     if machine.shard is not None:
         return KeyValue.load(merged(replicas, seed.revision, NOT_RESTORED))
@@ -87,5 +87,5 @@ def _replayed(part: Part, records: Iterator[bytes]) -> KeyValue:
         if command[0] == REGULAR:
             machine.apply(index, command[1:])
     if machine.digest() != part.digest:
-        raise BadBlocks(f"Group {part.group} of the backup comes to the digest {machine.digest()}, not {part.digest}.")
+        raise BadBlocks(f"Group {part.group} of the backup has the digest {machine.digest()}, expected {part.digest}.")
     return machine

@@ -35,7 +35,7 @@ def survey(data: Iterator[bytes]) -> Survey:
     """Read the blocks of ``KeyValue.freeze`` and summarize them. Raises ``BadBlocks``."""
     meta = block = blocks.decode(next(data, b""))
     if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
-        raise BadBlocks(f"The state begins with {meta!r:.100}, which is of no format that this version reads.")
+        raise BadBlocks(f"The snapshot has an unsupported format: its header is {meta!r:.100}.")
     hidden = 0
     token = 0
     level = features.FIRST
@@ -51,7 +51,7 @@ def survey(data: Iterator[bytes]) -> Survey:
             if pending:
                 hidden += sum(_is_hidden(pending, key, record) for key, record in block.records.items())
     if not isinstance(block, blocks.End):
-        raise BadBlocks("The state ends before its last block.")
+        raise BadBlocks("The snapshot is truncated: its last block is missing.")
     return Survey(block.rows - hidden, token, level)
 
 
@@ -76,7 +76,7 @@ def copy(data: Iterable[bytes], index: int, without: tuple[str, ...]) -> Iterato
     for item in data:
         block = blocks.decode(item)
         if isinstance(block, ShardBlock):
-            raise BadBlocks("The state is that of one group among several, and lacks the keys of the others.")
+            raise BadBlocks("The snapshot holds only one group of a sharded cluster, and lacks the keys of the others.")
         if isinstance(block, blocks.Meta):
             assert index >= block.index, f"a state at {block.index} cannot go back to {index}"
             yield blocks.encode(replace(block, index=index))

@@ -174,7 +174,9 @@ class Excerpts:
         if request.hold not in ((None,) if machine.shard is None else machine.shard.prepared.taken):
             raise elsewhere()
         if len(self._pins) >= PINS_MAX:
-            raise Busy(f"{self._name} keeps {PINS_MAX} states for backups already. {ASK_ANOTHER}")
+            raise Busy(
+                f"{self._name} already holds {PINS_MAX} snapshots for backups, which is the limit. {ASK_ANOTHER}"
+            )
         if key in self._pins or (excerpt := self._open(local)) is None:
             raise elsewhere()
         self._pins[key] = _Pin(excerpt, self._chunks(local, excerpt, index - excerpt.entry_count), self._lease(key))
@@ -227,7 +229,7 @@ class Excerpts:
                 stack.pop_all()
                 return excerpt
         except DiskFull:
-            raise Busy(f"{self._name} has as many files open as it may. {ASK_ANOTHER}") from None
+            raise Busy(f"{self._name} has reached its limit of open files. {ASK_ANOTHER}") from None
         except (CheckpointCorrupt, OSError) as error:
             self._found_damaged(local, index, error)
             return None

@@ -84,7 +84,7 @@ def first_revision(greatest: int, age_ms: int, above: int) -> int:
     """
     revision = max(greatest + REVISION_GAP + min(max(age_ms, 0), AGE_MS_MAX), above)
     if revision > FIRST_REVISION_MAX:
-        raise StartupError(f"revisions would begin at {revision}, and a log has no room beyond {FIRST_REVISION_MAX}")
+        raise StartupError(f"revisions would begin at {revision}, which is too high: the limit is {FIRST_REVISION_MAX}")
     return revision
 
 

@@ -166,7 +166,7 @@ def _read(directory: Path, source: Path, files: Files, progress: Progress, unloc
     for (group, index), header in headers.items():
         path = source / f"checkpoint-{group}-{index}"
         if header is not None and header.cluster != identity.cluster:
-            found.append(f"{path.name} is of another cluster")
+            found.append(f"{path.name} belongs to another cluster")
         elif group in log.logs or not log.knows_groups:
             seen[group] = max(seen.get(group, 0), index)
             if header is not None and _is_whole(path, files, progress):
@@ -212,7 +212,7 @@ def _require_own_log(
         is_related = header.cluster == identity.cluster or replaces(identity.cluster, header.cluster)
         if not is_related and members.intersection(header.voters):
             raise StartupError(
-                f"the log in {directory} is of cluster {identity.cluster}, and its other files are of "
+                f"the log in {directory} belongs to cluster {identity.cluster}, and its other files belong to "
                 f"{header.cluster}. Move the files of one of them away."
             )
 
@@ -285,8 +285,8 @@ def _identity_by_checkpoints(
         raise StartupError(_never_a_member(directory))
     others = "its checkpoints are of several clusters" if clusters else "it has no intact checkpoint"
     raise StartupError(
-        f"nothing tells which cluster {directory} is of: {', '.join(log.damage) or 'its log is empty'}, and {others}. "
-        "Leave that node out, or restore a backup."
+        f"cannot determine which cluster {directory} belongs to: {', '.join(log.damage) or 'its log is empty'}, and "
+        f"{others}. Leave that node out, or restore a backup."
     )
 
 

@@ -76,7 +76,7 @@ def read_log(directory: Path, files: Files, members: Collection[NodeId]) -> Stor
 
 def _two_logs(directory: Path, names: Collection[str]) -> StartupError:
     return StartupError(
-        f"{directory} has files of several logs ({', '.join(sorted(names))}), and nothing tells which log is its own. "
+        f"{directory} has files of several logs ({', '.join(sorted(names))}), and it is unclear which log is its own. "
         "Move the other log's files away."
     )
 
@@ -106,7 +106,9 @@ class _LogFiles:
         identity = None if marked is None else identities.read(marked, self._directory)
         salt = self._own_salt(identity, marked, members)
         of_log = {number: each for number, each in self._segments.items() if each.manifest.salt == salt}
-        self._damage += [f"{SEGMENT}{number} is of another log" for number in self._segments if number not in of_log]
+        self._damage += [
+            f"{SEGMENT}{number} belongs to another log" for number in self._segments if number not in of_log
+        ]
         if of_log:
             identity = self._owner(identity, max(of_log), members)
         if salt is None or identity is None:

@@ -82,7 +82,7 @@ def survivors_in(directories: Sequence[Path], progress: Progress) -> Iterator[Su
         for node in others:
             if node.identity.cluster != first.identity.cluster:
                 raise StartupError(
-                    f"{node.directory} is of cluster {node.identity.cluster}, and {first.directory} of "
+                    f"{node.directory} belongs to cluster {node.identity.cluster}, and {first.directory} to "
                     f"{first.identity.cluster}: name the directories of one cluster"
                 )
         yield Survivors([first, *others], progress)

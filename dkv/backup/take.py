@@ -100,7 +100,7 @@ class Backups:
             except DkvError as error:
                 error.outcome = Outcome.NOT_APPLIED
                 raise
-        text = f"The groups could not be held at one moment in {ATTEMPTS_MAX} attempts. {ASK_ANOTHER}"
+        text = f"No consistent snapshot of all groups could be taken in {ATTEMPTS_MAX} attempts. {ASK_ANOTHER}"
         raise Timeout(text, outcome=Outcome.NOT_APPLIED)
 
     async def _attempt(self, step_s: float) -> Backup:

@@ -61,7 +61,7 @@ class Authority:
         known.sort(key=lambda each: each.not_valid_after_utc, reverse=True)  # Prefer the newest if it was renewed.
         own = next((each for each in known if _has_key(each, signer.public_key())), None)
         if own is None:
-            raise ValueError("the key is not the certificate's")
+            raise ValueError("the key does not match the certificate")
         self._chain = _chain_from(own, known)
         self._key = signer
 

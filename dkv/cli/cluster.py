@@ -270,4 +270,4 @@ def _transfer(options: Options, name: str | None) -> None:
       dkv transfer n2
     """
     with options.changing() as client:
-        options.say("ok, the leadership is handed over", client.transfer(name, timeout=options.change_timeout))
+        options.say("ok, leadership was transferred", client.transfer(name, timeout=options.change_timeout))

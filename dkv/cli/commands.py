@@ -482,7 +482,7 @@ def explained(*, answers_no: bool = False) -> Iterator[None]:
         raise click.exceptions.Exit(exit_code(error, answers_no=answers_no)) from error
     except Unwritten as error:
         if not error.reader_left:
-            complain(f"done, but the answer could not be written whole to standard output: {error}")
+            complain(f"done, but the answer could not be fully written to standard output: {error}")
         raise click.exceptions.Exit(ClientExit.UNWRITTEN) from error
 
 

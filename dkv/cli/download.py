@@ -160,7 +160,7 @@ class Download:
     def _left_s(self, most_s: float) -> float:
         left_s = self._deadline - time.monotonic()
         if left_s <= 0:
-            text = f"No whole backup came within --timeout {self._options.timeout:g}. Nothing was saved."
+            text = f"The backup did not complete within --timeout {self._options.timeout:g}. Nothing was saved."
             raise Timeout(text, outcome=Outcome.NOT_APPLIED)
         return min(left_s, most_s)
 
@@ -182,13 +182,13 @@ class Download:
                 self._require_cluster(node, reader.manifest.cluster)
                 return reader.check(self._progress)
         except (OSError, HTTPException, UnicodeError) as error:
-            raise Unreachable(f"{node} sent no whole backup: {explain(error)}. Nothing was saved.") from None
+            raise Unreachable(f"{node} sent an incomplete backup: {explain(error)}. Nothing was saved.") from None
         except BadBackup as error:
-            raise Unreachable(f"What {node} sent is refused, because {error}. Nothing was saved.") from None
+            raise Unreachable(f"The backup from {node} was rejected, because {error}. Nothing was saved.") from None
 
     def _require_cluster(self, node: str, cluster: str) -> None:
         if self._cluster not in ("", cluster):
-            text = f"{node} is of cluster {cluster}, not of {self._cluster}. Nothing was saved."
+            text = f"{node} belongs to cluster {cluster}, not to {self._cluster}. Nothing was saved."
             raise WrongCluster(text, retryable=False)
 
     def _ask(self, node: str, sock: socket.socket, response: HTTPResponse) -> None:

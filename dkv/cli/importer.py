@@ -370,7 +370,9 @@ class Importer:
         perhaps_more = (
             ", and perhaps some after them" if outcome is Outcome.UNKNOWN or self._may_have_stored_later_lines else ""
         )
-        return f"The lines before {self.next_line} are stored{perhaps_more}; go on with --from-line {self.next_line}."
+        return (
+            f"The lines before {self.next_line} are stored{perhaps_more}; continue with --from-line {self.next_line}."
+        )
 
 
 def _is_utf8(raw: bytes) -> bool:

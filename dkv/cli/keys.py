@@ -78,8 +78,8 @@ def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool) -> 
 @click.option(
     "--keep-ttl",
     is_flag=True,
-    help="The key expires when it would have without this write. A missing key, also one that has just expired, is "
-    "made permanent: add --cas to prevent that.",
+    help="Keep the key's current expiry time. A missing key, also one that has just expired, is made permanent: add "
+    "--cas to prevent that.",
 )
 def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | None, keep_ttl: bool) -> None:
     """Write VALUE to KEY.
@@ -148,7 +148,7 @@ def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
       dkv delete --prefix app/
     """
     if prefix and cas is not None:
-        raise click.UsageError("--cas goes with a single key, not with --prefix; nothing was deleted")
+        raise click.UsageError("--cas works with a single key, not with --prefix; nothing was deleted")
     with options.changing() as client:
         if prefix:
             count = client.delete_prefix(key)
@@ -162,8 +162,8 @@ def _delete(options: Options, key: str, cas: int | None, prefix: bool) -> None:
 @click.argument("key")
 @click.option("--by", type=int, default=1, metavar="NUMBER", help="What to add; may be negative. [1]")
 @click.option("--ttl", type=_TTL, help="The TTL, if this creates the key.")
-@click.option("--min", "least", type=int, metavar="NUMBER", help="Refuse a sum below this.")
-@click.option("--max", "most", type=int, metavar="NUMBER", help="Refuse a sum above this.")
+@click.option("--min", "least", type=int, metavar="NUMBER", help="Fail if the result would be below this.")
+@click.option("--max", "most", type=int, metavar="NUMBER", help="Fail if the result would be above this.")
 def _incr(options: Options, key: str, by: int, ttl: float | None, least: int | None, most: int | None) -> None:
     """Add to the integer in KEY, and print the sum. A missing key counts as 0. Exit code 1 if the sum is refused.
 

@@ -112,9 +112,9 @@ def program() -> None:
 @click.option("--gossip", metavar="HOST:PORT", help="Gossip listen address; port 0: any. [127.0.0.1:40000]")
 @click.option("--raft", metavar="HOST:PORT", help="Peer listen address; port 0: any. [127.0.0.1:50000]")
 @click.option("--advertise", metavar="HOST", help="The advertised host; required with 0.0.0.0 and [::].")
-@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The same for --rest alone; used in redirects.")
-@click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The same for --gossip alone.")
-@click.option("--advertise-raft", metavar="HOST[:PORT]", help="The same for --raft alone.")
+@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The advertised address of --rest; used in redirects.")
+@click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The advertised address of --gossip.")
+@click.option("--advertise-raft", metavar="HOST[:PORT]", help="The advertised address of --raft.")
 @click.option("--data-dir", metavar="DIR", help="The data directory; created if it is missing.")
 @click.option("--join", metavar="HOST:PORT", multiple=True, help="Gossip address of any member; repeatable.")
 @click.option(
@@ -188,8 +188,8 @@ def program() -> None:
 @click.option("--zone", metavar="NAME", help="This node's host or rack: a group's replicas go to different ones.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
 @click.option("--fault-port", metavar="PORT", help="For tests only: a port on 127.0.0.1 that injects faults.")
-@click.option("--link-delay", metavar="TIME", help="For tests only: added to each message from another node.")
-@click.option("--flush-delay", metavar="TIME", help="For tests only: added to each flush of the disk.")
+@click.option("--link-delay", metavar="TIME", help="For tests only: a delay added to each message from another node.")
+@click.option("--flush-delay", metavar="TIME", help="For tests only: a delay added to each flush of the disk.")
 @click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* override it.")
 def serve(**flags: Any) -> None:
     """Run a node until SIGTERM. SIGHUP reloads its certificate and root token.
@@ -240,7 +240,7 @@ def main() -> None:
         if traceback.extract_tb(error.__traceback__)[-1].name != click.echo.__name__:
             raise
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # Otherwise Python's buffer would fail again at exit.
-        click.echo(f"dkv: this could not be written to standard output: {error.strerror}", err=True)
+        click.echo(f"dkv: cannot write to standard output: {error.strerror}", err=True)
         sys.exit(ClientExit.UNWRITTEN)
 
 

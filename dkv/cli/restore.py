@@ -54,7 +54,7 @@ _above = click.option(
     type=click.IntRange(min=0),
     default=0,
     metavar="REVISION",
-    help="New revisions and fencing tokens exceed this one too. They skip a billion or more in any case.",
+    help="Start new revisions and fencing tokens above this number. They skip a billion or more in any case.",
 )
 _partial = click.option("--partial", is_flag=True, help="Continue even if keys or log entries may be missing.")
 
@@ -100,7 +100,7 @@ def _restore(
             f"{quoted(name)}: a node's name is 1 to 64 letters, digits, '_' or '-'.", param_hint="'--id'"
         )
     if "-" in sources and len(sources) > 1:
-        raise click.UsageError("- stands for one backup, and goes with no other FILE")
+        raise click.UsageError("- (standard input) cannot be combined with another FILE")
     first = path_or_pipe(sources[0])
     more: dict[str, Any] = {}
     with _explained(f"{first or 'standard input'} was not restored"):
@@ -164,7 +164,7 @@ def _recover(
                 raise StartupError(why_replaced(node.identity, node.directory))
         if not found.nodes[0].identity.identity:
             raise StartupError(
-                "its files no longer tell the node's name. Name another survivor's --data-dir first, or use dkv "
+                "its files no longer contain the node's name. Name another survivor's --data-dir first, or use dkv "
                 "restore with --id."
             )
         line.say("asking the other members")
@@ -342,6 +342,6 @@ def _explained(outcome: str) -> Iterator[None]:
         complain(str(error))
         code = ClientExit.UNKNOWN
     except Unwritten as error:
-        complain(f"the answer could not be written whole to standard output: {error}")
+        complain(f"the answer could not be fully written to standard output: {error}")
         code = ClientExit.UNWRITTEN
     raise click.exceptions.Exit(code)

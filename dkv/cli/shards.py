@@ -175,7 +175,12 @@ def _parse_groups(context: click.Context, parameter: click.Parameter, text: str 
     callback=_parse_groups,
     help="per-node: one for each node, also as nodes join. auto: 6, and 12 beyond six nodes.",
 )
-@click.option("--replicas", type=click.IntRange(min=1), metavar="COUNT", help="5 survive two lost nodes, 3 only one.")
+@click.option(
+    "--replicas",
+    type=click.IntRange(min=1),
+    metavar="COUNT",
+    help="Replicas per group: 5 tolerate two failed nodes, 3 only one.",
+)
 @click.option("--balance", type=click.Choice(["on", "off"]), help="off: the cluster only replaces lost replicas.")
 def _set(options: Options, groups: int | str | None, replicas: int | None, balance: str | None) -> None:
     """Shard a running cluster, or change its settings. The number of groups can only grow.

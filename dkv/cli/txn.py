@@ -121,7 +121,7 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
         raise click.UsageError("there is nothing to do: give --then, or --else")
     for text, compare in zip(conditions, compares, strict=True):
         if compare.get("op") in ("<", ">") and _NUMBER.fullmatch(compare.get("value", "")):
-            complain(f"warning: {quoted(text)} orders text, in which 9 comes after 10; dkv incr has --min and --max")
+            complain(f"warning: {quoted(text)} compares text, in which 9 comes after 10; dkv incr has --min and --max")
     with options.changing() as client:
         txn = client.txn().then(*branches[0])
         for compare in compares:

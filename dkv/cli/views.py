@@ -60,7 +60,7 @@ def _status(options: Options, node: str) -> dict[str, Any]:
 def warn_of_view(name: str) -> None:
     """Say that the output comes from the node ``name``, which hears no leader."""
     click.echo(
-        f"dkv: this is the view of {quoted(name)}, which hears no leader. Other nodes may still serve: "
-        "ask each of them before you take the majority for lost.",
+        f"dkv: this is the view of {quoted(name)}, which has no leader. Other nodes may still serve: ask each of them "
+        "before you conclude that the majority is lost.",
         err=True,
     )

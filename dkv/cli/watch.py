@@ -99,7 +99,7 @@ def _reporting_trouble(events: Watch) -> Iterator[None]:
             if trouble is not None and not was_troubled:
                 complain(f"the watch may be behind, and keeps trying: {trouble.message}")
             elif trouble is None and was_troubled:
-                complain("the watch is served again, and has missed nothing")
+                complain("the watch has resumed, and has missed nothing")
             was_troubled = trouble is not None
 
     thread = threading.Thread(target=report_changes, daemon=True)

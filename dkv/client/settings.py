@@ -65,7 +65,9 @@ class Configured(Forkable):
             try:
                 settings["token"] = read_token(path)
             except (OSError, ValueError) as error:
-                raise BadArgument(f"DKV_TOKEN_FILE names {path}, which gives no token: {explain(error)}") from None
+                raise BadArgument(
+                    f"DKV_TOKEN_FILE names {path}, from which no token can be read: {explain(error)}"
+                ) from None
         settings.setdefault("ca", os.environ.get("DKV_TLS_CA") or None)
         make: Callable[..., Self] = cls
         return make(**settings)

@@ -171,7 +171,7 @@ class AutopilotRunner:
         try:
             successor = await self._succession.hand_over()
         except DkvError as error:
-            log.info("the leadership could not be handed over: %s", error)
+            log.info("leadership transfer failed: %s", error)
             return
         if successor is not None:
             self._record_decision(Decision(Kind.TRANSFER, successor, f"{name_in(me)} can hardly write: {why}"))
@@ -217,7 +217,7 @@ class AutopilotRunner:
         try:
             await self._membership.advance(self._clock.now() + REMOVE_S)
         except DkvError as error:
-            log.info("the feature level stays: %s", error)
+            log.info("the feature level was not raised: %s", error)
 
     async def _carry_out(self, autopilot: Autopilot, change: Decision) -> None:
         try:

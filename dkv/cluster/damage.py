@@ -75,7 +75,7 @@ def recorded(path: Path) -> str:
     """Return the description of the damage that ``record`` wrote to ``path``, or a generic one if it is unreadable."""
     with suppress(OSError, msgspec.DecodeError, UnicodeDecodeError):
         return msgspec.json.decode(path.read_bytes(), type=_Verdict).what
-    return f"an earlier run has said so in {path}"
+    return f"an earlier run recorded damage in {path}"
 
 
 def read_replica(storage: Storage, checkpoints: FileCheckpoints, group: GroupId) -> Iterator[int]:

@@ -190,7 +190,7 @@ class GossipAgent:
         self._spawn(self._try_anew())
 
     async def _try_anew(self) -> None:
-        log.warning("the others know another member named %s: silent in gossip for a while", self._me.name)
+        log.warning("another member is already named %s: pausing gossip", self._me.name)
         await self._restart(SILENCE_S)
 
     async def _follow_name(self, name: str) -> None:
@@ -202,7 +202,12 @@ class GossipAgent:
             with suppress(NotFound):  # While the name servers fail, the last answer stays in use.
                 ip = choose_own(await ips_of(name), self._options.address.host, self._advertised.host)
                 if ip != self._advertised.host and not self._ended:
-                    log.info("%s is %s now, and no longer %s: gossip tells the others", name, ip, self._advertised.host)
+                    log.info(
+                        "%s now resolves to %s instead of %s: announcing the new address by gossip",
+                        name,
+                        ip,
+                        self._advertised.host,
+                    )
                     self._options = replace(self._options, advertise=GossipAddress(ip, self._advertised.port))
                     await self._restart(0.0)
             await asyncio.sleep(LOOK_UP_AGAIN_S)

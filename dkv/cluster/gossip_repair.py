@@ -51,4 +51,4 @@ async def repair_gossip(
                 status = await call(member.rest, "GET", "/status", None, clock.now() + CALL_S)
                 gossip.call_at(parse_address(msgspec.convert(status, _Status).gossip.address))
             except (DkvError, ValueError) as error:
-                log.debug("%s does not say where it gossips: %s", member.name, error)
+                log.debug("%s did not report its gossip address: %s", member.name, error)

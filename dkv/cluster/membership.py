@@ -306,14 +306,14 @@ class Membership:
                 f"A node named {former.name} is alive in this cluster, at {former.rest}. Nothing was changed; "
                 "choose another name, or stop that node first."
             )
-        log.warning("%s comes back without its data: its former identity %s goes", former.name, former.identity)
+        log.warning("%s is rejoining without its data: removing its former identity %s", former.name, former.identity)
         await self._drop(former.identity, deadline, progress)
 
     async def promote(self, identity: NodeId, deadline: float) -> None:
         """Give a member a vote, once it has caught up. Other changes go on meanwhile, and its removal cancels this."""
         async with self._one_change(deadline):
             if self._directory.row(identity) is None:
-                raise MembershipRefused(f"{identity} was removed before it got a vote.")
+                raise MembershipRefused(f"{identity} was removed before it became a voter.")
         await self._host.add_voter(self._group, identity, deadline)
 
     # ---- upgrades
@@ -341,7 +341,7 @@ class Membership:
         async with self._one_change(deadline):  # Otherwise a node of an older version might be admitted meanwhile.
             if (level := self._next_level()) is not None:
                 await self._store.write([Command(Op.SET, features.KEY, str(level))], deadline=deadline)
-                log.info("the cluster goes on to feature level %s", level)
+                log.info("raising the cluster to feature level %s", level)
 
     def _next_level(self) -> int | None:
         higher = [level for level in features.AUTOMATIC if level > self._replica.machine.feature_level]
@@ -423,7 +423,7 @@ class Membership:
                     raise progress.judge(error) from None
                 if error.outcome is Outcome.UNKNOWN:
                     progress.took_effect("An earlier attempt may yet remove this node; GET /nodes lists the members.")
-                log.info("leaving takes another attempt: %s", error)
+                log.info("retrying the request to leave: %s", error)
             if self._clock.now() + RETRY_S > deadline:
                 raise Timeout(self._why_still_member())
             await asyncio.sleep(RETRY_S)
@@ -483,7 +483,7 @@ class Membership:
         if self._directory.row(identity) is not None:
             await self._store.write([Command(Op.DELETE, key_of(identity))], deadline=deadline)
             progress.took_effect(effect)
-        log.info("%s is no member any more", identity)
+        log.info("%s is no longer a member", identity)
         self.follow()
 
     async def _check_removal(self, identity: NodeId, deadline: float) -> None:

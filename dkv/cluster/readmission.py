@@ -134,7 +134,7 @@ def judge(former: Former, nodes: Nodes, groups: Sequence[Group], others: Others)
         return _wait(f"{nodes.node} answers, but no leader does", others)
     member = _listed(former, nodes)
     if member is None:
-        return Readmission(Step.STOP, "it is no member any more")
+        return Readmission(Step.STOP, "it is no longer a member")
     if any(group.id == former.damaged_group != HOME and former.name not in group.hosts for group in groups):
         return Readmission(Step.GO_ON)
     healthy = {each.id for each in nodes.members if each.reachable and each.id != former.name}

@@ -107,8 +107,8 @@ def finish(data_dir: Path, files: Files = OS_FILES) -> None:
         _prune(data_dir, folder, files)
         return
     log.warning(
-        "this node belongs to cluster %s; what it stored in one of its own (%s, %d keys), while it did not know that, "
-        "is in no other node, and kept in %s. To look into it: %s",
+        "this node belongs to cluster %s, but had bootstrapped a separate one (%s, %d keys). Those keys exist on no "
+        "other node, and are kept in %s. To inspect them: %s",
         *(plan.elder, plan.cluster, plan.keys, folder, how_to_look(folder, plan)),
     )
 

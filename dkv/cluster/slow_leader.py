@@ -168,7 +168,7 @@ class SlowLeader:
             for node in set(slowness.neighbours(self._home.me, voters)).union(*(each.voters for each in led)):
                 self._send(node, report)
         if (found := self.slowness) is not None and before is None:
-            stays = ". It hands nothing over: an operator has chosen it, or the last handover did not help"
+            stays = ". It keeps the leadership: an operator has chosen it, or the last handover did not help"
             why = found.describe(name_in(found.peer))
             log.warning("this node is slow: %s%s", why, stays if self._detector.is_tolerated(now) else "")
         elif found is None and before is not None:

@@ -30,7 +30,7 @@ def lagging(
     for member in sorted(set(members) - {me}):
         seen = alive.get(member)
         if seen is None:
-            found[name_in(member)] = "gossip does not have it alive, so its version is unknown"
+            found[name_in(member)] = "gossip does not report it as alive, so its version is unknown"
         elif features.spoken_by(seen.version) < level:
             found[name_in(member)] = f"it runs version {seen.version or 'unknown'}"
     return found

@@ -269,7 +269,7 @@ class LinkFaults:
         rules = understood(document, dict[str, _Rules])
         for name, rule in rules.items():
             if not _NAME.fullmatch(name):
-                raise BadRequest(f"{name!r} is not a node's name (n2, not n2.3f9a2c1b). No fault was changed.")
+                raise BadRequest(f"{name!r} is not a node name (write n2, not n2.3f9a2c1b). No fault was changed.")
             for message in (*rule.send.messages, *rule.receive.messages):
                 if message not in self._names:
                     known = ", ".join(self._names) or "none that can be told apart"

@@ -112,7 +112,7 @@ def decode(data: bytes) -> Block:
     try:
         return _decoder.decode(data)
     except UNREADABLE as error:
-        raise BadBlocks(f"A block of the state cannot be read: {error}.") from None
+        raise BadBlocks(f"A block of the snapshot cannot be read: {error}.") from None
 
 
 def rows_blocks(parts: Iterable[dict[str, bytes]]) -> Iterator[bytes]:

@@ -114,5 +114,5 @@ def require_level(needed: int, level: int) -> None:
         major, minor = next(since for since, spoken in _SPOKEN_SINCE if spoken == needed)
         raise UpgradePending(
             f"This request needs dkv {major}.{minor} at every member, and some member runs an older version. Nothing "
-            "was changed; GET /status says who holds it back."
+            "was changed; GET /status lists those members."
         )

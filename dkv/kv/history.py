@@ -459,7 +459,7 @@ class History:
             for key, saved in zip(block.keys[start:end], block.records[start:end], strict=True):
                 record = current(key) if saved is None else saved
                 if record is None:
-                    raise BadBlocks(f"The history refers to the row of {key!r:.100}, which is missing.")
+                    raise BadBlocks(f"The watch history refers to the key {key!r:.100}, which is missing.")
                 if record == CLEARED:
                     self.clear(key)
                 elif key == BARRIER_KEY:
@@ -581,7 +581,7 @@ def _barrier_in(record: bytes) -> Barrier:
     try:
         return barriers.decode(record)
     except UNREADABLE as error:
-        raise BadBlocks(f"A barrier of the history cannot be read: {error}.") from None
+        raise BadBlocks(f"A record of the watch history cannot be read: {error}.") from None
 
 
 def _blocks(

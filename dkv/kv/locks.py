@@ -148,8 +148,8 @@ def revoke_lock(name: str, token: int | None, *, at_once: bool, command_id: str 
     validate_id(command_id)
     if at_once and token is None:
         raise BadRequest(
-            "To pass a lock on at once, name the token of the holder that you mean: it may have changed hands since "
-            "you looked. Nothing was done."
+            "To release a lock immediately, give its holder's token: it may have changed hands since you looked. "
+            "Nothing was done."
         )
     cas = ANY_REVISION if token is None else token
     return Command(Op.REVOKE_LOCK, name, _AT_ONCE if at_once else "", cas, 0, command_id)
@@ -246,7 +246,7 @@ class Locks:
         if command.op is Op.REVOKE_LOCK:
             return self._revoke(command, index, clock_ms)
         if not isinstance(command.value, str):
-            raise BadBatch("an id of a lock's holder that is no text")
+            raise BadBatch("an id of a lock's holder that is not text")
         if command.op is Op.RENEW_LOCK:
             return self._renew(command, clock_ms)
         return self._release(command, index, clock_ms)

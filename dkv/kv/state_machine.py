@@ -567,7 +567,7 @@ class KeyValue:
         machine = cls()
         meta = blocks.decode(next(data, b""))
         if not isinstance(meta, blocks.Meta) or meta.format not in blocks.FORMATS:
-            raise BadBlocks(f"The state does not begin as format {blocks.FORMAT} does, but with {meta!r:.100}.")
+            raise BadBlocks(f"The snapshot is not in format {blocks.FORMAT}: its header is {meta!r:.100}.")
         machine.applied_index = meta.index
         machine.clock_ms = meta.clock_ms
         machine._begin_at(meta.index)
@@ -596,12 +596,12 @@ class KeyValue:
             elif isinstance(block, blocks.End):
                 machine._verify(block, rehash_offset)
                 if next(data, None) is not None:
-                    raise BadBlocks("The state goes on after its end.")
+                    raise BadBlocks("The snapshot has extra data after its end marker.")
                 machine._follow_system()
                 return machine
             else:
-                raise BadBlocks("The state begins a second time.")
-        raise BadBlocks("The state ends before its last block.")
+                raise BadBlocks("The snapshot has a second header.")
+        raise BadBlocks("The snapshot is truncated: its last block is missing.")
 
     def _begin_at(self, revision: int) -> None:
         self.revision = revision
@@ -616,14 +616,14 @@ class KeyValue:
     def _restore_deletions(self, block: blocks.DeletionsBlock) -> None:
         """Restore the pending deletions. They must come before all rows, since they decide which rows are hidden."""
         if self._rows.count:
-            raise BadBlocks("Deleted prefixes come behind rows.")
+            raise BadBlocks("The snapshot is out of order: deleted prefixes follow the keys.")
         self._rows.deletions = [Deletion(prefix, index, KeyOrder()) for prefix, index in block.deletions]
 
     def _restore_ids(self, groups: list[bytes]) -> None:
         try:
             self._answered.restore(groups)
         except UNREADABLE as error:
-            raise BadBlocks(f"A group of answered ids cannot be read: {error}.") from None
+            raise BadBlocks(f"A block of idempotency ids cannot be read: {error}.") from None
 
     def _verify(self, end: blocks.End, rehash_offset: int) -> None:
         """Check the loaded state against its last block. ``rehash_offset`` corrects the digest for rows that were
@@ -633,7 +633,7 @@ class KeyValue:
             self._rows.count, len(self.system), len(self._answered), digest_hex(self._hash() + rehash_offset)
         )
         if loaded != end:
-            raise BadBlocks(f"The blocks hold {loaded}; their end says {end}.")
+            raise BadBlocks(f"The snapshot holds {loaded}, but its end marker says {end}.")
 
     def retire(self) -> Iterator[None]:
         """Free the state in small steps. Dropping a large state at once would stall the event loop."""

@@ -85,7 +85,7 @@ def command_of(transaction: Transaction, command_id: str = "", commands_max: int
 def transaction_of(command: Command) -> Transaction:
     """Decode the transaction in a ``TXN`` command. Raises ``BadBatch``."""
     if not isinstance(command.value, bytes):
-        raise BadBatch("a transaction that is text")
+        raise BadBatch("a transaction that is encoded as text instead of bytes")
     try:
         return _decode(command.value)
     except UNREADABLE as error:
@@ -181,7 +181,8 @@ def _validate(transaction: Transaction, commands_max: int) -> None:
                 )
             if command.id or command.cas != ANY_REVISION:
                 raise BadRequest(
-                    f"A command in {name} has an id or cas; a transaction has one id, and compare for that."
+                    f"A command in {name} has an id or cas; give the id to the whole transaction, and use compare "
+                    "instead of cas."
                 )
             if command.op is Op.GET:
                 continue

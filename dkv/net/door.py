@@ -176,7 +176,7 @@ class Listener:
         if len(self._unproven) >= self._options.pending_max:
             oldest = next(iter(self._unproven))
             del self._unproven[oldest]
-            oldest.abort("newer connections needed its place before it had proven anything")
+            oldest.abort("too many pending connections: closed before its handshake was complete")
         self._unproven[link] = None
 
     def link_up(self, link: Inbound) -> None:

@@ -132,7 +132,7 @@ class Sender:
                 await self._wait(self._backoff.delay_s())
         finally:
             if self.link is not None:
-                self.link.abort("given up by this node")
+                self.link.abort("closed by this node")
                 await self.link.closed
 
     async def _dial(self) -> None:
@@ -161,7 +161,7 @@ class Sender:
                 await dial(lambda: between_nodes(self._new_link(), tls, dials=True), host, port, self._source)
         except BaseException:  # Clean up whatever ended the dial, above all a cancellation.
             if self.link is not None:
-                self.link.abort_abandoned("given up by this node")
+                self.link.abort_abandoned("closed by this node")
             raise
 
     async def _wait(self, delay_s: float) -> None:
@@ -330,7 +330,7 @@ class Peers:
             return
         for node in self._senders.keys() - addresses.keys():
             self._tasks[self._senders.pop(node)].cancel()
-            self._listener.disconnect(node, "it left the directory")
+            self._listener.disconnect(node, "it is no longer a member")
         for node, address in addresses.items():
             old = self._senders.get(node)
             if node != self._me and (old is None or old.address != address):

@@ -60,7 +60,7 @@ class Renewal:
             except StartupError as error:
                 if are_complete or self._seen == before:
                     if not self.problem:
-                        log.warning("the new files are not used, and the node keeps the old ones: %s", error)
+                        log.warning("the new credential files are not used, and the node keeps the old ones: %s", error)
                     self.problem = str(error)
                 return
             log.info("renewed from %s", ", ".join(map(str, self._files)))
@@ -143,7 +143,9 @@ class Credentials:
             log.warning("the new certificate is not valid for %s, so clients that use this host will fail", host)
         ends = time.strftime("%Y-%m-%d %H:%M", time.gmtime(self.certificates.expires_at_s))
         log.info(
-            "the certificate's chain is valid until %s UTC, when that of %r ends", ends, self.certificates.first_to_end
+            "the certificate's chain is valid until %s UTC, when the certificate %r expires",
+            ends,
+            self.certificates.first_to_end,
         )
 
     def _load_tokens(self, path: Path) -> None:

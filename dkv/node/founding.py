@@ -90,7 +90,7 @@ class OlderClusterFinder:
         heard = dict(await callers())
         if heard:
             log.warning(
-                "%s took this node for a member of cluster %s: checking that cluster before bootstrapping",
+                "%s contacted this node as a member of cluster %s: checking that cluster before bootstrapping",
                 *next(iter(heard.items())),
             )
         give_up = self._clock.now() + INTRODUCTION_S

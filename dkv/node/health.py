@@ -164,13 +164,13 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         yield Trouble("duplicate", f"a process at {address} {text}")
     if node.dissenters:
         whose = "; ".join(f"{', '.join(sorted(names))} in group {group}" for group, names in node.dissenters.items())
-        yield Trouble("digests_differ", f"{node.name} has another state at the same index than {whose}")
+        yield Trouble("digests_differ", f"{node.name} has different data at the same log index than {whose}")
     if node.room is not Room.ALL:
         code = "disk_full" if node.room is Room.NONE else "disk_nearly_full"
         advice = node.room_advice and f". {node.room_advice}"
         yield Trouble(code, f"{node.name}'s {REFUSALS[node.room]}{advice}", "disk")
     if not node.has_leader:
-        text = "hears of no leader: an election is running, or a majority is out of its reach"
+        text = "has no leader: election in progress, or no quorum reachable"
         yield Trouble("no_leader", f"{node.name} {text}", "leader")
     else:
         yield from _group_troubles(node.name, node.groups)
@@ -192,7 +192,7 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
     if node.snapshots:
         arrived_bytes, size_bytes = map(sum, zip(*node.snapshots, strict=True))
         progress = f": {format_size(arrived_bytes)} of {format_size(size_bytes)}" if size_bytes else ""
-        yield Trouble("snapshot", f"{node.name} is far behind and takes in a snapshot{progress}")
+        yield Trouble("snapshot", f"{node.name} is far behind and is receiving a snapshot{progress}")
     if node.slow_commit_s >= SLOW_COMMIT_S:
         yield Trouble("disk_slow", f"{node.name}'s disk is slow: a commit took {node.slow_commit_s:.1f} s")
     if node.slowness is not None:
@@ -201,7 +201,7 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         text = f"gets large requests faster than it can serve them, most of all from {node.overloaded_by}"
         yield Trouble("overloaded", f"{node.name} {text}")
     if node.refuses_connections:
-        yield Trouble("connections_full", f"{node.name} has all the connections that it may, and turns clients away")
+        yield Trouble("connections_full", f"{node.name} has reached its connection limit, and rejects new clients")
     if node.files_max and node.files >= node.files_max * FILES_SHARE:
         text = f"has {node.files} of {node.files_max} file descriptors open: clients may be turned away"
         yield Trouble("few_files", f"{node.name} {text}")
@@ -218,7 +218,7 @@ def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Troub
     if lost := [group for group in groups if group.id != HOME and group.slots and not _may_be_led(group)]:
         which = f"group{'s' * (len(lost) > 1)} {', '.join(str(group.id) for group in lost)}"
         share = f"{sum(group.slots for group in lost)} of {SLOTS} slots"
-        yield Trouble("group_no_leader", f"{name} hears of no leader of {which}: the keys of {share} cannot be written")
+        yield Trouble("group_no_leader", f"{name} knows no leader of {which}: the keys of {share} cannot be written")
 
 
 def _may_be_led(group: GroupFigures) -> bool:
@@ -237,7 +237,7 @@ def _memory_troubles(name: str, memory: Memory) -> Iterator[Trouble]:
     """
     use = f"{format_size(memory.used_bytes)} of the {format_size(memory.limit_bytes)} that {memory.limited_by} allows"
     if memory.full:
-        yield Trouble("memory_full", f"{name}'s store is full, with {use}: sets are refused, deletes go on")
+        yield Trouble("memory_full", f"{name}'s store is full, with {use}: sets are refused, deletes still work")
     elif memory.used_bytes >= memory.limit_bytes * MEMORY_SHARE:
         yield Trouble("memory_nearly_full", f"{name}'s store is nearly full, with {use}")
 

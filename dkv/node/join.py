@@ -187,7 +187,7 @@ class Joiner:
         """
         answer = await self._ask_until_let_in(returns)
         self.feature_level = answer.feature_level
-        log.info("let into cluster %s by %s", answer.cluster, answer.leader)
+        log.info("admitted to cluster %s by %s", answer.cluster, answer.leader)
         return Identity(cluster=answer.cluster, name=self._me.name, identity=self._me.identity, founder=answer.founder)
 
     async def _ask_until_let_in(self, returns: bool) -> JoinAnswer:
@@ -230,7 +230,7 @@ class Joiner:
                 if error.leader is None or error.leader.rest == target:
                     raise
                 target = error.leader.rest
-        raise MembershipRefused("The leader changes too often to be asked.")
+        raise MembershipRefused("The join request failed, because the leader keeps changing.")
 
     async def maintain_membership(
         self, components: Components, settled: asyncio.Event, stop: Callable[[str], None]
@@ -313,7 +313,7 @@ class Joiner:
             try:
                 known = await current_nodes(self._call, member.rest, self._clock.now() + CALL_S)
             except (DkvError, msgspec.ValidationError) as error:
-                log.info("%s cannot say whether this node still belongs: %s", member.name, error)
+                log.info("%s cannot say whether this node is still a member: %s", member.name, error)
                 continue
             if known.cluster == components.cluster:
                 return any(other.identity == self._me.identity for other in known.members)

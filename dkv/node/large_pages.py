@@ -43,6 +43,6 @@ class LargePages:
 
 def _moved(outcome: object) -> None:
     if isinstance(outcome, OSError):
-        log.info("the memory stays in small pages (%s): with many keys a set takes somewhat longer", outcome)
+        log.info("huge pages are not available (%s): with many keys a set takes somewhat longer", outcome)
     elif isinstance(outcome, BaseException):
         raise outcome

@@ -165,7 +165,7 @@ def save_ports(path: Path, ports: Ports, files: Files = OS_FILES) -> None:
     try:
         replace_file(files, path, msgspec.json.encode(ports))
     except OSError as error:
-        log.warning("%s could not be written, which matters little: %s", path, error)
+        log.warning("%s could not be written, which does not affect the data: %s", path, error)
 
 
 def listen_preferring_last_port(wanted: int, before: int, listen: Callable[[int], T]) -> T:

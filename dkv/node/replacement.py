@@ -153,7 +153,7 @@ class SuccessorDetector:
                 await self._prove(self._components.directory.me, raft, cluster, identity)
         except (HandshakeRefused, OSError, ValueError) as error:
             if self._reminders.is_due(cluster, self._clock.now()):
-                text = "%s says that cluster %s has replaced ours, and does not prove it (%s): this node goes on"
+                text = "%s says that cluster %s has replaced ours, but gave no valid proof (%s): ignored"
                 log.warning(text, raft, cluster, str(error) or "no answer")
         else:
             self._record_successor(own_part(cluster))
@@ -199,7 +199,7 @@ class ReplacementNotifier:
         except OSError:
             return DIAL_S
         else:
-            self._warn(lost, "was told to stop. If it goes on, its version is too old for that: stop it yourself")
+            self._warn(lost, "was told to stop. If it keeps running, its version is too old for that: stop it yourself")
         return ANSWERED_S
 
     def _warn(self, lost: Lost, outcome: str) -> None:

@@ -63,7 +63,7 @@ class Scrubber:
             try:
                 await self._scrub()
             except (DiskFull, StartupError, OSError) as error:
-                log.warning("the files are not read again this time: %s", error)
+                log.warning("scrub skipped: %s", error)
 
     async def _scrub(self) -> None:
         for file in await asyncio.to_thread(self._storage.written):

@@ -412,7 +412,7 @@ class NodeOperations:
         checks = {"leader": "ok", "read": "ok", "disk": "ok", "member": "ok"}
         checks |= {trouble.check: trouble.message for trouble in found if trouble.check is not None}
         if checks["leader"] != "ok" or components.host.space.full:
-            checks["read"] = "not tried: it takes a leader, and a disk that is not full"
+            checks["read"] = "not tried: it needs a leader, and a disk that is not full"
             return checks
         try:
             await components.store.read([], Level.LINEARIZABLE, deadline=min(deadline, self._clock.now() + READ_S))
@@ -519,7 +519,7 @@ class NodeOperations:
         await components.membership.hand_over(voters[-1] if voters else None, deadline)
         leader = self.leader()
         if leader is None:
-            raise NoLeader("The leadership was given away, and the new leader is not known yet.", retry_after_s=1.0)
+            raise NoLeader("The leadership was transferred, and the new leader is not known yet.", retry_after_s=1.0)
         return leader
 
     async def join(self, request: JoinRequest, deadline: float) -> JoinAnswer:

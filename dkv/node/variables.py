@@ -30,7 +30,7 @@ def misspelt(environ: Mapping[str, str]) -> list[str]:
     for name, value in sorted(environ.items()):
         if value and name.upper().startswith(PREFIX) and not _is_known(name, value):
             (nearest,) = difflib.get_close_matches(name.upper().removeprefix(PREFIX), known, n=1, cutoff=0)
-            warnings.append(f"the variable {name!a} is no setting, and is ignored: the nearest is {PREFIX}{nearest}")
+            warnings.append(f"the variable {name!a} is not a setting, and is ignored: the nearest is {PREFIX}{nearest}")
     return warnings
 
 

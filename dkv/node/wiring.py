@@ -185,7 +185,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
                 storage.closed_replicas.discard(group)
                 replica = await asyncio.to_thread(self._recover, storage, identity, host, group, len(table.groups))
             except DiskFull as error:
-                raise NoSpace(f"No replica is opened now: {error}.") from None
+                raise NoSpace(f"Cannot open a replica now: {error}.") from None
             store = self._store(identity, host, replica, directory)
             store.quota = quota  # All groups of a node share one memory quota.
             return replica, store

@@ -49,7 +49,9 @@ def settings_after(table: Table, order: SettingsOrder) -> Settings:
     given = {name: value for name, value in msgspec.structs.asdict(order).items() if value is not None}
     settings = msgspec.structs.replace(table.settings, **given)
     if not table.version and settings.groups == 1 and settings != table.settings:
-        raise BadRequest("The cluster has one group, in which every node votes. Nothing was changed; name groups too.")
+        raise BadRequest(
+            "The cluster has one group, in which every node votes. Nothing was changed; set the number of groups too."
+        )
     return settings
 
 

@@ -41,11 +41,13 @@ def refusal(held: str, met: str) -> WrongCluster:
     """Make the error for a client of the cluster ``held`` at a node of ``met``."""
     advice = (
         "One of them was restored or recovered, so their data differ. Make a new client with the addresses of the "
-        "cluster that goes on."
+        "cluster that you want to use."
         if has_origin(held, met)
         else "Its address may have been a member's before. Try another node."
     )
-    return WrongCluster(f"This client has used cluster {held[:100]!r}, and this node is of {met[:100]!r}. {advice}")
+    return WrongCluster(
+        f"This client has used cluster {held[:100]!r}, and this node belongs to {met[:100]!r}. {advice}"
+    )
 
 
 def check(held: str, met: str, *, is_strict: bool = False) -> None:

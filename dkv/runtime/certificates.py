@@ -43,7 +43,7 @@ _REASONS: Final = {
     "BAD_CERTIFICATE": "the other side refuses our certificate: it is for another name, or not valid yet by its clock",
     "UNKNOWN_CA": "the other side does not trust the CA that signed our certificate: see its --tls-ca",
     "DID_NOT_RETURN_A_CERTIFICATE": "the other side showed no certificate, which every node must",
-    "KEY_VALUES_MISMATCH": "the key is not the certificate's",
+    "KEY_VALUES_MISMATCH": "the key does not match the certificate",
     "WRONG_VERSION_NUMBER": _NO_TLS,
     "RECORD_LAYER_FAILURE": _NO_TLS,
 }

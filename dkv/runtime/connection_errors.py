@@ -20,7 +20,7 @@ from typing import Final
 from dkv.errors import FatalError
 from dkv.runtime.logs import Complaints
 
-MESSAGE: Final = "an error has ended a connection"
+MESSAGE: Final = "a connection was closed because of an error"
 
 _OURS: Final = ("dkv.", "pysyncobj.")
 _WITHOUT_DATA: Final = ("dkv.api.", "dkv.net.", "dkv.gossip.", "dkv.faults.", "dkv.protocol.", "dkv.runtime.")

@@ -100,7 +100,7 @@ class Balancer:
                 try:
                     await self._poll()
                 except DkvError as error:
-                    log.info("the placement stays for now: %s", error)
+                    log.info("rebalancing postponed: %s", error)
             await asyncio.sleep(BUSY_POLL_INTERVAL_S)
             if not self._home.replica.is_leader:  # ``wake`` is called when this node becomes home's leader.
                 await self._bell.wait(BUSY_S)
@@ -188,7 +188,7 @@ class Balancer:
             return
         (result,) = await self._home.store.write([self._row(table)], deadline=deadline)
         if result.code is not Code.OK:
-            raise LeadershipLost("The table was changed meanwhile. Try again.", outcome=Outcome.NOT_APPLIED)
+            raise LeadershipLost("The shard table was changed concurrently. Try again.", outcome=Outcome.NOT_APPLIED)
         self._routing.follow()
         self.wake()
         for each in table.decisions:
@@ -212,8 +212,8 @@ class Balancer:
                 return
             if settings.groups == tables.PER_NODE and replica.machine.feature_level < features.GROUPS_PER_NODE:
                 raise UpgradePending(
-                    "A group for each node needs version 0.7 at every member. Nothing was changed; GET /status says "
-                    "who holds it back."
+                    "A group for each node needs version 0.7 at every member. Nothing was changed; GET /status lists "
+                    "the older members."
                 )
             table = replace(table, settings=settings, settled_for=())
             if table.version:

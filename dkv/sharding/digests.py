@@ -120,7 +120,7 @@ class Comparer:
                 f"its state of group {group} at entry {found.contradicted_at} is not the majority's ({names})"
             )
         if found.dissenting - known:
-            log.error("in group %d this node has another state at the same index than %s", group, names)
+            log.error("in group %d this node has different data at the same log index than %s", group, names)
         self._dissenting[group] = (known - found.agreeing) | found.dissenting
 
     def _digests(self) -> dict[GroupId, dict[int, str]]:

@@ -167,5 +167,5 @@ class LinkMonitor:
         if cut:
             log.warning("links to running nodes are down: %s", ", ".join(map(name_in, cut)))
         else:
-            log.info("no link to a running node is down any more")
+            log.info("all links to running nodes are up again")
         self._on_change()

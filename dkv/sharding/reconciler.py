@@ -177,7 +177,7 @@ class Reconciler:
                 self._bell.ring()
             except DkvError as error:
                 level = logging.DEBUG if duty.startswith("transaction") else logging.INFO  # There may be hundreds.
-                log.log(level, "group %d goes on with its %s later: %s", group, duty, error)
+                log.log(level, "group %d will retry its %s later: %s", group, duty, error)
             finally:
                 self._running.discard((group, duty))
 
@@ -203,7 +203,7 @@ class Reconciler:
         if is_closed and not await self._is_confirmed_host(group):  # A restarting node replays outdated tables.
             return
         self._routing.local[group] = await self._open_group(group)
-        log.info("this node has a replica of group %d", group)
+        log.info("this node opened a replica of group %d", group)
 
     async def _close(self, group: GroupId) -> None:
         if await self._is_confirmed_host(group):
@@ -216,7 +216,7 @@ class Reconciler:
             try:
                 self._stored.closed_replicas.add(group)
             except DiskFull as error:
-                raise NoSpace(f"The replica is not marked as closed yet: {error}.") from None
+                raise NoSpace(f"Cannot yet record that the replica is closed: {error}.") from None
 
     async def resign(self, deadline: float) -> None:
         """Transfer all of this node's leaderships except home's, because the node is stopping."""

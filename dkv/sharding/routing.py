@@ -159,7 +159,8 @@ class Routing:
         pause_s = min(PAUSE_S_MAX, PAUSE_S * 2 ** min(attempt, 8))
         if self.clock.now() + pause_s >= deadline:
             text = (
-                "Its keys were moving, or held by others, until the request's deadline. Nothing was changed; try again."
+                "The keys were being moved, or locked by a transaction, until the request's deadline. Nothing was "
+                "changed; try again."
             )
             raise Timeout(text, outcome=Outcome.NOT_APPLIED)
         await asyncio.sleep(pause_s)

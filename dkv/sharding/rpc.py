@@ -226,7 +226,7 @@ class Rpc:
             text = f"{name_in(node)} did not answer in time. Nothing was sent; try again shortly."
             raise Timeout(text, outcome=Outcome.NOT_APPLIED) from None
         except DkvError as error:  # An error answer also carries the life, which is all that is needed.
-            log.debug("%s does not return our greeting: %s", node, error)
+            log.debug("%s did not answer the RPC handshake: %s", node, error)
 
     async def _exchange(
         self, node: NodeId, life: int | None, request: Request, answer: type[T], deadline: float, serve_s: float = NEVER
@@ -308,8 +308,8 @@ class Rpc:
         body = _encode(await handler(request, self._clock.now() + asked.timeout_s))
         if len(body) > ANSWER_BYTES_MAX:
             raise TooLarge(
-                f"One group's values come to {len(body)} bytes, and {ANSWER_BYTES_MAX} go from node to node. Writes "
-                "of the request took effect; ask for fewer keys at once.",
+                f"One group's values come to {len(body)} bytes, but the limit between nodes is {ANSWER_BYTES_MAX}. "
+                "Writes of the request took effect; ask for fewer keys at once.",
                 outcome=Outcome.UNKNOWN,
             )
         return body

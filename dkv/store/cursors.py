@@ -96,7 +96,7 @@ def decode_cursor(text: str, cluster: str) -> Cursor:
         ) from None
     if token.cluster != fingerprint(cluster):
         raise BadRequest(
-            "The token is of another cluster: that one was replaced (restored, recovered or recreated), or this "
+            "The token is from another cluster: that one was replaced (restored, recovered or recreated), or this "
             "address is not its own. What was read there may not hold here; read the keys again, without a token."
         )
     return token

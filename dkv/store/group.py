@@ -326,7 +326,7 @@ class GroupStore:
         if self._host.space.room(size_bytes) is not Room.ALL:
             self._host.space.check(size_bytes, _room_needed(commands))
         if self._writing >= REQUESTS_MAX or self._writing_bytes + size_bytes > WRITE_BYTES_MAX:
-            text = f"{self._writing} writes wait at this node already. Nothing was changed; try again shortly."
+            text = f"{self._writing} writes are already queued at this node. Nothing was changed; try again shortly."
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
         if self._is_near_quota:
             commands, ticket = self._within_quota(commands, ticket, deadline)
@@ -367,7 +367,7 @@ class GroupStore:
         if not any(grows(command, self.machine) for command in commands):
             return commands, ticket
         if not self.quota.is_full:
-            text = "The writes that wait at this node may fill the store. Nothing was changed; try again shortly."
+            text = "The writes queued at this node may fill the store. Nothing was changed; try again shortly."
             raise Busy(text, retry_after_s=RETRY_AFTER_S)
         # A lock request has an id in its value.
         if not any(command.id or command.op is Op.LOCK for command in commands):
@@ -439,7 +439,7 @@ class GroupStore:
 
     def _await_index(self, ticket: Ticket, deadline: float) -> Waiter:
         if len(self._readers) >= REQUESTS_MAX:
-            raise Busy("Too many reads wait at this node already; try again shortly.", retry_after_s=RETRY_AFTER_S)
+            raise Busy("Too many reads are queued at this node; try again shortly.", retry_after_s=RETRY_AFTER_S)
         reader = Waiter("read", deadline, ticket)
         self._readers.append(reader)
         self._host.waiters.add(reader)

@@ -96,8 +96,9 @@ class HeldStates:
         reader = self._readers.get(number)
         if reader is None or reader.view.is_lost or reader.machine is not machine:
             raise Compacted(
-                "The state that this scan reads is no longer kept: the node was started again or got a newer state as "
-                f"a whole, too much was written meanwhile, or nobody asked for a page within {IDLE_S_MAX:g} s. {AGAIN}"
+                "The snapshot that this scan reads is no longer kept: the node restarted or installed a newer "
+                f"snapshot, too much was written meanwhile, or nobody asked for a page within {IDLE_S_MAX:g} s. "
+                f"{AGAIN}"
             )
         reader.is_finished = False
         reader.idle_at = now + IDLE_S_MAX
@@ -226,7 +227,9 @@ class Scans:
         state.
         """
         if held.node != self._node:
-            text = f"The state that this scan reads is kept by the node {held.node}, and this is {self._node}. {AGAIN}"
+            text = (
+                f"The snapshot that this scan reads is kept by the node {held.node}, and this is {self._node}. {AGAIN}"
+            )
             holder = self._store.member(held.node)
             raise Compacted(text) if holder is None else HeldElsewhere(text, holder)
         page = self._held.read(held.number, query, self._store.machine, self._clock.now())
@@ -272,12 +275,12 @@ def query_of(scan: Scan, token: Cursor | None) -> Query:
         raise BadRequest("This token tells a watch where to begin. For the next page, send the field next as token.")
     prefix = token.after[: token.prefix_chars]
     if scan.held and token.held is None:
-        raise BadRequest("The token is of a scan without snapshot; ask for snapshot from the first page on.")
+        raise BadRequest("The token is from a scan without snapshot; ask for snapshot from the first page on.")
     if scan.prefix not in (None, prefix):
-        raise BadRequest(f"The token is of a scan of {prefix[:100]!r}, and prefix is {scan.prefix!r:.100}.")
+        raise BadRequest(f"The token is from a scan of {prefix[:100]!r}, and prefix is {scan.prefix!r:.100}.")
     delimiter = token.delimiter if isinstance(token, FolderCursor) else ""
     if scan.delimiter not in ("", delimiter):
-        raise BadRequest("The token is of a scan without this delimiter; send it from the first page on.")
+        raise BadRequest("The token is from a scan without this delimiter; send it from the first page on.")
     return Query(prefix, token.after, scan.limit, scan.keys_only, delimiter)
 
 

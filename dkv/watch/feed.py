@@ -90,8 +90,8 @@ def not_there_yet() -> Timeout:
 
 def _cut_off(whose: str) -> NoLeader:
     return NoLeader(
-        f"This node has had no word from {whose} for {CUT_OFF_S:g} s, so it may be missing changes. Nothing is lost; "
-        "come back with the last id, best at another node."
+        f"This node has not heard from {whose} for {CUT_OFF_S:g} s, so it may be missing changes. Nothing is lost; "
+        "reconnect with the last id, preferably to another node."
     )
 
 

@@ -97,7 +97,9 @@ class HistoryServer:
         elif until > revision:
             raise NoLeader(f"This replica of group {pull.group} has not reached revision {until} yet.")
         if history.oldest > (until - 1 if after is None else after):
-            raise Compacted(f"This history of group {pull.group} begins after revision {history.oldest}.")
+            raise Compacted(
+                f"This replica of group {pull.group} keeps only the changes after revision {history.oldest}."
+            )
         excerpt = history.excerpt(history.segment_start(until) if after is None else after, until)
         return Pulled(_portion(excerpt, pull.skip), revision, track.cleared, local.replica.leader)
 

@@ -43,13 +43,13 @@ class AdapterBug(Exception):
 _MEANINGS = {
     errno.EACCES: "no permission: it belongs to another user, or must not be written to",
     errno.EPERM: "no permission: it belongs to another user, or must not be written to",
-    errno.EROFS: "that file system can only be read",
+    errno.EROFS: "that file system is read-only",
     errno.ENOSPC: "no space is left on that disk",
     errno.EDQUOT: "the quota of that disk is used up",
     errno.ENOTDIR: "a part of its path is a file, not a folder",
     errno.EEXIST: "there is a file of that name, and no folder",
     errno.ENOENT: "there is no such file or folder",
-    errno.EMFILE: "too many files are open: `ulimit -n` tells how many may be",
+    errno.EMFILE: "too many files are open: `ulimit -n` shows the limit",
     errno.ENAMETOOLONG: "the name is too long",
 }
 

@@ -86,8 +86,8 @@ def _unexpected(error: Exception) -> str:
         return f"something could not be written or read: {explained(error)}"
     print(masked("".join(traceback.format_exception(error))), end="", file=sys.stderr)
     if in_adapter:
-        return f"the adapter broke, which says nothing of the nodes: {in_adapter}"
-    return f"the testbed itself broke, which says nothing of the nodes: {error!r}"
+        return f"the adapter failed, so there is no verdict on the nodes: {in_adapter}"
+    return f"the testbed itself failed, so there is no verdict on the nodes: {error!r}"
 
 
 def _raised_in_adapter(error: Exception) -> str:

@@ -35,7 +35,7 @@ def preload_s(testbed: Testbed, keys: int) -> float:
     words += ["--dkv-run-dir", str(testbed.run_dir.path)]
     with subprocess.Popen([*LOCUST, *words], stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as locust:
         lines = [(time.monotonic(), line) for line in locust.stdout]
-    began_s = next(at_s for at_s, line in lines if "records first" in line)
+    began_s = next(at_s for at_s, line in lines if "preloading" in line)
     return next(at_s for at_s, line in lines if "Ramping" in line) - began_s
 
 

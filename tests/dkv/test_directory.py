@@ -141,7 +141,7 @@ def test_what_was_told_once_is_told_again(tmp_path: Path) -> None:
 def test_whoever_cannot_know_does_not_found(tmp_path: Path, content: bytes) -> None:
     path = tmp_path / "join.json"
     path.write_bytes(content)
-    with pytest.raises(StartupError, match="does not say whom to join"):
+    with pytest.raises(StartupError, match="has no readable list of members to join"):
         recall_targets(path, [], OS_FILES)
 
 

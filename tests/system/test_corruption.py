@@ -56,7 +56,7 @@ def test_a_node_that_is_damaged_by_hand_waits_for_a_healthy_majority_and_joins_a
 def test_a_plan_and_a_block_damage_a_minority_and_the_block_ends_when_it_is_mended(dkv_cluster: MakeCluster) -> None:
     cluster = dkv_cluster(n=3, faults="flip-bit", seed=1, time_s=3, port_offset=4300)
     eventually(lambda: cluster.tormented, False)
-    with pytest.raises(UsageError, match="no damage is called 'melt'"):
+    with pytest.raises(UsageError, match="no kind of damage is called 'melt'"):
         cluster.corrupt("n1", "melt")
     with pytest.raises(Refused, match="not be a minority"), cluster.corrupt("n1,n2"):
         pass

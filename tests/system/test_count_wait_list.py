@@ -97,7 +97,7 @@ def test_the_commands(addresses, monkeypatch):
     assert "OUT_OF_RANGE" in dkv("incr", "cli/a/n", "--min", 0, *patient, code=1).stderr
     dkv("set", "cli/a/n", "9", "--keep-ttl", *patient)
     assert answer("get", "cli/a/n", "--meta", *patient)["ttl"] > 0
-    assert "orders text" in dkv("txn", "--if", "cli/a/n > 10", "--then", "set cli/b 1", *patient).stderr
+    assert "compares text" in dkv("txn", "--if", "cli/a/n > 10", "--then", "set cli/b 1", *patient).stderr
     assert dkv("ls", "cli/", *patient).stdout == "cli/a/\ncli/b\n"
     assert dkv("count", "cli/", *patient).stdout == "2\n"
     assert answer("wait", "cli/b")["val"] == "1"

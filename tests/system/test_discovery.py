@@ -78,7 +78,7 @@ def test_a_wiped_node_a_new_one_and_one_that_leaves(testbed: Testbed) -> None:
     testbed.verb("add")
     all_alive(testbed, "n1", "n2", "n3", "n4")
     (told,) = membership.leave(testbed.cluster, "n2")
-    assert "gossip has it as left)" in told
+    assert "gossip state: left)" in told
     all_alive(testbed, "n1", "n3", "n4")
     assert not testbed.cluster.survey(detailed=True).strangers
 
@@ -117,5 +117,5 @@ def test_serf_looks_at_it_and_lets_a_node_leave(testbed: Testbed) -> None:
     subprocess.run(["serf", "leave", f"-rpc-addr={address}"], capture_output=True, check=True)
     until(testbed, lambda survey: survey.voters == ("n1", "n2") and survey.member("n3").pid is None, "n3 to be gone")
     (done, *_) = membership.remove(testbed.cluster, "n3")
-    assert done == "n3 was no member any more"
+    assert done == "n3 had already been removed"
     all_alive(testbed, "n1", "n2")

@@ -102,7 +102,7 @@ async def test_a_disk_that_breaks_is_not_blamed_on_its_node(tmp_path: Path) -> N
         server.kill()
         with pytest.raises(Refused):
             await target.disks.disk_effects("n1")
-        with pytest.raises(Refused, match="file system under n1 has failed, which says nothing of the nodes"):
+        with pytest.raises(Refused, match="file system under n1 has failed, so there is no verdict on the nodes"):
             target.system.crashes()
     finally:
         await target.system.stop()

@@ -207,7 +207,7 @@ def test_the_last_of_three_says_that_nobody_leads(victims: dict[str, Victim]) ->
     assert not any(member["leader"] for member in survivor.ask("GET", "/nodes").json["members"])
     refusal = survivor.ask("GET", "/readyz")
     assert (refusal.status, refusal.headers["X-DKV-Leader"]) == (503, None)
-    assert refusal.json["checks"]["leader"].startswith(f"{survivor.name} hears of no leader")
+    assert refusal.json["checks"]["leader"].startswith(f"{survivor.name} has no leader")
     assert [trouble["code"] for trouble in survivor.ask("GET", "/status").json["troubles"]] == ["no_leader"]
 
 

@@ -114,7 +114,7 @@ def test_when_the_others_come_later_its_own_cluster_gives_way(hand: Hand, start:
     (kept,) = word(again)["set_aside"]
     assert (kept["cluster"], kept["elder"], kept["keys"]) == (again.ready["cluster"], first.ready["cluster"], 1)
     # The command that the log tells, as somebody would type it.
-    command = again.output().partition("To look into it: dkv serve --id n1 --data-dir ")[2].partition('"')[0]
+    command = again.output().partition("To inspect them: dkv serve --id n1 --data-dir ")[2].partition('"')[0]
     folder, *flags = shlex.split(command)
     assert folder == kept["directory"]
     looked = start("n1", "--data-dir", folder, *flags)

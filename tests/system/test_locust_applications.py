@@ -226,7 +226,7 @@ def test_the_load_goes_on_under_a_lasting_fault_until_the_failures_end(
     shop: Shop, one_node: Testbed, tmp_path: Path, workers: str
 ) -> None:
     def is_broken() -> bool:
-        if "the load goes on" in (tmp_path / "told").read_text():
+        if "the load continues" in (tmp_path / "told").read_text():
             faults.append(partitions.current_faults(one_node.run_dir).flush_delays_s)
         return not faults and len(acts.read(one_node.run_dir, 0)) > before
 
@@ -237,7 +237,7 @@ def test_the_load_goes_on_under_a_lasting_fault_until_the_failures_end(
     with started(tmp_path, *LOCUST, *shlex.split(flags)) as process:
         code = process.wait(2 * PATIENCE_S)
     out = (tmp_path / "told").read_text()
-    assert (code, "so the load went on for " in out, faults[:1]) == (0, True, [{"n1": 0.001}]), out
+    assert (code, "so the load continued for " in out, faults[:1]) == (0, True, [{"n1": 0.001}]), out
 
 
 SCRIPTED = """
@@ -288,7 +288,7 @@ def test_the_figures_agree_with_the_applications_own_record(
     flags = f"--headless -u 3 -r 3 -H http://{shop.address} {events} --dkv-require {terms} --dkv-out out {workers}"
     code, out = run(tmp_path, *LOCUST, *shlex.split(flags))
     assert (code, "MISSED: /buy.stall<0.5s (was " in out) == (1, True), out
-    assert "has shown nothing: the application sent this cluster no request" in out, out
+    assert "was not tested: the application sent this cluster no request" in out, out
     assert re.search(r"^/buy +10 +HTTP_503", out, re.M), out
 
     seconds = float(re.search(r"1 node, ([\d.]+) s", out)[1])

@@ -239,7 +239,7 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
     flags = "--headless --only-summary --dkv-find-limit --dkv-rate 1 --dkv-step-time 2 --dkv-require max<1us"
     more = "--dkv-workload c --dkv-keys 600 --dkv-value-size 7"
     code, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), *more.split())
-    assert (code, "limit: no rate held, not even 1 a second" in out) == (1, True), out
+    assert (code, "limit: no rate held, not even 1 per second" in out) == (1, True), out
     (kept,) = (tmp_path / "runs").iterdir()
     assert "Latency by offered load" in (kept / "plots" / "latency-over-rate.svg").read_text()
     assert json.loads((kept / "manifest.json").read_text())["held"] is False
@@ -251,7 +251,7 @@ def test_a_search_writes_its_records_ends_by_itself_and_draws(node: str, tmp_pat
 def test_a_ramped_rate_ends_the_test(node: str, tmp_path: Path) -> None:
     flags = "--headless --only-summary --dkv-rate 1s:40"
     _, out = run(tmp_path, *LOCUST, "-f", str(LOADTESTS), "-H", node, *flags.split(), "--dkv-timeout", "60")
-    assert "a second offered on average" in out, out
+    assert "per second offered on average" in out, out
 
 
 LATE = """
@@ -271,7 +271,7 @@ def test_a_worker_whose_users_come_before_its_init_sends_its_share(node: str, tm
     files = "late.py," + until(tmp_path, "env.dkv.latencies.successes() > 5")
     flags = "--headless --only-summary --processes 1 -u 2 -r 2 --dkv-rate 20 --dkv-timeout 60"
     _, out = run(tmp_path, *LOCUST, "-f", files, "-H", node, *flags.split())
-    assert "open loop, 20 a second offered" in out, out
+    assert "open loop, 20 per second offered" in out, out
 
 
 def test_a_read_modify_write_is_one_operation(node: str, tmp_path: Path) -> None:
@@ -296,7 +296,7 @@ def test_events_with_workers_give_a_table_and_leave_nothing_slowed(
         keys = client.count("load:")
     assert (code, "requirement MISSED: 1.write-stall<300ms (was " in out) == (1, True), out
     assert "recorded clients: linearizable, and none of " in out, out
-    assert (out.count("writing 10,000 records first"), keys > 9_000) == (1, True), out
+    assert (out.count("preloading 10,000 records"), keys > 9_000) == (1, True), out
     assert out.index("\nplots: ") < out.index("\n1  slow-disk") < out.index("\nverdict: "), out
     _, slowed = (row.cost for row in recording.read(tmp_path / "out").events)
     assert (slowed["command"], slowed["stall_ms"] >= 300) == ("slow-disk leader 300ms", True), out

@@ -52,9 +52,9 @@ def test_the_manuals_shop_gets_rows_and_an_earlier_fault_stays(testbed: Testbed,
     with started(tmp_path, sys.executable, str(SHOP / "app.py"), str(port), DKV_NODES=testbed.addresses[0]):
         wait(listens)
         code, out = run(tmp_path, *command)
-    assert (code, "requirement MISSED: 1.stall<1s (was " in out, "hides a part" in out) == (7, True, True), out
+    assert (code, "requirement MISSED: 1.stall<1s (was " in out, "understate it" in out) == (7, True, True), out
     assert all(f"\n{start}" in out for start in ("look ", "buy ", "no failures")), out
-    assert "has shown nothing" not in out, out
+    assert "was not tested" not in out, out
     paused = recording.read(tmp_path / "out").events[1].cost
     assert paused["nodes"] == ["n1"]
     assert float(out.partition("event 1 of 3 at ")[2].split()[0]) == pytest.approx(paused["at_s"], abs=0.06)

@@ -107,7 +107,7 @@ def test_nodes_that_serve_already_stop_but_only_for_who_has_their_secret(run, tm
     assert [node.wait_ready().get("late") for node in old] == ["2", "2"]
     (tmp_path / "other").write_text("this is another secret")
     stranger = run("n1", "--secret-file", str(tmp_path / "other"))
-    eventually(lambda: all("does not prove it" in node.output() for node in old), True)
+    eventually(lambda: all("gave no valid proof" in node.output() for node in old), True)
     eventually(lambda: "cannot be told to stop" in stranger.output(), True)
     old[0].put("still", "3")
     stranger.end()

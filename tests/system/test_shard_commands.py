@@ -56,7 +56,7 @@ def test_sharding_by_hand(testbed: Testbed) -> None:
     testbed.kill([target])
     until("nodes", f"does not reach {target}: no majority is left in group 2")
     for name in (source, stays):
-        until("status", f"group_no_leader: {name} hears of no leader of group 2")
+        until("status", f"group_no_leader: {name} knows no leader of group 2")
 
 
 def metrics(address: str) -> str:

@@ -158,7 +158,7 @@ def test_an_event_source_of_another_origin_outlasts_a_restart_and_an_election(st
                 node.end(signal.SIGKILL)
             shutil.rmtree(tmp_path / first.name)
             again(first)
-            await page.until("said.some((line) => line.startsWith('ended: The token is of another'))", PATIENCE_S)
+            await page.until("said.some((line) => line.startsWith('ended: The token is from another'))", PATIENCE_S)
 
     with ThreadingHTTPServer(("127.0.0.1", 0), EmptyPage) as site:
         threading.Thread(target=site.serve_forever).start()

@@ -41,7 +41,9 @@ class HungUp(BadRequest):
 
 
 def hung_up() -> HungUp:
-    text = "The wait has ended, because its caller closed its side of the connection. Keep it open until the answer."
+    text = (
+        "The wait was cancelled, because the client closed its side of the connection. Keep it open until the answer."
+    )
     return HungUp(text, outcome=Outcome.UNKNOWN)
 
 
@@ -64,7 +66,7 @@ class Room(Generic[T]):
         if self.is_closed:
             raise stopping()
         if len(self.open) >= self.limit:
-            text = f"This node lets {self.limit} requests {self._what}, and has that many."
+            text = f"This node lets at most {self.limit} requests {self._what}, and has reached that limit."
             raise Busy(f"{text} Nothing was done; try another node, or retry in a moment.", retry_after_s=1.0)
 
 

@@ -188,7 +188,7 @@ class _Pending:
             elif isinstance(error, Timeout):
                 on_end(error_of(Failed(Failure.SILENT, TIMED_OUT), self._leader))
             else:
-                on_end(error_of(Failed(Failure.LOST, "the peer link ended"), self._leader))
+                on_end(error_of(Failed(Failure.LOST, "the peer link was closed"), self._leader))
 
     def _on_replaced(self) -> None:
         if self._end():

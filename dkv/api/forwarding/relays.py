@@ -65,7 +65,7 @@ class Relay:
             why = not_connected(error).reason
         raise NotReady(
             f"Only {self._source.id} keeps the changes after your last id, and it does not send them now ({why}). "
-            "Nothing is lost yet; come back with the last id."
+            "Nothing is lost yet; reconnect with the last id."
         )
 
     async def _open(self, streams: ExitStack) -> tuple[Stream, int]:

@@ -116,7 +116,7 @@ class Repeats:
         is_write = exchange.attempt.is_submitted
         if stamp is not None and self._may_renew_mark(error, is_waiter=exchange.may_wait_s > 0):
             if left_s <= PAUSE_S:
-                raise Timeout("The time was over before the write could be sent again.", outcome=Outcome.NOT_APPLIED)
+                raise Timeout("The request timed out before the write could be retried.", outcome=Outcome.NOT_APPLIED)
             return Attempt(Stamp(stamp.id, error.details.get("mark") or self._mark(error.floor or 0) or 0))
         if not is_of_change(error) or not (is_write or expects_leader):
             return None

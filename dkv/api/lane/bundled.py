@@ -93,7 +93,7 @@ class BundledRoutes:
         """The handler for ``Rpc``. Each write has a timeout of its own, so ``deadline`` is not needed."""
         if not bundle.writes:
             if bundle.id and bundle.id not in self._serving:
-                raise AnswerLost("The bundle has not arrived, or was answered already.")
+                raise AnswerLost("The batch of forwarded requests has not arrived, or was answered already.")
             return []
         received = _Received(bundle, self._clock.now())
         for place, write in enumerate(bundle.writes):

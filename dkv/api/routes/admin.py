@@ -60,7 +60,7 @@ ENDPOINTS: Final = {
 _OF_AN_ELECTION: Final = frozenset({"leader", "read", "replicas"})
 """The checks of ``/readyz`` that fail at every node during an election, ``replicas`` only during the first."""
 
-FULL: Final = "this node is full: it has all the connections that it may, and refuses further clients"
+FULL: Final = "this node has reached its connection limit, and rejects new clients"
 
 RECHECK_S: Final = 0.1
 """How often ``/readyz?wait`` repeats its checks: a few times in an election."""
@@ -147,7 +147,7 @@ class AdminRoutes:
         failed = {name: reason for name, reason in checks.items() if reason != "ok"}
         if failed:
             reasons = "; ".join(f"{name}: {reason.rstrip('.')}" for name, reason in failed.items())
-            error = NotReady(f"This node does not serve now. {reasons}.")
+            error = NotReady(f"This node is not ready. {reasons}.")
             error.details["checks"] = checks
             raise error
         if not flag_in(exchange.query, "verbose"):

@@ -71,7 +71,7 @@ class Download(asyncio.Protocol):
         try:
             async for chunk in backup.chunks:
                 if transport.is_closing():
-                    raise ConnectionResetError("the reader hung up")
+                    raise ConnectionResetError("the client closed the connection")
                 transport.write(chunk)
                 async with asyncio.timeout(self._timeout_s):
                     await self._writable.wait()
@@ -119,6 +119,6 @@ async def _send(download: Download, backup: Backup, reader: str) -> None:
         await download.send(backup)
         log.info("sent a backup of revision %d (%d bytes) to %s", backup.index, backup.size_bytes, reader)
     except (OSError, DkvError) as error:
-        log.warning("the backup for %s was cut short: %s", reader, str(error) or "the reader took nothing for too long")
+        log.warning("the backup for %s was cut short: %s", reader, str(error) or "the client read nothing for too long")
     finally:
         backup.close()

@@ -503,15 +503,15 @@ def _arrived_at(exchange: Exchange) -> float:
 
 def _abandoned(name: str) -> Locked:
     return Locked(
-        f"Lock {quoted(name)} passes this client by, because it closed its side of the connection while it waited. "
-        "Keep the connection open until the answer."
+        f"Lock {quoted(name)} was not granted to this client, because it closed its side of the connection while it "
+        "waited. Keep the connection open until the answer."
     )
 
 
 def _lost(name: str, token: int) -> LockLost:
     return LockLost(
-        f"Lock {quoted(name)} is no longer yours by token {token}: its time was over, it was given back, or an admin "
-        "revoked it. Stop the work that it protects, or acquire it again."
+        f"Lock {quoted(name)} is no longer yours by token {token}: it expired, it was released, or an admin revoked "
+        "it. Stop the work that it protects, or acquire it again."
     )
 
 

@@ -95,7 +95,9 @@ class TokenRoutes:
         token = new_token()
         row = TokenRow(asked.sha256 or hash_of(token), Rights(asked.read, asked.write, asked.admin))
         if any(other.sha256 == row.sha256 for other in others.values()):
-            raise BadRequest("This token has another name already. Nothing was done; draw a new one.")
+            raise BadRequest(
+                "This token is already registered under another name. Nothing was done; generate a new one."
+            )
         if (await self._write(exchange, _put(name, row, cas=0))).code is Code.CAS_MISMATCH:
             raise CasMismatch(f"There is a token named {name} already. Nothing was changed; update or revoke that one.")
         return self._envelope.json(exchange, _shown(name, row, None if asked.sha256 else token))
@@ -160,7 +162,9 @@ def _parse(body: bytes, kind: type[R]) -> R:
         rights = msgspec.json.decode(body, type=kind)
     except ValueError as error:
         example = '{"read": ["config/"], "write": ["app/"], "admin": false}'
-        raise BadRequest(f"The body names no rights: {why_no_json(error, body)}. Example: {example}") from None
+        raise BadRequest(
+            f"The body is not a valid set of rights: {why_no_json(error, body)}. Example: {example}"
+        ) from None
     prefixes = (*rights.read, *rights.write)
     if len(prefixes) > PREFIXES_MAX or len(body) > BODY_BYTES_MAX:
         raise TooLarge(f"A token has at most {PREFIXES_MAX} prefixes in {BODY_BYTES_MAX} bytes. Nothing was done.")

@@ -132,7 +132,7 @@ def _compare(body: CompareBody) -> Compare:
         raise BadRequest(f"Unknown op {body.op[:20]!r} in a comparison; it is one of {', '.join(RELATIONS)}.")
     if body.exists is not None:
         if relation not in (Relation.EQUAL, Relation.NOT_EQUAL):
-            raise BadRequest(f"exists is true or false, which {body.op} does not order.")
+            raise BadRequest(f"exists is true or false, so it cannot be compared with {body.op}.")
         is_there = body.exists == (relation is Relation.EQUAL)
         return Compare(body.key, CompareTarget.REVISION, Relation.GREATER if is_there else Relation.EQUAL, 0)
     if body.val is not None:

@@ -173,7 +173,10 @@ class Streams:
         """Raise ``Busy`` or ``ShuttingDown`` if no further watch can begin."""
         self._room.check()
         if for_relay and len(self._relayed) >= RELAYS_MAX:
-            raise Busy(f"{RELAYS_MAX} watchers fetch old changes through this node. Retry.", retry_after_s=1.0)
+            raise Busy(
+                f"{RELAYS_MAX} watchers are already fetching old changes through this node, which is the limit. Retry.",
+                retry_after_s=1.0,
+            )
 
     def begin(self, feed: Feed, plan: WatchPlan, place: Offsets, caller: Caller, transport: asyncio.Transport) -> None:
         """Take over a connection whose reply head was sent, and stream changes from ``place`` on."""
@@ -428,7 +431,7 @@ class WatchRoutes:
             relay = Relay(self._egress, node, f"{WATCH_TARGET}?{query}", exchange, self._store.keys.view().node)
             locate = partial(self._locate, plan.prefix)
             return self._stream(exchange, partial(self.streams.relay, feed, plan, relay, locate))
-        moved = HistoryElsewhere(f"This node's history begins later than your place; that of {node.id} does not.")
+        moved = HistoryElsewhere(f"This node no longer has the changes after your position, but {node.id} does.")
         moved.details["node"] = {"id": node.id, "rest": node.rest}
         return self._envelope.error(
             exchange, moved, extra=f"Location: {exchange.scheme}://{node.rest}{WATCH_TARGET}?{query}\r\n"

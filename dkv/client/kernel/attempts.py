@@ -160,7 +160,7 @@ class Attempts:
 
     def error(self) -> DkvError:
         """Return the error with which the call ends if it gives up now."""
-        last = self._last_error or Timeout("The time was over before anything was sent.", outcome=Outcome.NOT_APPLIED)
+        last = self._last_error or Timeout("The call timed out before anything was sent.", outcome=Outcome.NOT_APPLIED)
         is_verdict = self._call.resendable and last.is_final and last.outcome is Outcome.NOT_APPLIED
         if self.is_in_doubt() and not is_verdict:
             return in_python(unknown(last))
@@ -184,4 +184,4 @@ def _as_error(failed: Failed, node: str, earlier_refusal: str) -> DkvError:
         return Unreachable(f"{node} cannot be reached ({failed.reason}); nothing was sent.{earlier_refusal}")
     if failed.failure is Failure.SILENT:
         return Timeout(f"{node} did not answer in time.{earlier_refusal}")
-    return Unreachable(f"{node} broke off before it had answered ({failed.reason}).{earlier_refusal}")
+    return Unreachable(f"{node} closed the connection before it answered ({failed.reason}).{earlier_refusal}")

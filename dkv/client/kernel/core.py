@@ -477,7 +477,7 @@ class Operation(Generic[T]):
             self._doubt(attempt)
             attempts.supersede()
         attempts.count -= 1
-        unsent = Timeout("The time was over before the write could be sent again.", outcome=Outcome.NOT_APPLIED)
+        unsent = Timeout("The request timed out before the write could be retried.", outcome=Outcome.NOT_APPLIED)
         attempts.note_error(unsent, attempt.node)
         return True
 
@@ -567,7 +567,7 @@ class Operation(Generic[T]):
             return self._on_refusal(attempt, Refusal(error, False), now)
         if cluster_header.has_origin(held, met):
             return self._on_refusal(attempt, Refusal(error, True), now)
-        reason = f"a node of cluster {met[:100]!r} answers there, and this client is of {held[:100]!r}"
+        reason = f"a node of cluster {met[:100]!r} answers there, and this client belongs to {held[:100]!r}"
         return self._on_failure(attempt, Failed(Failure.NOT_SENT, reason), now)
 
     # Retrying

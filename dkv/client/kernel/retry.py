@@ -25,7 +25,7 @@ class Retry:
     max_s: float = 1.0
 
     def __post_init__(self) -> None:
-        rule = "Retry takes at least one attempt, and 0 < base_s <= max_s"
+        rule = "Retry needs at least one attempt, and 0 < base_s <= max_s"
         for name in ("max_attempts", "base_s", "max_s"):
             arguments.number(f"{rule}: {name}", getattr(self, name), "a finite number")
         if self.max_attempts < 1 or self.base_s > self.max_s:

@@ -296,7 +296,9 @@ class _Block:
     def _begin(self, registration: Registration) -> None:
         pid = os.getpid()
         if self._open.setdefault(pid, registration) is not registration:
-            raise BadArgument(f"This object keeps the key {self.key!r} already; make one for each block.")
+            raise BadArgument(
+                f"This object already holds the key {self.key!r}; create a new one for each `with` block."
+            )
         self._registration = registration
         self._pid = pid
         self._began_at = self._renewals.clock()
@@ -324,7 +326,7 @@ class _Block:
     def _changing(self, value: str | bytes) -> Steps:
         registration = self._registration
         if registration is None or registration.is_over or self._pid != os.getpid():
-            raise BadArgument(f"The key {self.key!r} can be changed only within its block. Nothing was sent.")
+            raise BadArgument(f"The key {self.key!r} can be changed only within its `with` block. Nothing was sent.")
         yield from registration.changing(value, self._timeout_s)
         self.check()
 

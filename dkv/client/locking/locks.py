@@ -143,13 +143,13 @@ def renew_several(renewals: list[Call[GrantReply]]) -> Call[list[GrantReply | Dk
     def parse(reply: Reply) -> list[GrantReply | DkvError]:
         grants = _parse_renewed(reply).renewed
         if len(grants) != len(renewals):
-            raise Garbage(f"{len(grants)} answers to {len(renewals)} renewals")
+            raise Garbage(f"{len(grants)} replies for {len(renewals)} renewals")
         return [grant or LockLost("The lock has expired, or was revoked.") for grant in grants]
 
     def parse_refused(reply: Reply) -> list[GrantReply | DkvError] | None:
         if reply.status not in _NO_BATCHES or isinstance(parse_refusal(reply).error, Forbidden):
             return None
-        return [MethodNotAllowed("This address renews one lock at a time.") for _ in renewals]
+        return [MethodNotAllowed("This node does not support renewing several locks in one request.") for _ in renewals]
 
     body = json_body({"renew": [each.value for each in renewals]})
     request = Request("POST", "/v1/locks", body, {"Content-Type": "application/json"})

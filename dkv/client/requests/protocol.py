@@ -169,7 +169,7 @@ def parse_txn(reply: Reply, then: int, otherwise: int) -> tuple[bool, list[Answe
     except _UNREADABLE as error:
         raise Garbage(str(error)) from error
     if len(answers) != (then if txn.succeeded else otherwise):
-        raise Garbage(f"{len(answers)} replies to another number of commands")
+        raise Garbage(f"the number of replies ({len(answers)}) differs from the number of commands")
     return txn.succeeded, answers
 
 
@@ -198,7 +198,7 @@ def parse_stored_in_txn(reply: Reply, size: int) -> list[Answer | DkvError]:
 
 def _of_size(rows: list[Any], size: int) -> list[Any]:
     if len(rows) != size:
-        raise Garbage(f"{len(rows)} replies to {size} commands")
+        raise Garbage(f"{len(rows)} replies for {size} commands")
     return rows
 
 
@@ -237,7 +237,7 @@ def parse_document(reply: Reply) -> Any:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Garbage(str(error)) from error
     if not isinstance(document, dict | list):
-        raise Garbage(f"a {type(document).__name__}, where an object is promised")
+        raise Garbage(f"expected a JSON object, got a {type(document).__name__}")
     return document
 
 
@@ -247,7 +247,7 @@ def parse_refusal(reply: Reply) -> Refusal:
         error = parse_error(reply.body, ERRORS)
     except _UNREADABLE:
         if reply.status in REDIRECTS:
-            return Refusal(NotLeader("The node sent this request on.", leader=_located(reply)), True)
+            return Refusal(NotLeader("The node redirected this request.", leader=_located(reply)), True)
         return garbled(reply, "not in dkv's error format")
     delay_s = error.retry_after_s
     if error.leader is None and reply.status in REDIRECTS:

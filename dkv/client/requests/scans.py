@@ -85,7 +85,7 @@ def parse_page(reply: Reply, *, keys_only: bool) -> Page:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Garbage(str(error)) from error
     if not keys_only and any(found.val is None for found in page.items):
-        raise Garbage("a page with a key without its value")
+        raise Garbage("the page has a key without a value")
     return page
 
 

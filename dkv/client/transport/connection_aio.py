@@ -232,7 +232,7 @@ class Connection(asyncio.Protocol):
         stream = self._stream
         pinging_for = self._pinging_for
         if transport is None or (not sent and pinging_for is None):
-            self.fail("the server hung up" if not data else "the server spoke out of turn")
+            self.fail("the server hung up" if not data else "the server sent data without a request")
             return
         try:
             replies = stream.feed(data, len(sent) or 1)

@@ -127,12 +127,14 @@ class ReplyStream:
     def _check_size(self) -> None:
         # Twice the body is allowed for the bytes received, because chunked encoding adds framing.
         if self._body_bytes > self._body_bytes_max or self._fed_bytes > 2 * self._body_bytes + HEAD_BYTES_MAX:
-            raise ConnectionError(f"the reply has more than {self._body_bytes_max} bytes, or a head without an end")
+            raise ConnectionError(f"the reply has more than {self._body_bytes_max} bytes, or its headers are too long")
 
     def on_message_begin(self) -> None:
         if len(self._replies) == self._awaited or not self.keeps_alive:
             self._has_surplus = True
-            raise ConnectionError("a reply too many")  # Stop the parser, or the next request would get it.
+            raise ConnectionError(
+                "the server sent more replies than requests"
+            )  # Stop the parser, or the next request would get it.
         self._headers = {}
         self._status = 0
 
@@ -208,7 +210,7 @@ class StreamedReply:
             if not self.is_complete:
                 raise ConnectionError(f"the reply is not HTTP: {error}") from error
         if self._bytes_since_body > HEAD_BYTES_MAX or self.unread_bytes > REPLY_BYTES_MAX:
-            raise ConnectionError(f"the reply has more than {REPLY_BYTES_MAX} bytes, or a head without an end")
+            raise ConnectionError(f"the reply has more than {REPLY_BYTES_MAX} bytes, or its headers are too long")
 
     def take(self) -> bytes:
         """Return the part of the body that has arrived since the last call."""
@@ -228,7 +230,7 @@ class StreamedReply:
     def on_message_begin(self) -> None:
         if self.is_complete:
             self._has_surplus = True
-            raise ConnectionError("a reply too many")
+            raise ConnectionError("the server sent more replies than requests")
         self._headers = {}
 
     def on_header(self, name: bytes, value: bytes) -> None:

@@ -89,7 +89,7 @@ class Connection:
                 left = left[self._sock.send(left) :]
         except OSError as error:  # A TimeoutError is one.
             raise_if_interruption(error)
-            return Failed(Failure.NOT_SENT, getattr(error, "strerror", None) or str(error) or "no time was left")
+            return Failed(Failure.NOT_SENT, getattr(error, "strerror", None) or str(error) or "the call timed out")
         return None
 
     def receive(self, timeout_s: float) -> Reply | Failed | None:

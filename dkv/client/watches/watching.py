@@ -137,7 +137,7 @@ class StreamReader:
         """
         *blocks, self._rest = (self._rest + data).split(b"\n\n")
         if len(self._rest) > BLOCK_BYTES_MAX:
-            raise BrokenStream(f"an event of more than {BLOCK_BYTES_MAX} bytes")
+            raise BrokenStream(f"a watch event exceeds {BLOCK_BYTES_MAX} bytes")
         return [event for block in blocks if (event := self._read(block)) is not None]
 
     def _read(self, block: bytes) -> tuple[str, WatchEvent | None] | None:

@@ -28,7 +28,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.instance }} hears of no leader and serves only stale reads."
+          summary: "{{ $labels.instance }} has no leader and serves only stale reads."
           runbook_url: dkv/docs/operations.md#a-node-is-cut-off-or-behind
 
       - alert: DkvGroupNoLeader

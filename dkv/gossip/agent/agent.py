@@ -193,7 +193,9 @@ class Agent:
             try:
                 self._kernel.serf.set_tags({**operators, **tags})
             except TooLarge:
-                self._journal.write(Level.WARN, f"no room for the tags {', '.join(sorted(operators))} beside our own")
+                self._journal.write(
+                    Level.WARN, f"the tags {', '.join(sorted(operators))} do not fit beside this node's own tags"
+                )
                 self._kernel.serf.set_tags(tags)
         except Leaving:
             return  # The tags of a leaving member do not matter.
@@ -224,7 +226,7 @@ class Agent:
             async with asyncio.timeout(timeout_s):
                 await self._departed.wait()
         except TimeoutError:
-            self._journal.write(Level.WARN, f"not everybody heard within {timeout_s:g} s that we leave")
+            self._journal.write(Level.WARN, f"the leave announcement was not fully broadcast within {timeout_s:g} s")
 
     async def stop(self) -> None:
         """Close all sockets and files, without notifying other members."""
@@ -249,7 +251,7 @@ class Agent:
         snapshot, keyring = await self._memory.recall()
         self._kernel = self._new_kernel(keyring or options.keyring, snapshot.clocks)
         if keyring is not None and keyring != options.keyring:
-            self._journal.write(Level.INFO, f"keys are those of {options.directory / 'keyring.json'}")
+            self._journal.write(Level.INFO, f"using the gossip keys in {options.directory / 'keyring.json'}")
         known = {name: address for name, address in snapshot.alive.items() if name != self._name}
         if self._links is not None:
             self._links.know(known)
@@ -348,15 +350,17 @@ class Agent:
     def _depart(self) -> None:
         self._departed.set()
         if not self._leaving:
-            self._journal.write(Level.INFO, "left: an operator asked for it")
+            self._journal.write(Level.INFO, "left gossip: an operator asked for it")
             self._on_departed()
 
     def _settle_name(self, settled: NameConflictSettled) -> None:
-        counted = f"{settled.matching} of {settled.responses} members know us by it"
+        counted = f"{settled.matching} of {settled.responses} members resolve it to this node"
         if not settled.lost:
-            self._journal.write(Level.WARN, f"another member uses our name {self._name}, but {counted}: we stay")
+            self._journal.write(
+                Level.WARN, f"another member uses our name {self._name}, but {counted}: keeping the name"
+            )
             return
-        self._journal.write(Level.ERR, f"our name {self._name} belongs to another member ({counted}): we are silent")
+        self._journal.write(Level.ERR, f"our name {self._name} belongs to another member ({counted}): stopping gossip")
         self._started_driver.close()
         self._departed.set()  # A later ``leave`` has nothing to wait for.
         self._on_name_lost()

@@ -115,7 +115,7 @@ class Contacts:
         self._line_pause_s = min(self._line_pause_s * 2, LINES_S_MAX)
         self._line_due = now + self._line_pause_s
         reasons = "; ".join(f"{place}: {why}" for place, why in list(refusals.items())[:CALLED_MAX])
-        return f"no member of the cluster could be reached, trying on ({reasons})"
+        return f"no member of the cluster could be reached, retrying ({reasons})"
 
 
 class Calls:

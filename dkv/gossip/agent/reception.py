@@ -64,8 +64,8 @@ class Reception:
             self._tally.stream_bytes_received += len(data)
             return data
         if so_far_bytes:
-            raise BadPacket("a message that ends too early")
-        raise ConnectionResetError("it was closed without a word")
+            raise BadPacket("truncated message")
+        raise ConnectionResetError("the connection was closed before any data arrived")
 
     async def _feed(self, message: StreamReader, data: bytes, size_bytes: int) -> StreamMessage | None:
         if size_bytes <= INLINE_BYTES_MAX:

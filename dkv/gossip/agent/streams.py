@@ -72,7 +72,7 @@ class Dialling:
             raise NoAnswer(str(error)) from None
         except Exception as error:
             end_connection(None, error)
-            raise NoAnswer("this node met an error of its own") from None
+            raise NoAnswer("this node had an internal error") from None
 
     async def _exchange(self, request: StreamRequest) -> StreamMessage:
         envelope = self._get_envelope()
@@ -166,7 +166,7 @@ class Listening:
                 await self._exchange(reader, writer, source)
             writer.close()
         except TimeoutError:
-            self._refused("timeout", source, "no whole request, or no time to take the answer")
+            self._refused("timeout", source, "timed out reading the request or sending the reply")
         except TooLarge as error:
             self._refused("answer", source, str(error))
         except OSError:

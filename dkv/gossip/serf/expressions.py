@@ -34,7 +34,7 @@ class Expression:
         import re2  # Imported here, because most nodes never see a filter, and start sooner without the library.
 
         if len(pattern) > EXPRESSION_CHARACTERS_MAX:
-            raise BadExpression("it is too long")
+            raise BadExpression("the regular expression is too long")
         options = re2.Options()
         options.max_mem = MEMORY_BYTES_MAX
         options.log_errors = False  # Standard error is the node's log, which has JSON lines only.
@@ -45,7 +45,7 @@ class Expression:
             raise BadExpression(f"RE2 refuses it: {error}") from None
         self.states: int = self._compiled.programsize
         if self.states > states_max:
-            raise BadExpression("it is too large")
+            raise BadExpression("the regular expression is too large")
 
     def found_in(self, text: str) -> bool:
         """Return whether the expression matches anywhere in ``text``."""

@@ -264,7 +264,7 @@ class OpenQueries:
     def open(self, key: QueryKey, deadline: float) -> None:
         """Begin to accept responses to a query. Raises ``TooManyQueries``."""
         if len(self._by_key) >= OPEN_MAX:
-            raise TooManyQueries(f"{OPEN_MAX} queries are under way")
+            raise TooManyQueries(f"{OPEN_MAX} queries are already in progress, which is the limit")
         self._by_key[key] = _Open(deadline)
 
     def take(self, response: QueryResponse) -> QueryAcked | QueryAnswered | None:
@@ -385,7 +385,7 @@ class Inquiries:
         try:
             self._vote = Vote(self.ask(question, now), self._address)
         except TooManyQueries as error:
-            self._emit(Note(Level.ERR, f"no vote on our name: {error}"))
+            self._emit(Note(Level.ERR, f"cannot query the members to resolve a name conflict: {error}"))
 
     # --- answering ----------------------------------------------------------------------------------------------------
 

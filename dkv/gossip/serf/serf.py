@@ -140,7 +140,9 @@ class Serf:
         encoded = encode_state(state)
         if len(encoded) <= USER_STATE_BYTES_MAX:
             return encoded
-        self._events.append(Note(Level.WARN, "our state is too large for a push/pull: without intents and events"))
+        self._events.append(
+            Note(Level.WARN, "our state is too large for a push/pull: sending it without intents and events")
+        )
         return encode_state(
             SerfState(ltime=state.ltime, event_ltime=state.event_ltime, query_ltime=state.query_ltime, status_ltimes={})
         )

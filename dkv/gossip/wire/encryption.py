@@ -90,9 +90,9 @@ class Keyring:
         """Decrypt with whichever key fits. Raises ``BadPacket``."""
         version = sealed[0] if sealed else _UNPADDED
         if version > _UNPADDED:
-            raise NotOurKey("an unknown version of encryption, or none at all")
+            raise NotOurKey("the message is not encrypted, or has an unknown encryption version")
         if len(sealed) < SEALED_OVERHEAD_BYTES + (_BLOCK_BYTES if version == _PADDED else 0):
-            raise NotOurKey("too short to be encrypted")
+            raise NotOurKey("the message is too short to be encrypted")
         nonce = sealed[1 : 1 + NONCE_BYTES]
         ciphertext = sealed[1 + NONCE_BYTES :]
         for cipher in self._ciphers:
@@ -101,13 +101,13 @@ class Keyring:
             except self._wrong_key:
                 continue
             return _unpadded(plain) if version == _PADDED else plain
-        raise NotOurKey("no key of ours opens it: not encrypted, by another key, for another label, or damaged")
+        raise NotOurKey("cannot decrypt the message: it is unencrypted or damaged, or uses another key or label")
 
 
 def _unpadded(plain: bytes) -> bytes:
     padding = plain[-1] if plain else 0
     if not 1 <= padding <= min(_BLOCK_BYTES, len(plain)):
-        raise BadPacket("a wrong padding under the encryption")
+        raise BadPacket("invalid padding in an encrypted message")
     return plain[:-padding]
 
 

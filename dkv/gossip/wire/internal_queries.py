@@ -120,7 +120,7 @@ def decode_key_response(payload: bytes) -> KeyResponse:
 
 def _body(payload: bytes, kind: SerfType) -> Value:
     if payload[:1] != bytes((kind,)):
-        raise BadPacket(f"a payload that is no {kind.name.lower()}")
+        raise BadPacket(f"the payload is not a valid {kind.name.lower()}")
     return value_at(payload, 1, "the payload")
 
 

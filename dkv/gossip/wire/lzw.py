@@ -50,10 +50,10 @@ def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
         elif code == len(table) and last:
             string = last + last[:1]
         else:
-            raise BadPacket("LZW with a code that names nothing yet")
+            raise BadPacket("invalid code in LZW-compressed data")
         output_bytes += len(string)
         if output_bytes > bytes_max:
-            raise BadPacket(f"LZW that decompresses to more than {bytes_max} bytes")
+            raise BadPacket(f"LZW data decompresses to more than {bytes_max} bytes")
         output.append(string)
         if last:
             table.append(last + string[:1])
@@ -62,4 +62,4 @@ def lzw_decompress(data: bytes, bytes_max: int) -> bytes:
             last = b""
         elif len(table) >> width:
             width += 1
-    raise BadPacket("LZW that ends too early")
+    raise BadPacket("truncated LZW data")

@@ -168,7 +168,7 @@ def decode(data: bytes) -> Message:
     if data[0] == MessageType.USER:
         return User(payload=data[1:])
     if data[0] not in _READERS:
-        raise BadPacket(f"a message of the type {data[0]}, which is unknown or has no place here")
+        raise BadPacket(f"unknown or unexpected message type {data[0]}")
     return read(data[0], fields_of(data, 1))
 
 

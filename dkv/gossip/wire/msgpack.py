@@ -20,7 +20,7 @@ import msgspec
 from dkv.gossip.wire.limits import FIELDS_MAX, BadPacket
 
 _NIL = b"\xc0"
-_TOO_SHORT = "msgpack that ends too early"
+_TOO_SHORT = "truncated msgpack data"
 
 _NUMBER_SIZE: Final = {
     **dict.fromkeys([0xCC, 0xD0], 2),
@@ -91,7 +91,7 @@ def _extent(data: bytes | bytearray, offset: int) -> tuple[int, int]:
         return 1, head & 0x0F
     width = _SIZED.get(head) or _ARRAY.get(head) or _MAP.get(head)
     if width is None:
-        raise BadPacket(f"msgpack with the byte {head:#04x}, which begins no value")
+        raise BadPacket(f"invalid msgpack type byte {head:#04x}")
     if offset + 1 + width > len(data):
         return 0, 0
     length = int.from_bytes(data[offset + 1 : offset + 1 + width], "big")

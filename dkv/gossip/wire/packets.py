@@ -89,14 +89,14 @@ def encode_packet(
 def decode_packet(data: bytes, envelope: Envelope = PLAIN) -> Packet:
     """Decode a datagram's messages, in order. Raises ``BadPacket`` if none can be understood."""
     if len(data) > DATAGRAM_BYTES_MAX:
-        raise TooMuch(f"a datagram of {len(data)} bytes")
+        raise TooMuch(f"datagram too large: {len(data)} bytes")
     data = strip_label(data, envelope.label)
     if envelope.keyring is not None:
         data = envelope.keyring.open(data, associated=envelope.label)
     unwrapping = _Unwrapping()
     unwrapping.take(_checked(data), 0)
     if not unwrapping.messages:
-        raise BadPacket(unwrapping.rejected[0] if unwrapping.rejected else "a compound of nothing")
+        raise BadPacket(unwrapping.rejected[0] if unwrapping.rejected else "empty compound message")
     return Packet(tuple(unwrapping.messages), tuple(unwrapping.rejected))
 
 
@@ -125,10 +125,10 @@ def strip_label(data: bytes, label: bytes) -> bytes:
     if data[:1] == bytes((MessageType.LABEL,)):
         size = data[1] if len(data) > 1 else 0
         if not size or data[2 : 2 + size] != label:
-            raise WrongLabel("the label of another cluster")
+            raise WrongLabel("the message has the gossip label of another cluster")
         return data[2 + size :]
     if label:
-        raise WrongLabel("no label, ours is set")
+        raise WrongLabel("the message has no gossip label, but this node requires one")
     return data
 
 
@@ -165,7 +165,7 @@ class _Unwrapping:
             self.messages.append(decode(data))
             return
         if depth == WRAPS_MAX:
-            raise BadPacket(f"more than {WRAPS_MAX} compounds and compressions inside one another")
+            raise BadPacket(f"compound or compressed messages are nested more than {WRAPS_MAX} deep")
         if kind == MessageType.COMPOUND:
             for part in _parts(data):
                 self.take(part, depth + 1)
@@ -180,7 +180,7 @@ def _parts(data: bytes) -> list[bytes]:
     count = data[1] if len(data) > 1 else 0
     begin = 2 + 2 * count
     if len(data) < begin:
-        raise BadPacket("a compound that ends within its lengths")
+        raise BadPacket("truncated header of a compound message")
     parts = []
     for (size,) in struct.iter_unpack(">H", data[2:begin]):
         if begin + size > len(data):

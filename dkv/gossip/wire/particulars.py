@@ -57,7 +57,7 @@ def read_name_or_nothing(value: Value) -> str:
     """Read a member's name, which may be empty."""
     name = value.text(NAME_BYTES_MAX)
     if not name.isprintable():
-        raise BadPacket("a name that cannot be printed")
+        raise BadPacket("a member's name has unprintable characters")
     return name
 
 
@@ -68,7 +68,7 @@ def read_address(host: Value, port: Value) -> Address:
         return Address(".".join(map(str, data)), port.integer(U16_MAX))
     if len(data) == 16:
         return Address(str(IPv6Address(data)), port.integer(U16_MAX))
-    raise BadPacket(f"an IP address of {len(data)} bytes")
+    raise BadPacket(f"invalid IP address length: {len(data)} bytes")
 
 
 def pack_host(address: Address) -> bytes:
@@ -80,7 +80,7 @@ def read_meta(value: Value) -> bytes:
     """Read a member's metadata: its tags, still encoded."""
     meta = value.raw()
     if len(meta) > META_ACCEPTED_BYTES_MAX:
-        raise BadPacket(f"Meta of {len(meta)} bytes, the limit is {META_ACCEPTED_BYTES_MAX}")
+        raise BadPacket(f"a member's metadata has {len(meta)} bytes, the limit is {META_ACCEPTED_BYTES_MAX}")
     return meta
 
 
@@ -91,7 +91,7 @@ def read_versions(value: Value) -> Versions | None:
     """
     data = bytes(octet.integer(U8_MAX) for octet in value.array(6)) if value.is_array() else value.raw()
     if data and len(data) != 6:
-        raise BadPacket(f"versions of {len(data)} bytes instead of 6")
+        raise BadPacket(f"the protocol version field has {len(data)} bytes instead of 6")
     return Versions(*data) if data else None
 
 

@@ -183,7 +183,7 @@ def encode_state(state: SerfState, *, ring_slots: int = 0) -> bytes:
 def decode_state(user_state: bytes) -> SerfState:
     """Decode the user state of a push/pull. Raises ``BadPacket``."""
     if user_state[:1] != bytes((SerfType.PUSH_PULL,)):
-        raise BadPacket("a user state that is not Serf's")
+        raise BadPacket("the push/pull user state is not in Serf's format")
     fields = fields_of(user_state, 1)
     ltimes = fields["StatusLTimes"].mapping(NODES_MAX)
     left = fields["LeftMembers"].array(NODES_MAX)

@@ -206,7 +206,7 @@ def decode(payload: bytes) -> SerfMessage:
         raise BadPacket("an empty Serf message")
     kind = payload[0]
     if kind != SerfType.RELAY and kind not in _READERS:
-        raise BadPacket(f"a Serf message of the type {kind}, which is unknown or has no place here")
+        raise BadPacket(f"unknown or unexpected Serf message type {kind}")
     fields = fields_of(payload, 1)
     return _read_relay(fields, payload[fields.end :]) if kind == SerfType.RELAY else _READERS[kind](fields)
 
@@ -303,7 +303,7 @@ def _write_response(message: QueryResponse) -> dict[str, bytes]:
 def _read_relay(header: Fields, message: bytes) -> Relay:
     destination = header["DestAddr"].fields()
     if not message:
-        raise BadPacket("a relay of nothing")
+        raise BadPacket("empty relay message")
     return Relay(
         address=read_address(destination["IP"], destination["Port"]),
         node=read_name_or_nothing(header["DestName"]),

@@ -132,13 +132,13 @@ class _Buffer:
             yield from self._more()
             end, pending = skim(self.data, end, pending)
         if pending or end - begin > bytes_max:
-            raise TooMuch(f"a part of more than {bytes_max} bytes")
+            raise TooMuch(f"a part of the message exceeds {bytes_max} bytes")
         self._offset = end
         return fields_of(bytes(self.data[begin:end]))
 
     def _more(self) -> Reading[None]:
         if len(self.data) >= _BUFFER_BYTES_MAX:
-            raise TooMuch(f"a message of more than {STREAM_BYTES_MAX} bytes")
+            raise TooMuch(f"the message exceeds {STREAM_BYTES_MAX} bytes")
         yield
 
 
@@ -146,10 +146,14 @@ def _read_request(buffer: _Buffer, envelope: Envelope) -> Reading[StreamMessage]
     """Read a request, which begins with the label if the cluster has one."""
     labelled = (yield from buffer.first()) == MessageType.LABEL
     if labelled != bool(envelope.label):
-        raise WrongLabel("a label, ours is not set" if labelled else "no label, ours is set")
+        raise WrongLabel(
+            "the message has a gossip label, but this node has none"
+            if labelled
+            else "the message has no gossip label, but this node requires one"
+        )
     header = label_header(envelope.label)
     if (yield from buffer.take(len(header))) != header:
-        raise WrongLabel("the label of another cluster")
+        raise WrongLabel("the message has the gossip label of another cluster")
     return (yield from _read_sealed(buffer, envelope))
 
 
@@ -165,7 +169,7 @@ def _read_sealed(buffer: _Buffer, envelope: Envelope) -> Reading[StreamMessage]:
     frame = yield from buffer.take(_FRAME.size)
     _, size = _FRAME.unpack(frame)
     if size > STREAM_BYTES_MAX + SEALED_OVERHEAD_BYTES:
-        raise TooMuch(f"an encrypted message of {size} bytes")
+        raise TooMuch(f"encrypted message too large: {size} bytes")
     sealed = yield from buffer.take(size)
     plain = envelope.keyring.open(sealed, associated=frame + envelope.label)
     return _read_complete(_read_plain(_Buffer(plain)))
@@ -188,7 +192,7 @@ def _read_message(buffer: _Buffer) -> Reading[StreamMessage]:
         header = yield from buffer.fields()
         return User(payload=(yield from buffer.take(header["UserMsgLen"].integer(STREAM_BYTES_MAX))))
     if kind not in (MessageType.PING, MessageType.ACK, MessageType.ERROR):
-        raise BadPacket(f"a message of the type {kind} over TCP")
+        raise BadPacket(f"unexpected message type {kind} over TCP")
     message = messages.read(kind, (yield from buffer.fields()))
     assert isinstance(message, Ping | Ack | ErrorReply), f"the type {kind} gave a {type(message).__name__}"
     return message
@@ -212,4 +216,4 @@ def _read_complete(reading: Reading[StreamMessage]) -> StreamMessage:
     except StopIteration as done:
         message: StreamMessage = done.value
         return message
-    raise BadPacket("a message that ends too early")
+    raise BadPacket("truncated message")

@@ -116,7 +116,7 @@ def _broken_off(recording: Recording) -> Iterator[str]:
         ended = part.get("ended", "complete")
         what = f"Part {which} of the run" if len(recording.parts) > 1 else "The run"
         if ended != "complete":
-            yield f"**{what} did not come to its end** ({ended}): what there is, is shown."
+            yield f"**{what} did not finish** ({ended}): the results are partial."
 
 
 def _in_parts(recording: Recording) -> str:
@@ -140,8 +140,8 @@ def _pauses(recording: Recording) -> str:
     if not lengths:
         return ""
     return (
-        f"The machine stalled for up to {number(max(lengths))} s, {counted(len(lengths), 'time')}: "
-        "what met a stall was measured again."
+        f"The machine stalled for up to {number(max(lengths))} s, {counted(len(lengths), 'time')}: the affected "
+        "measurements were repeated."
     )
 
 
@@ -200,8 +200,8 @@ def _hung(blocks: Sequence[Block]) -> str:
         return f"{number(seconds)} s, in {len(found)} of {counted(len(samples), 'round')}"
 
     return (
-        f"**A request hung** for most of its block: {_named(hung, say)}. Such a round tells of the hang, and its ratio "
-        "nothing of speed."
+        f"**A request hung** for most of its block: {_named(hung, say)}. Such a round measures the hang, not the "
+        "system's speed."
     )
 
 
@@ -237,7 +237,7 @@ def _load(recording: Recording) -> str:
 
 def _machine_speed(recording: Recording) -> str:
     found = machine.bare_rate(recording)
-    return f"The machine itself: a bare HTTP server answered {wording.spread(found, '/s')}." if found else ""
+    return f"Machine baseline: a bare HTTP server answered {wording.spread(found, '/s')}." if found else ""
 
 
 def _closed(blocks: Sequence[Block]) -> str:
@@ -258,7 +258,7 @@ def _unconfirmed(blocks: Sequence[Block]) -> str:
     if not systems:
         return ""
     names = ", ".join(wording.style(system).label for system in sorted(systems, key=wording.order))
-    return f"No counter of the servers confirms what the generator counted of {names}."
+    return f"The load generator's counts for {names} could not be checked against server metrics."
 
 
 def _shares(recording: Recording) -> str:

@@ -125,7 +125,7 @@ def chosen_figures(words: str) -> tuple[str, ...]:
     if names == ["all"]:
         return tuple(GROUPS)
     if unknown := [name for name in names if name not in GROUPS]:
-        raise UsageError(f"there is no group of figures called {unknown[0]!r}: there are {', '.join(GROUPS)}")
+        raise UsageError(f"unknown --figures value {unknown[0]!r}: choose from {', '.join(GROUPS)}")
     return tuple(dict.fromkeys(names))
 
 
@@ -174,7 +174,7 @@ def _own_command() -> list[str]:
 
 def _require_histograms() -> None:
     if find_spec("hdrh") is None:
-        raise Refused(f"latencies are kept by hdrhistogram, which is not installed: {how_to_install('bench')}")
+        raise Refused(f"recording latencies needs hdrhistogram, which is not installed: {how_to_install('bench')}")
 
 
 def _comparison_plan(options: Mapping[str, Any]) -> Plan:
@@ -184,7 +184,7 @@ def _comparison_plan(options: Mapping[str, Any]) -> Plan:
     cells = matrix.narrowed(matrix.MATRICES[options["matrix"]](), options["only"])
     groups = {name: GROUPS[name] for name in chosen_figures(options["figures"])}
     if not cells and not groups:
-        raise UsageError("nothing to measure: a --matrix, or --figures, or both")
+        raise UsageError("nothing to measure: give --matrix, or --figures, or both")
     manifest = {"versions": {"dkv": dkv.BUILD, "python": platform.python_version()}}
     return Plan(systems, missing, cells, groups, partial(lineup.make, programs=programs), manifest)
 
@@ -335,7 +335,7 @@ def _files(options: Mapping[str, Any], plan: Plan) -> tuple[RunFiles, int]:
     """Create the run's files, or open those of ``--into``. Return them and the random seed. Raises HarnessError."""
     into = options["into"]
     if into is not None and options["out"] is not None:
-        raise UsageError("--out begins a run and --into adds to one: choose")
+        raise UsageError("--out starts a new run and --into adds to an existing one: give only one of them")
     earlier = recording.read(into) if into is not None else None
     drawn = earlier.seed if earlier else random.SystemRandom().randrange(SEEDS)
     seed = drawn if options["seed"] is None else options["seed"]
@@ -348,7 +348,7 @@ def _already_measured(wanted: Sequence[MatrixStage], left: Sequence[MatrixStage]
     """Yield a message if ``--into`` skips blocks of load that an earlier part of the run has measured."""
     before, now = (sum(block.counts for stage in stages for block in stage.blocks) for stages in (wanted, left))
     if now < before:
-        yield f"{before - now} of {before} blocks belong to rounds that the run has already: they are not taken again"
+        yield f"skipping {before - now} of {before} samples: the run already has their rounds"
 
 
 def _load_warning() -> Iterator[str]:
@@ -369,9 +369,9 @@ def _time_estimates(
     minutes = run.estimate_s(stages, options["seconds"]) / 60
     if stages:
         rounds = counted(options["rounds"], "round")
-        yield f"{blocks} blocks of {options['seconds']:g} s ({rounds} and a warm-up): about {max(1.0, minutes):.0f} min"
+        yield f"{blocks} samples of {options['seconds']:g} s ({rounds}, 1 warm-up): about {max(1.0, minutes):.0f} min"
     for name, group in groups.items():
-        yield f"figures {name}, {group.what}: about {math.ceil(group.minutes)} min" + (
+        yield f"measuring {name}, {group.what}: about {math.ceil(group.minutes)} min" + (
             "" if options["matrix"] in ("events", "builds") else " with the default options"
         )
 
@@ -379,7 +379,7 @@ def _time_estimates(
 def _unsupported_cells(cells: Sequence[Cell], systems: Sequence[str]) -> list[str]:
     """Return a message for each system that does not support some of the cells."""
     lacks = {system: [matrix.name(cell) for cell in cells if not matrix.is_able(system, cell)] for system in systems}
-    return [f"{system} has no {', '.join(names)}: left out there" for system, names in lacks.items() if names]
+    return [f"{system} does not support {', '.join(names)}: skipped" for system, names in lacks.items() if names]
 
 
 def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFiles, progress: Progress) -> int:

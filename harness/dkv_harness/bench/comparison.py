@@ -570,11 +570,11 @@ def _row(
 
 def _method(rows: Sequence[ComparedRow]) -> str:
     if any(row.paired is not None for row in rows):
-        return "The two runs were taken in turn, so B/A is the median of the rounds' own ratios."
-    apart = "The two runs were not taken in turn: whatever changed on the machine between them is in B/A."
+        return "The two runs were interleaved, so B/A is the median of the rounds' own ratios."
+    apart = "The two runs were not interleaved: whatever changed on the machine between them is in B/A."
     if any(row.peer for row in rows):
-        return f"{apart} Ours is judged by its ratio to a peer that both runs have."
-    return f"{apart} No peer is in both runs, so nothing tells the machine's change from ours."
+        return f"{apart} dkv is judged by its ratio to a peer that both runs have."
+    return f"{apart} No peer is in both runs, so a change of the machine cannot be told from a change of dkv."
 
 
 def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterator[str]:
@@ -594,10 +594,10 @@ def _warnings(a: Recording, b: Recording, rows: Sequence[ComparedRow]) -> Iterat
     speeds = machine.bare_rate(a), machine.bare_rate(b)
     if speeds[0] and speeds[1]:
         times = wording.number(statistics.ratio(speeds[1].median, speeds[0].median))
-        yield f"The machine itself: a bare HTTP server did {times} × in B of A's throughput."
+        yield f"Machine baseline: a bare HTTP server had {times} × as much throughput in B as in A."
     peers = [row for row in rows if row.system not in OUR_SYSTEMS and row.verdict in (Change.FASTER, Change.SLOWER)]
     if peers:
-        yield f"Peers changed too, in {counted(len(peers), 'row')}: the machine was another one, or they are."
+        yield f"Peers changed too, in {counted(len(peers), 'row')}: the machine or their versions may differ."
 
 
 def _faults(run: Recording) -> str:
@@ -678,7 +678,7 @@ def text(comparison: Comparison) -> str:
         f"A: {comparison.a.name}",
         f"B: {comparison.b.name}",
         "",
-        answer if ours else f"nothing of {OURS} is in both",
+        answer if ours else f"no result of {OURS} is in both runs",
     ]
     lines += [f"undecided: {comparison.undecided}"] if comparison.undecided else []
     lines += [f"note: {warning}" for warning in comparison.warnings]

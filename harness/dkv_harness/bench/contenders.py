@@ -242,7 +242,7 @@ async def counted_at(
         try:
             page = exchange(address, "GET", "/metrics", timeout_s=METRICS_S).raw
         except Unanswered as error:
-            raise Undecided(f"{address} did not tell its metrics: {error}") from error
+            raise Undecided(f"{address} did not return its metrics: {error}") from error
         return fairness.counter(page.decode(), name, labels, without)
 
     counts = await asyncio.gather(*(asyncio.to_thread(read, address) for address in addresses))

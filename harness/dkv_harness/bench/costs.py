@@ -37,7 +37,7 @@ def sockets(ports: Collection[int], entry: Sequence[str] = ()) -> dict[Socket, i
     ``entry`` is the command prefix of the place whose sockets are meant.
     """
     if shutil.which("ss") is None:
-        raise Refused("no program ss, which tells what the nodes send to each other: Debian has it in iproute2")
+        raise Refused("ss is not installed, and is needed to measure peer traffic: Debian has it in iproute2")
     command = [*entry, "ss", "-tinH", "state", "established"]
     listing = subprocess.run(command, capture_output=True, text=True, timeout=10.0, check=True).stdout
     return {ends: sent for ends, sent in parse(listing).items() if any(_port(end) in ports for end in ends)}

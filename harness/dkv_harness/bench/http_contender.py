@@ -66,7 +66,7 @@ class HttpContender(Contender):
                 said = "nothing" if reply is None else f"{reply.status} {reply.body}"
                 asked = f"{request.method} {request.path} {request.body[:100]!r}"
                 raise Unmeasurable(
-                    f"{self.name} at {address} answered {said} to {asked}: a load of such answers would mean nothing"
+                    f"{self.name} at {address} answered {said} to {asked}: the benchmark would not be valid"
                 )
 
     async def fill(self, keys: int, values: Values) -> None:

@@ -148,7 +148,7 @@ def narrowed(cells: Sequence[Cell], only: Iterable[str]) -> tuple[Cell, ...]:
     patterns = [pattern.split() for pattern in only]
     chosen = tuple(cell for cell in cells if not patterns or any(_fits(cell, pattern) for pattern in patterns))
     if cells and not chosen:
-        raise UsageError(f"--only leaves nothing of: {', '.join(name(cell) for cell in cells)}")
+        raise UsageError(f"--only matches none of: {', '.join(name(cell) for cell in cells)}")
     return chosen
 
 

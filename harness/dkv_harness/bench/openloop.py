@@ -134,7 +134,9 @@ class OpenLoop:
     def _report(self, used_s: float, duration_s: float) -> LoadResult:
         lag_ms = p99_ms(Counter(lag_ns // 1_000 for lag_ns in self.lags))
         late = (
-            f"it sent 1 of 100 operations {lag_ms:.1f} ms or more late by its own fault" if lag_ms > LATE_MS_MAX else ""
+            f"it fell behind, and sent 1% of the operations {lag_ms:.1f} ms or more late"
+            if lag_ms > LATE_MS_MAX
+            else ""
         )
         return LoadResult(
             duration_s=duration_s,

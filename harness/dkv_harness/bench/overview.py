@@ -89,7 +89,7 @@ async def _block(runner: Runner, contender: Contender, name: str, number: int) -
         raise Unmeasurable("no request succeeded")
     runner.files.source(name, sample(contender, load.cell, number, started_s, measured))
     if failed := measured.beside.failed:
-        runner.remark(f"{described(contender.name, load.cell, number)}: {failed:,} requests failed beside it")
+        runner.remark(f"{described(contender.name, load.cell, number)}: {failed:,} background requests failed")
     note = ""
     if load.beside:
         note = f"beside {measured.beside.completed / measured.beside.duration_s:.0f} sets per second"

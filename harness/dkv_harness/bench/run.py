@@ -323,8 +323,8 @@ async def load_settled(
         measured, started_s, flaw = await runner.retry_after_stalls(what, once)
         if not flaw:
             return measured, started_s
-        runner.remark(f"{what}: {flaw}, so the block was thrown away")
-    raise Unreliable(f"{what}: left out, since {ATTEMPTS} blocks in a row were discarded")
+        runner.remark(f"{what}: {flaw}, so the sample was discarded")
+    raise Unreliable(f"{what}: left out, since {ATTEMPTS} samples in a row were discarded")
 
 
 def _rng_for(runner: Runner, cell: Cell, number: int) -> random.Random:

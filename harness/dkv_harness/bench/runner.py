@@ -61,7 +61,7 @@ class Runner:
             yield
         except HarnessError as error:
             self.broken.append(what)
-            self.remark(f"{what} broke off: {error}")
+            self.remark(f"{what} was aborted: {error}")
 
     async def retry_after_stalls(self, what: str, block: Callable[[], Awaitable[Item]]) -> Item:
         """Run ``block`` and return its result; repeat it if the machine stalled meanwhile. Raises HarnessError."""
@@ -140,7 +140,7 @@ class Runner:
         if broken and ending is None:  # else an error or an interrupt is under way
             contender, sentences = next(iter(broken.items()))
             raise HarnessError(
-                f"a node of {contender.name} broke, so what was measured may be of half a cluster: "
+                f"a node of {contender.name} crashed, so the results may be from an incomplete cluster: "
                 f"{sentences[0].rstrip('.')}. Its logs are in {contender.system.run_dir.path}"
             )
 

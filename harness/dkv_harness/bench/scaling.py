@@ -75,7 +75,7 @@ async def _fill(runner: Runner, contender: Contender, cell: Cell) -> None:
         async with asyncio.timeout(FILL_S_MAX):
             await contender.fill(cell.keys, traffic.Values(cell.value_bytes, random.Random(runner.seed)))
     except TimeoutError:
-        raise Undecided(f"{contender.name} did not take {cell.keys:,} keys within {FILL_S_MAX:g} s") from None
+        raise Undecided(f"{contender.name} did not store {cell.keys:,} keys within {FILL_S_MAX:g} s") from None
     await contender.wait_settled()
     await contender.pause_all()
 

@@ -284,8 +284,8 @@ class ShardingBenchmark:
                 if (cores := block.generator_cpu_s / block.duration_s) > BUSY_GENERATOR:
                     self._runner.remark(f"{what}: the generator used {cores:.1f} cores: it may limit throughput")
                 return block
-            self._runner.remark(f"{what}: {flaw}, so the block was thrown away")
-        raise Unreliable(f"{what}: a round is left out, since {ATTEMPTS} blocks in a row were discarded")
+            self._runner.remark(f"{what}: {flaw}, so the sample was discarded")
+        raise Unreliable(f"{what}: a round is left out, since {ATTEMPTS} samples in a row were discarded")
 
     def _tell_failures(self, nodes: ShardedNodes, when: str, block: RoutedBlock) -> None:
         for code, count in block.counts.failures.items():
@@ -309,7 +309,7 @@ async def _move_slots(nodes: ShardedNodes) -> None:
         if slots := [slot for slot in MOVED if before["slots"][slot] == source]:
             after = await nodes.ask(partial(Client.move_slots, slots=slots, group=target))
     if (moved := moved_slots(before, after)) != list(MOVED):
-        raise HarnessError(f"{len(MOVED)} slots were to move, but the table shows {len(moved)} that have")
+        raise HarnessError(f"{len(MOVED)} slots were to move, but the table shows {len(moved)} as moved")
 
 
 PARTS: Mapping[str, tuple[Callable[[ShardingBenchmark], Awaitable[None]], float, str]] = {

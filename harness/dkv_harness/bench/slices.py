@@ -111,7 +111,7 @@ class SlicedRun:
             if began_s + last_round_s > RUN_S_MAX:
                 break
             number += 1
-            runner.progress.say(f"adding round {number}, since noise leaves {len(cells)} of the results open")
+            runner.progress.say(f"adding round {number}, since noise leaves {len(cells)} of the results undecided")
             await self._round(runner, builds, cells, number)
         self._check_measured(runner)
 
@@ -143,7 +143,7 @@ class SlicedRun:
                     flaw = await self._cell(runner, clusters, cell, number)
                     if not flaw:
                         break
-                    runner.remark(f"{what}: {flaw}, so the slices were thrown away")
+                    runner.remark(f"{what}: {flaw}, so these samples were discarded")
 
     async def _cell(self, runner: Runner, clusters: Sequence[HttpContender], cell: Cell, number: int) -> str:
         """Record each build's sample, or return why the slices cannot be used."""

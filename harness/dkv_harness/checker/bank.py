@@ -40,7 +40,7 @@ class Bank(Machine):
         self._reads = {each: _balances(each) for each in self.operations if each.f == "read" and each.known}
         self._transfers = {each: _transfer(each) for each in self.operations if each.f == "transfer"}
         if not all(type(balance) is int for balance in model.initials.values()):
-            raise HistoryError("the balances of a bank at the beginning are whole numbers")
+            raise HistoryError("the initial balances of a bank must be whole numbers")
         named = (account for transfer in self._transfers.values() for account in transfer[:2])
         self._accounts = sorted({*model.initials, *named}.union(*self._reads.values()))
 
@@ -107,7 +107,7 @@ def _balances(read: Operation) -> dict[str, int]:
     """Return the balances that a read found. Account names are converted to strings, as they are in JSON's keys."""
     balances = dict(enumerate(read.result)) if isinstance(read.result, list | tuple) else read.result
     if not isinstance(balances, Mapping) or not all(each is None or type(each) is int for each in balances.values()):
-        raise HistoryError(f"a read of a bank returns a whole number for each account, not {shown(balances)}")
+        raise HistoryError(f"a read of a bank must return a whole number for each account, not {shown(balances)}")
     return {str(account): balance or 0 for account, balance in balances.items()}
 
 
@@ -118,7 +118,7 @@ def _transfer(operation: Operation) -> tuple[str, str, int]:
         or not {"from", "to"} <= transfer.keys()
         or type(transfer.get("amount")) is not int
     ):
-        raise HistoryError(f"a transfer of a bank has from, to and a whole amount, unlike {shown(transfer)}")
+        raise HistoryError(f"a transfer of a bank needs from, to and a whole amount, got {shown(transfer)}")
     return str(transfer["from"]), str(transfer["to"]), transfer["amount"]
 
 

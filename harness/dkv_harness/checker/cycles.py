@@ -207,7 +207,7 @@ class _Lists:
             for f, key, value in action.gives:
                 if f == "append" and self.by[key].setdefault(value, index) != index:
                     raise HistoryError(
-                        f"{value!r:.60} was appended to {key!r:.60} twice: its lists do not tell the order"
+                        f"{value!r:.60} was appended to {key!r:.60} twice: the order of appends cannot be inferred"
                     )
 
     def happened(self, index: int) -> bool:
@@ -245,7 +245,7 @@ class _Lists:
             elif value is not UNREAD:
                 elements = () if value is None else value
                 if not isinstance(elements, tuple):
-                    raise HistoryError(f"a list is read as a list, not as {value!r:.60}")
+                    raise HistoryError(f"expected a list, got {value!r:.60}")
                 rest = elements[: len(elements) - len(mine)]
                 if rest + mine != elements or before.setdefault(key, rest) != rest:
                     raise _FlawFound(ITSELF, (index,), key)

@@ -58,8 +58,8 @@ def _unchanged(operation: Operation) -> None:
         return
     if freeze(operation.result) != freeze(operation.value):
         raise HistoryError(
-            f"a {operation.f} of {operation.value!r:.60} was answered with {operation.result!r:.60}: "
-            "what that means is not known here"
+            f"a {operation.f} of {operation.value!r:.60} was answered with {operation.result!r:.60}: the model does "
+            "not know this result"
         )
 
 
@@ -97,25 +97,25 @@ def _between(expected: int, new: int) -> Translate:
 
 def _text(value: Any) -> str:
     if not isinstance(value, str):
-        raise HistoryError(f"the kv model has texts as values, not {value!r:.60}")
+        raise HistoryError(f"the kv model needs strings as values, got {value!r:.60}")
     return str(value)
 
 
 def _number(value: Any) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
-        raise HistoryError(f"a counter has whole numbers, not {value!r:.60}")
+        raise HistoryError(f"a counter needs whole numbers, got {value!r:.60}")
     return value
 
 
 def _sequence(value: Any) -> tuple[Any, ...]:
     if not isinstance(value, list | tuple):
-        raise HistoryError(f"a list is read as a list, not as {value!r:.60}")
+        raise HistoryError(f"expected a list, got {value!r:.60}")
     return tuple(map(value_of, value))
 
 
 def _members(value: Any) -> frozenset[Any]:
     if not isinstance(value, list | tuple | set | frozenset):
-        raise HistoryError(f"a set is read as a list or a set, not as {value!r:.60}")
+        raise HistoryError(f"expected a list or a set, got {value!r:.60}")
     return frozenset(map(value_of, value))
 
 
@@ -166,13 +166,12 @@ def starting_with(model: Model, initial: Any, by_key: Mapping[str, Any] | None =
     if initial is None and not by_key:
         return model
     if model.name == BANK.name and initial is not None:
-        raise HistoryError("a bank begins with a balance for each account: use --initial-values")
+        raise HistoryError("the bank model needs an initial balance for each account: use --initial-values")
     if model is STORE and initial is not None:
-        raise HistoryError("a store must know which keys it begins with: use --initial-values")
+        raise HistoryError("the store model needs its initial keys: use --initial-values")
     if model in (KV, APPEND, SET, COUNTER, MUTEX, QUEUE, LOCK):
         raise HistoryError(
-            f"only a register or an account can have something in it at the beginning, "
-            f"and this is the {model.name} model"
+            f"only a register or an account can have an initial value, and this is the {model.name} model"
         )
     initials = {key: value_of(value) for key, value in (by_key or {}).items()}
     return replace(model, initial=model.initial if initial is None else value_of(initial), initials=initials)

@@ -113,9 +113,11 @@ def _options(watch: Operation) -> Mapping[str, Any]:
     if not isinstance(options, Mapping) or not all(
         type(options[name]) is types.get(name) and options[name] >= 0 for name in options
     ):
-        raise HistoryError(f'a watch begins with null or {{"from": 0, "complete": true}}, not with {shown(options)}')
+        raise HistoryError(
+            f'a watch must begin with null or {{"from": 0, "complete": true}}, not with {shown(options)}'
+        )
     if not isinstance(watch.result, list | tuple | None):
-        raise HistoryError(f"a watch returns the list of values that were heard, not {shown(watch.result)}")
+        raise HistoryError(f"a watch must return the list of values that it received, not {shown(watch.result)}")
     return options
 
 

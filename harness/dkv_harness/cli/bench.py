@@ -53,7 +53,7 @@ HELP_SECTIONS = {
     "Words of --only": {
         "names": 'A case is named like "set@leader 64c 16B 3n 1000keys": operation@target, concurrent requests, value '
         "size, nodes, keys. All words must match, and may contain * and ?",
-        "operations": "set, get-linearizable, get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-a to ycsb-f",
+        "operations": "set, get-linearizable, get-none, batch-100, scan-100, txn-2, mixed-95, mixed-50, ycsb-[a-f]",
         "targets": "leader, follower, spread",
     },
     "Words of --only with --matrix shards": {
@@ -82,15 +82,15 @@ class BenchCommand(click.Command):
     "--against",
     default="etcd",
     show_default=True,
-    help="Peers, with commas: etcd (which is etcd-grpc and etcd-json), nats, zookeeper, redis, pysyncobj, an installed "
-    "adapter, package.module:Class; none for dkv alone.",
+    help="Systems to compare with, comma-separated: etcd (which is etcd-grpc and etcd-json), nats, zookeeper, redis, "
+    "pysyncobj, an installed adapter, package.module:Class; none for dkv alone.",
 )
 @click.option(
     "--build",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     multiple=True,
     metavar="FOLDER",
-    help="Another build of dkv as a peer: a checkout, an unpacked wheel, a virtual environment. May be repeated.",
+    help="Another build of dkv to compare with: a checkout, an unpacked wheel, a virtual environment. May be repeated.",
 )
 @click.option(
     "--tolerance",
@@ -99,9 +99,16 @@ class BenchCommand(click.Command):
     "unless you choose another.",
 )
 @click.option("--matrix", type=click.Choice(MATRICES), default="quick", show_default=True, help="What is measured.")
-@click.option("--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="Samples of each cell.")
+@click.option(
+    "--rounds", type=click.IntRange(1, 1000), default=5, show_default=True, help="Samples per benchmark case."
+)
 @click.option("--seconds", type=Time(1, 3600), default="4s", show_default=True, help="Length of one sample.")
-@click.option("--only", multiple=True, metavar="WORDS", help="Narrow the matrix: see above. May be repeated.")
+@click.option(
+    "--only",
+    multiple=True,
+    metavar="WORDS",
+    help="Run only the cases that match these words; see below. May be repeated.",
+)
 @click.option(
     "--events",
     default="all",
@@ -113,7 +120,8 @@ class BenchCommand(click.Command):
     "--clients",
     default="common,AsyncClient",
     show_default=True,
-    help="For --matrix events, with commas: how dkv is loaded. common (as the peers), AsyncClient, Client; or none.",
+    help="For --matrix events, dkv's clients, comma-separated: common (the same as for other systems), "
+    "AsyncClient, Client; or none.",
 )
 @click.option("--figures", default="none", show_default=True, help="Extra measurements, comma-separated, or all.")
 @click.option("--repetitions", type=click.IntRange(1), help="Runs of each of --figures (default: varies).")

@@ -153,20 +153,26 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="Spend this time, such as 10m, on short runs that differ in workload, cluster, settings and faults. "
     "Up to half of it goes to episodes. Options that you give stay fixed. It ends early at the first new violation.",
 )
-@click.option("--nodes", type=click.IntRange(1, 15), help="Default: 5, or as many as the system can have.")
+@click.option(
+    "--nodes",
+    type=click.IntRange(1, 15),
+    help="The number of nodes. Default: 5, or the system's maximum if that is lower.",
+)
 @click.option(
     "--groups",
     metavar="N|per-node",
     callback=_groups,
-    help="Shard dkv over this many Raft groups, or one for each node; "
-    "`all` then has the family `shards` too. Default: 1.",
+    help="Shard dkv over this many Raft groups, or one for each node; `--faults all` then includes shard faults. "
+    "Default: 1.",
 )
-@click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. Default: 5.")
+@click.option(
+    "--replicas", type=click.IntRange(1), help="Replicas per Raft group; group 1 is on all nodes. Default: 5."
+)
 @click.option(
     "--time", "duration_s", type=Time(3.0, LONGEST_S), default="60s", show_default=True, help="How long a run lasts."
 )
-@click.option("--seed", type=int, help="Default: a new one, which is printed.")
-@click.option("--seeds", callback=_seeds, metavar="1-200,305", help="A run for each, and a summary of all.")
+@click.option("--seed", type=int, help="The random seed. Default: a new one, which is printed.")
+@click.option("--seeds", callback=_seeds, metavar="1-200,305", help="Run once per seed, and print a summary.")
 @click.option(
     "--known",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
@@ -188,9 +194,9 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--faults",
     default="all",
     show_default=True,
-    help="Families and kinds, with commas; see the list below. Or `none`, or `everything`, which adds to `all` "
-    "the families `clients`, `resets` and `slow`, for dkv `rough` callers, "
-    "and for another system its disks, links and clocks.",
+    help="The faults or families to inject, comma-separated; see the list below. Or `none`, or `everything`, which "
+    "adds to `all` the families `clients`, `resets` and `slow`, for dkv `rough` callers, and for another system "
+    "its disks, links and clocks.",
 )
 @click.option(
     "--episodes",
@@ -219,7 +225,9 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="Target throughput, in operations per second.",
 )
 @click.option(
-    "--clients", type=click.IntRange(1, 200), help="Default: one for every 30 operations per second, and at least 10."
+    "--clients",
+    type=click.IntRange(1, 200),
+    help="The number of clients. Default: one for every 30 operations per second, and at least 10.",
 )
 @click.option(
     "--system",
@@ -234,15 +242,15 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
-    help="A number of dkv's [raft_options], in place of what the seed draws; for another system a number or a text, "
-    "handed to its adapter.",
+    help="Fix one of dkv's numeric [raft_options], which are otherwise random. For another system, a setting for its "
+    "adapter.",
 )
 @node_options
 @click.option(
     "--backups",
     type=click.IntRange(0, 100),
-    help="How many to take during faults; each is restored and checked at the end. "
-    "Default: one for every 20 seconds, and at most 10.",
+    help="How many backups to take during faults; each is restored and checked at the end. Default: one for every 20 "
+    "seconds, and at most 10.",
 )
 @click.option(
     "--flood",
@@ -256,9 +264,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     show_default=True,
     help="What breaks links: the kernel, or a hook in dkv's nodes. auto: the kernel where it can.",
 )
-@click.option(
-    "--fuse", is_flag=True, help="dkv's disk faults come from the testbed's file system, as other systems' always do."
-)
+@click.option("--fuse", is_flag=True, help="Inject dkv's disk faults through a FUSE file system, as for other systems.")
 @click.option(
     "--writeback",
     "writeback_s",
@@ -321,7 +327,10 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     if options["known"] and not (options["seeds"] or options["budget_s"]):
         raise click.UsageError("--known needs --seeds, which may be a single one, or --budget.")
     if options["episodes"] and (options["every_s"] or options["lasting_s"]):
-        raise click.UsageError("--episodes ends a fault when the cluster has responded, not by --every or --lasting.")
+        raise click.UsageError(
+            "--episodes ends each fault when the cluster has responded, so it cannot be combined with --every or "
+            "--lasting."
+        )
     varied = VARIED if options["budget_s"] else ("rate",) if options["episodes"] else ()
     options |= {name: None for name in varied if context.get_parameter_source(name) is ParameterSource.DEFAULT}
 
@@ -344,12 +353,12 @@ def _refuse_what_a_plan_holds(context: click.Context) -> None:
     """Raise click.UsageError for options that ``--replay`` or ``--shrink`` would silently ignore."""
     given = [name for name in ("replay", "shrink") if context.params[name] is not None]
     if len(given) > 1:
-        raise click.UsageError("--replay does a run again, --shrink looks for a smaller one: one of them at a time.")
+        raise click.UsageError("--replay and --shrink cannot be combined: give one of them at a time.")
     typed = [name for name in PLANNED if context.get_parameter_source(name) is ParameterSource.COMMANDLINE]
     if given and typed:
         flags = {parameter.name: parameter.opts[0] for parameter in context.command.params}
         raise click.UsageError(
-            f"--{given[0]} takes {', '.join(flags[name] for name in typed)} from the run's own plan."
+            f"--{given[0]} takes {', '.join(flags[name] for name in typed)} from the run's own plan: leave that out."
         )
 
 

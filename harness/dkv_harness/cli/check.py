@@ -178,7 +178,7 @@ def _judge(
             verdict = checking.check_file(file, meaning, steps)
         except Exception as error:  # The other files can still be judged.
             traceback.print_exc()
-            verdict = checking.FileVerdict(str(file), trouble=f"a defect of this program, please report it: {error!r}")
+            verdict = checking.FileVerdict(str(file), trouble=f"a bug in this program, please report it: {error!r}")
         verdicts.append(verdict)
         with results.writing("the verdict"):
             if as_json:

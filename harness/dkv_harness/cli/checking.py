@@ -87,8 +87,10 @@ SPACE_S = 0.001
 TIMELESS = Assumption(
     name="times",
     held=False,
-    sentence="The history has none. Its events are drawn a millisecond apart: durations, throughput and latency mean "
-    "nothing here.",
+    sentence=(
+        "The history has no timestamps. Its events are drawn a millisecond apart: durations, throughput and latency "
+        "mean nothing here."
+    ),
 )
 NO_OPERATIONS = "there is no operation in it, so nothing was judged"
 NOTHING_ACKNOWLEDGED = (

@@ -220,7 +220,7 @@ class Doctor:
         kind = KINDS[name]
         finding = Finding(name, kind.family, State.WORKS, self._by(kind.family))
         if not kind.needs <= self._target.system.abilities:
-            return replace(finding, state=State.NOT_AVAILABLE, why="this system has no means for it")
+            return replace(finding, state=State.NOT_AVAILABLE, why="this system does not support it")
         draft = kind.draw(self._rng, ClusterShape(NODES))
         parameters: dict[str, Any] = {key: QUICK.get(key, value) for key, value in draft.parameters.items()}
         if isinstance(kind, Shaping):

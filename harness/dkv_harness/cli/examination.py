@@ -96,4 +96,4 @@ def show(findings: Sequence[Finding], counts: dict[State, int], reason: str) -> 
     print_fitting(console, (table_of(rows, columns, {"remark": REMARK}) for columns in _COLUMNS))
     console.print(", ".join(f"{count} {state}" for state, count in counts.items() if count))
     if reason:
-        console.print(f"no kernel network here: {clean(reason)}")
+        console.print(f"network faults through the kernel are not available: {clean(reason)}")

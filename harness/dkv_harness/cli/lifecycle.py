@@ -41,8 +41,8 @@ from dkv_harness.survey.survey import Survey
 @click.option(
     "--system",
     metavar="NAME",
-    help="Another system than dkv, as for `chaos`: etcd, nats, …, or package.module:Class. It gets the verbs of "
-    "processes, `status`, `logs`, `top` and `ui`.",
+    help="Another system than dkv, as for `chaos`: etcd, nats, …, or package.module:Class. Supports `kill`, `stop`, "
+    "`start`, `restart`, `pause`, `resume`, `status`, `logs`, `top` and `ui`.",
 )
 @click.option(
     "--groups",
@@ -50,7 +50,9 @@ from dkv_harness.survey.survey import Survey
     help=f"Spread the keys over this many Raft groups, 1 to {layout.GROUPS_MAX}, or one for each node; a stopped "
     "cluster may get more. [default: 1]",
 )
-@click.option("--replicas", type=click.IntRange(1), help="Nodes that hold each group but the first. [default: 5]")
+@click.option(
+    "--replicas", type=click.IntRange(1), help="Replicas per Raft group; group 1 is on all nodes. [default: 5]"
+)
 @click.option("--zones", metavar="NAME,...", help="The nodes take these zones in turn; replicas spread over them.")
 @click.option("--node-command", help="The command that starts a node (default: this Python's dkv serve).")
 @click.option(
@@ -58,14 +60,14 @@ from dkv_harness.survey.survey import Survey
     type=click.IntRange(0, ports.OFFSET_MAX),
     default=0,
     help=f"Added to the ports of a new cluster: REST from {ports.LOW.rest} on, gossip from {ports.LOW.gossip}, Raft "
-    f"from {ports.LOW.raft} (moves on by itself if they are taken).",
+    f"from {ports.LOW.raft} (raised automatically if they are taken).",
 )
 @click.option(
     "--fault-port/--no-fault-port",
     "fault_ports",
     default=None,
-    help=f"Give each new node a fault port (from {ports.LOW.fault} on, 127.0.0.1 only), by which `partition`, "
-    "`isolate`, `slow-link` and `heal` work: this is a testbed. [default: yes]",
+    help=f"Give each new node a fault port (from {ports.LOW.fault} on, 127.0.0.1 only), which `partition`, `isolate`, "
+    "`slow-link` and `heal` need. [default: yes]",
 )
 @click.option(
     "--gossip-key",
@@ -93,7 +95,7 @@ def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool
     cluster = Cluster(run_dir, random.Random(), lambda _: None)
     try:
         with view.progress() as cluster.say:
-            serving, dropped = cluster.dropping_removed(lambda: startup.wait_serving(cluster, supervisor, began))
+            serving, dropped = cluster.dropping_removed(lambda _: startup.wait_serving(cluster, supervisor, began))
         plan = replace(plan, roster=run_dir.load() or plan.roster)
         _present(view, run_dir, plan, serving, detach, [*dropped, *not_done])
     except (HarnessError, OSError, KeyboardInterrupt):
@@ -131,7 +133,7 @@ def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool)
     try:
         with view.progress() as cluster.say:
             version = cluster.wait_serving(supervisor)
-        began = "went on from its data in" if plan.resumed else "new in"
+        began = "restarted from the data in" if plan.resumed else "new in"
         sentences = [f"{counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
         survey = cluster.survey(detailed=True)
         view.done([*sentences, *startup.passed_over(plan, spec.port_offset, None)], survey, resumed=plan.resumed)
@@ -160,7 +162,7 @@ def _present(
 ) -> None:
     survey = serving.survey
     names = plan.roster.names
-    began = "went on from its data in" if plan.resumed else "new in"
+    began = "restarted from the data in" if plan.resumed else "new in"
     sentences = [f"{counted(len(names), 'node')}, {began} {run_dir.path}"]
     sentences.append(f"first write after {serving.first_write_s:.2f} s")
     if serving.all_voters_s is not None:
@@ -175,14 +177,14 @@ def _present(
         sentences.append(f"WARNING: --cpu {plan.roster.cpu:g} may be less than these nodes need when idle: raise it")
     if len(survey.voters) in (1, 2):
         few = ("a single voter", "two voters")[len(survey.voters) - 1]
-        sentences.append(f"WARNING: {few} can lose none; three are the fewest that can lose one")
+        sentences.append(f"WARNING: {few} cannot tolerate a failure; that needs at least three")
     sentences += not_done
     if plan.roster.offset:  # The default addresses would reach another cluster, or none.
         sentences.append("the nodes are not at the usual addresses; for `dkv` and your programs:")
         sentences.append(f"export DKV_NODES={','.join(node.rest for node in plan.roster.nodes)}")
     if exports := security.exports(run_dir, plan.roster):
         where = "" if plan.roster.offset else " in other folders"
-        sentences += [f"the nodes want credentials; for your programs, and for `dkv`{where}:", *exports]
+        sentences += [f"the nodes require credentials; for your programs, and for `dkv`{where}:", *exports]
     times: dict[str, Any] = {
         "first_write_s": serving.first_write_s,
         "all_voters_s": serving.all_voters_s,

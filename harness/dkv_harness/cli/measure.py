@@ -19,26 +19,42 @@ from dkv_harness.exits import ended, wants_json
     "--vary",
     multiple=True,
     metavar="NAME=VALUE,...",
-    help="What changes along the curve: the name of an option from --nodes to --node-command, and its values. "
-    "A second --vary draws a line for each of its values.",
+    help="The factor to vary: the name of an option from --nodes to --node-command, and its values. A second --vary "
+    "draws a line for each of its values.",
 )
 @click.option("--nodes", metavar="N", help="The size of the cluster. [default: 3]")
-@click.option("--groups", metavar="N|per-node|auto", help="The Raft groups that share the keys. [default: 1]")
+@click.option("--groups", metavar="N|per-node|auto", help="The number of Raft groups that share the keys. [default: 1]")
 @click.option("--keys", metavar="N", help="The keys that are written before the load, such as 1M. [default: 10k]")
-@click.option("--value-size", metavar="SIZE", help="The bytes of a value, such as 100 or 10KB. [default: 100]")
+@click.option("--value-size", metavar="SIZE", help="The size of a value, such as 100 or 10KB. [default: 100]")
 @click.option("--read-share", metavar="SHARE", help="Only gets and sets, with this share of gets, such as 0.9.")
 @click.option(
     "--level", metavar="LEVEL", help="Read level: linearizable, weak, none or strong. [default: linearizable]"
 )
-@click.option("--round-trip", metavar="TIME", help="Added to every round trip between two nodes, such as 1ms.")
-@click.option("--flush", metavar="TIME", help="Added to every flush of a disk, such as 2ms.")
+@click.option("--round-trip", metavar="TIME", help="Latency added to every round trip between two nodes, such as 1ms.")
+@click.option("--flush", metavar="TIME", help="Latency added to every flush of a disk, such as 2ms.")
 @click.option("--cpu", metavar="SHARE", help="Limits each node to this share of a core, such as 0.15.")
-@click.option("--rate", metavar="N", help="An open loop with this many requests per second. No limit is searched for.")
-@click.option("--users", metavar="N", help="A closed loop with this many users. No limit is searched for.")
+@click.option(
+    "--rate",
+    metavar="N",
+    help="An open loop with this many requests per second. Skips the search for the maximum throughput.",
+)
+@click.option(
+    "--users", metavar="N", help="A closed loop with this many users. Skips the search for the maximum throughput."
+)
 @production_option
 @click.option("--node-command", metavar="COMMAND", help="The command that starts a node, such as another build's.")
-@click.option("--no-limit", is_flag=True, help="Skip the searches, and measure at --dkv-rate or 500 per second.")
-@click.option("--rounds", type=click.IntRange(1, 99), default=3, show_default=True, help="Runs at the common rate.")
+@click.option(
+    "--no-limit",
+    is_flag=True,
+    help="Skip the search for the maximum throughput, and measure at --dkv-rate or 500 per second.",
+)
+@click.option(
+    "--rounds",
+    type=click.IntRange(1, 99),
+    default=3,
+    show_default=True,
+    help="How many times to measure each configuration at the same load.",
+)
 @click.option(
     "--out", type=click.Path(file_okay=False, path_type=Path), help="The curve's directory. [default: runs/TIME-NAME]"
 )

@@ -97,7 +97,7 @@ def _parameters(definition: Definition) -> list[click.Argument]:
 
 @defined("kill")
 @click.argument("selector")
-@click.option("-s", "--signal", "signal_name", default="KILL", show_default=True, help="A name or a number.")
+@click.option("-s", "--signal", "signal_name", default="KILL", show_default=True, help="The signal's name or number.")
 def kill(view: View, run_dir: RunDir, selector: str, signal_name: str) -> None:
     number = _signal_number(signal_name)
     _command(view, run_dir, "kill", selector, *([] if number == signal.SIGKILL else [number]))
@@ -152,7 +152,9 @@ def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
     "--kind", type=click.Choice([kind.value for kind in DamageKind]), help="The kind of damage. [default: random]"
 )
 @click.option(
-    "--file", metavar="NAME", help="Within the data directory. [default: random, usually a recently written one]"
+    "--file",
+    metavar="NAME",
+    help="The file to damage, within the data directory. [default: random, usually a recently written one]",
 )
 @click.option(
     "--offset",

@@ -66,9 +66,14 @@ production_option = click.option(
     "quota of a node of 1 GiB.",
 )
 round_trip_option = click.option(
-    "--round-trip", "round_trip_s", type=Delay(), help="Added to every round trip between two nodes, such as 1ms."
+    "--round-trip",
+    "round_trip_s",
+    type=Delay(),
+    help="Latency added to every round trip between two nodes, such as 1ms.",
 )
-flush_option = click.option("--flush", "flush_s", type=Delay(), help="Added to every flush of a disk, such as 2ms.")
+flush_option = click.option(
+    "--flush", "flush_s", type=Delay(), help="Latency added to every flush of a disk, such as 2ms."
+)
 cpu_option = click.option("--cpu", type=CpuLimit(), help="Limit each node to this share of a core, such as 0.15.")
 
 _NODE_OPTIONS = (

@@ -28,7 +28,9 @@ from dkv_harness.exits import ended, wants_json
     type=click.IntRange(1, GROUPS_MAX),
     help="Shard over this many groups; in an upgrade, at its end. Default: 1.",
 )
-@click.option("--replicas", type=click.IntRange(3, 9), help="Nodes that hold each group but the first. Default: 5.")
+@click.option(
+    "--replicas", type=click.IntRange(3, 9), help="Replicas per Raft group; group 1 is on all nodes. Default: 5."
+)
 @node_options
 @click.option("--node-command", help="The command that starts a node; in an upgrade, of the new version.")
 @port_offset_option

@@ -73,7 +73,7 @@ def verb(name: str, example: str = "", cls: type[click.Command] = click.Command)
                 with in_words():
                     run_dir = rundir.find(given["directory"] if directory is None else directory)
                     if name not in OF_ANY_SYSTEM and (system := _system_in(run_dir)) != DKV:
-                        raise Refused(f"`{name}` is for dkv, and the cluster in {run_dir.path} is one of {system}")
+                        raise Refused(f"`{name}` is for dkv, and the cluster in {run_dir.path} runs {system}")
                     body(view, run_dir, **arguments)
             except HarnessError as error:
                 view.failed(error)

@@ -215,35 +215,35 @@ class Cluster:
         """Start these nodes and wait until they are ready. Raises Undecided on timeout, or if no majority runs."""
         began = time.monotonic()
         self.operator.start(names)
-        started, dropped = self.dropping_removed(lambda: self._wait_started(names, began))
+        started, dropped = self.dropping_removed(
+            lambda gone: self._wait_started([name for name in names if name not in gone], began)
+        )
         return dropped + started
 
-    def dropping_removed(self, wait: Callable[[], Result]) -> tuple[Result, list[str]]:
+    def dropping_removed(self, wait: Callable[[Collection[str]], Result]) -> tuple[Result, list[str]]:
         """Call ``wait``. If a node exits because it is no longer a member, drop it from the roster and call it again.
 
-        Return the result, and a sentence for each dropped node. Each repetition has one node less, so they end.
+        ``wait`` is given the nodes dropped so far. Return its result, and a sentence for each of them.
         """
-        sentences: list[str] = []
+        gone: list[str] = []
         while True:
             try:
-                return wait(), sentences
+                return wait(gone), [_skipped(name) for name in gone]
             except NodeDied as died:
-                if not self._was_removed(died.name):
+                if died.exit_code_of_node != 0 or not self._was_removed(died.name):
                     raise
                 ask(self.run_dir, "drop", name=died.name)
-                sentences.append(f"skipped {died.name}: it was removed from the cluster; its files stay until `clean`")
+                gone.append(died.name)
 
     def _was_removed(self, name: str) -> bool:
         member = observe.processes(self.run_dir).member(name)
-        if member.exit_code != 0 or not self.run_dir.was_ready(name):
-            return False
         if removed_nodes.has_logged_removal(self.run_dir, member):
             return True
+        if not self.run_dir.was_ready(name):  # A wrapper may exit with 0 although its node has failed to join.
+            return False
         return name in removed_nodes.according_to_leader(self.run_dir, self.survey_for("leader"))
 
-    def _wait_started(self, launched: Sequence[str], began: float) -> list[str]:
-        known = observe.processes(self.run_dir).names
-        names = [name for name in launched if name in known]
+    def _wait_started(self, names: Sequence[str], began: float) -> list[str]:
         if not names:
             return []
         self.say(f"waiting until {', '.join(names)} can serve")
@@ -256,7 +256,9 @@ class Cluster:
         self.raise_if_dead(survey, names)
         if not quorum_runs(survey):
             damaged = "".join(
-                f"; {m.name} is damaged, and counts for none: {m.damage}" for m in survey.members if m.damage
+                f"; {m.name} is damaged, and does not count towards a majority: {m.damage}"
+                for m in survey.members
+                if m.damage
             )
             raise Undecided(f"{', '.join(names)} started, and can serve when a majority of the voters runs{damaged}")
         elapsed_s = time.monotonic() - began
@@ -371,6 +373,10 @@ def _role(member: Member) -> str:
         led = [str(replica.id) for replica in member.status.groups if replica.role == "leader"]
         return f", leader of group{'s' if led[1:] else ''} {', '.join(led)}" if led else ", follower"
     return f", {member.status.role}" if member.status else ""
+
+
+def _skipped(name: str) -> str:
+    return f"skipped {name}: it was removed from the cluster; its files stay until `clean`"
 
 
 def _resumed(member: Member) -> str:

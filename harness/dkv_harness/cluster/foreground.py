@@ -57,4 +57,4 @@ def stop(cluster: Cluster, supervisor: subprocess.Popen[bytes], view: View) -> N
     except KeyboardInterrupt:
         supervisor.kill()  # its nodes die with it
         supervisor.wait()
-    view.say(f"stopped; the data stays in {cluster.run_dir.path}: `up` goes on with it, `clean` deletes it")
+    view.say(f"stopped; the data stays in {cluster.run_dir.path}: `up` restarts the cluster, `clean` deletes it")

@@ -114,7 +114,9 @@ def _pool(role: str, members: Sequence[str], free: Sequence[str], leader: str | 
     if not pool:
         raise NoCandidate(f"{role!r} selects no node: each is in the wrong state or role, or is already selected")
     if count > len(pool):
-        raise Refused(f"{role!r} takes {count} nodes, but this could be done only to {_listed(pool)}: nothing was done")
+        raise Refused(
+            f"{role!r} needs {count} nodes, but the command can act only on {_listed(pool)}: nothing was done"
+        )
     return pool, count
 
 
@@ -130,13 +132,13 @@ def _leader_of(group: int, leaders: Mapping[int, str | None]) -> str:
     if group not in leaders:
         raise UsageError(f"there is no group {group}: this cluster has {', '.join(map(str, leaders))}")
     if (leader := leaders[group]) is None:
-        raise Refused(f"there is no leader of group {group}; `dkv-harness status` tells why")
+        raise Refused(f"there is no leader of group {group}; `dkv-harness status` shows why")
     return leader
 
 
 def _able_leader(leader: str | None, able: Sequence[str]) -> str:
     if leader is None:
-        raise Refused("there is no leader; `dkv-harness status` tells why")
+        raise Refused("there is no leader; `dkv-harness status` shows why")
     if leader not in able:
         raise Refused(f"the leader, {leader}, is not in a state that allows this")
     return leader

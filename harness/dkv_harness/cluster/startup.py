@@ -165,7 +165,7 @@ def words_of(node_command: str) -> tuple[str, ...]:
     except ValueError as error:
         raise UsageError(f"--node-command cannot be understood ({error}): {node_command}") from error
     if not words:
-        raise UsageError("--node-command is empty: it wants what starts a node, before its flags")
+        raise UsageError("--node-command is empty: expected a command such as 'dkv serve'")
     return words
 
 
@@ -175,12 +175,12 @@ def passed_over(plan: PreparedCluster, port_offset: int, fault_ports: bool | Non
     known = plan.roster
     asked, got = (ports.ports_of(1, offset).rest for offset in (port_offset, known.offset))
     if plan.is_known and port_offset not in (0, known.offset):
-        warnings.append(f"WARNING: its ports still begin at {got}: --port-offset is for new ones")
+        warnings.append(f"WARNING: its ports still begin at {got}: --port-offset applies only to new clusters")
     elif not plan.is_known and asked != got:
         warnings.append(f"WARNING: the ports from {asked} on are taken; these nodes' begin at {got}")
     if plan.is_known and fault_ports not in (None, known.fault_ports):
         flag = "--fault-port" if fault_ports else "--no-fault-port"
-        warnings.append(f"WARNING: the cluster stays as it is: {flag} is for new ones")
+        warnings.append(f"WARNING: the cluster stays as it is: {flag} applies only to new clusters")
     if known.system == DKV and (flags := node_flags.overridden(known)):
         warnings.append(f"WARNING: the testbed overrides these settings of --node-command: {', '.join(flags)}")
     return warnings + conditions.inexact(link_s=known.round_trip_s, flush_s=known.flush_s)
@@ -190,7 +190,7 @@ def _startable(known: Roster) -> Roster:
     """Return the roster, or raise Refused if the program that starts its nodes does not exist."""
     program = known.command[0] if known.command else ""
     if shutil.which(program) is None:
-        raise Refused(f"{program!r}, which starts the nodes, was not found: --node-command names another one")
+        raise Refused(f"{program!r}, which starts the nodes, was not found: choose another with --node-command")
     return known
 
 
@@ -258,8 +258,8 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         started = {name for name in names if survey.member(name).status}
         voters = started.intersection(survey.voters)
         if not deadline.progress:
-            counts = f"of {len(names)} nodes {len(started)} run, {len(voters)} vote"
-            cluster.say(f"serves after {first_write_s:.2f} s; {counts}")
+            counts = f"{len(names)} nodes: {len(started)} running, {len(voters)} voting"
+            cluster.say(f"first write after {first_write_s:.2f} s; {counts}")
         return len(voters) == len(names)
 
     all_voters_s = settled_s = None
@@ -321,7 +321,7 @@ def _first_write(cluster: Cluster, deadline: CatchUpDeadline) -> str:
         _raise_if_majority_damaged(cluster)
         time.sleep(ATTEMPT_PAUSE_S)
     raise Undecided(
-        f"no write was acknowledged within {SERVE_S:g} s{refusals.last}; `dkv-harness logs` tells what the nodes say"
+        f"no write was acknowledged within {SERVE_S:g} s{refusals.last}; `dkv-harness logs` shows the nodes' logs"
     )
 
 

@@ -140,7 +140,7 @@ class ExampleDialect:
         return Request("/", _json({"cmd": "get", "key": key}))
 
     def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        raise NotImplementedError("the library's example has no batches")
+        raise NotImplementedError("pysyncobj's example server does not support batches")
 
 
 def _dkv_path(anywhere: bool) -> str:

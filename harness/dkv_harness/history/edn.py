@@ -132,7 +132,7 @@ def read_all(text: str, levels_max: int = LEVELS_MAX + ROW_LEVELS) -> Iterator[A
         else:
             yield from _placed(stack, value)
     if stack:
-        raise EdnError(f"line {stack[-1].line}: {stack[-1].opener!r} has no end")
+        raise EdnError(f"line {stack[-1].line}: {stack[-1].opener!r} is never closed")
 
 
 def _placed(stack: list[_Frame], value: Any) -> Iterator[Any]:
@@ -169,7 +169,7 @@ def _qualified(value: Map, namespace: str) -> Map:
 def _closed(stack: list[_Frame], token: str, line: int) -> Any:
     frame = stack.pop() if stack else None
     if frame is None or CLOSERS.get(frame.opener) != token:
-        raise EdnError(f"line {line}: {token!r} closes nothing")
+        raise EdnError(f"line {line}: {token!r} has no opening bracket")
     items = frame.items
     if frame.opener == "#{":
         return frozenset(map(freeze, items))

@@ -130,7 +130,7 @@ def _recognised(text: str) -> History | None:
     if jepsen.is_log(text):
         history = _foreign("Jepsen log", list(jepsen.rows(text)))
         if not history.events:  # The log may record operations in a form that is not known here.
-            raise HistoryError("no line of this log tells of an operation, so there is nothing to judge")
+            raise HistoryError("no line of this log describes an operation, so there is nothing to judge")
         return history
     table = tables.rows(text)
     return None if table is None else _foreign("CSV", table, _as_json)

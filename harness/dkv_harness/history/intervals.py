@@ -86,7 +86,7 @@ def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
     if "type" not in row and row.get("error") and ended:
         raise HistoryError(f"line {row.line} has an error and no type: say fail if it did not happen, else info")
     if not ended and OUTCOMES[outcome] == "ok":
-        raise HistoryError(f"line {row.line}: an operation that is ok needs the time of its end")
+        raise HistoryError(f"line {row.line}: an operation that is ok needs an end time")
     same = {name: row[name] for name in ("process", "f", "key", "node") if name in row}
     value = row.get("value")
     result = row.get("result")
@@ -116,7 +116,7 @@ def _of_intervals(rows: Sequence[Map], unit: str) -> Unfolded:
     for row in rows:
         start, end = row.get(f"start{unit}"), row.get(f"end{unit}")
         if start is None:
-            raise HistoryError(f"line {row.line} does not tell when its operation began, as others do")
+            raise HistoryError(f"line {row.line} has no start time, although other lines do")
         first, second = _as_events(row, ended=end not in (None, ENDLESS, str(ENDLESS)))
         second[f"time{unit}"] = start if second["type"] == "info" or end is None else end
         first[f"time{unit}"] = start
@@ -142,8 +142,8 @@ def _of_completions(rows: Sequence[Map]) -> Unfolded:
     for row in rows:
         if row.get("process") is None:
             raise HistoryError(
-                f"line {row.line}: a row without process, in a history that has only ends of operations: nobody knows "
-                "what overlapped"
+                f"line {row.line}: a row without process, in a history that has only ends of operations: concurrency "
+                "cannot be determined"
             )
         row.update({f"time{unit}": row[f"end{unit}"] for unit in UNITS if f"end{unit}" in row})
     when: list[Any] = times.moments(rows)[0]

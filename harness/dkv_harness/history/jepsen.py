@@ -181,7 +181,7 @@ def _rows(value: Any) -> Iterator[Row]:
         elif isinstance(item, Map):
             yield item
         else:
-            raise HistoryError(f"a history is made of maps, and this is none: {item!r:.80}")
+            raise HistoryError(f"expected a map for each event, got {item!r:.80}")
 
 
 NEMESIS = "nemesis"
@@ -240,8 +240,8 @@ def _refuse_overlaps(these: Sequence[Event]) -> None:
     for earlier, later in pairwise(these):
         if earlier.type is later.type is EventType.INVOKE:
             raise HistoryError(
-                f"these are rows without a process, and a {later.f} begins before a {earlier.f} has ended: nobody can "
-                'tell which end belongs to which. Give each row its client, as "process":0'
+                f"these are rows without a process, and a {later.f} begins before a {earlier.f} has ended: "
+                'completions cannot be matched to invocations. Give each row its client, as "process":0'
             )
 
 

@@ -97,7 +97,7 @@ def _branch(commands: Sequence[Any], results: Any) -> list[Command]:
 
 def _list(value: Any) -> Sequence[Any]:
     if value is not None and not isinstance(value, list | tuple):
-        raise HistoryError(f"a list is expected where {value!r:.60} stands")
+        raise HistoryError(f"expected a list, got {value!r:.60}")
     return value or ()
 
 
@@ -110,11 +110,11 @@ def _command(parts: Any, result: Any) -> Command:
     if f == "scan":
         return Command(f, _range(parts[1]), result if result is UNTOLD else _items(result))
     if f == "delete-prefix" and not isinstance(parts[1], str):
-        raise HistoryError(f"a prefix is a text, not {parts[1]!r:.60}")
+        raise HistoryError(f"a prefix must be a string, not {parts[1]!r:.60}")
     if f == "delete-prefix" and result not in (UNTOLD, None, parts[1]) and type(result) is not int:
-        raise HistoryError(f"deleting a prefix returns a number of keys or null, not {result!r:.60}")
+        raise HistoryError(f"deleting a prefix must return a number of keys or null, not {result!r:.60}")
     if f == "d" and result not in (UNTOLD, None) and not isinstance(result, bool):
-        raise HistoryError(f"a delete returns true, false or null, not {result!r:.60}")
+        raise HistoryError(f"a delete must return true, false or null, not {result!r:.60}")
     return Command(f, parts[1], parts[2] if f == "w" else result)
 
 
@@ -129,7 +129,7 @@ def _range(scope: Any) -> Mapping[str, Any]:
 def _items(page: Any) -> Sequence[Any]:
     items = sorted(page.items(), key=lambda item: str(item[0])) if isinstance(page, Mapping) else _list(page)
     if not all(len(_list(item)) == 2 and isinstance(item[0], str) for item in items):
-        raise HistoryError(f"a scan returns [key, value] pairs whose keys are texts, not {page!r:.60}")
+        raise HistoryError(f"a scan must return [key, value] pairs with string keys, not {page!r:.60}")
     return items
 
 

@@ -104,7 +104,9 @@ def _cell(name: str, cell: str, line: int) -> Any:
     if name not in ("value", "result"):
         return cell
     if cell.lower() in MARKERS:
-        raise HistoryError(f"line {line}: is {cell} a value or none? Leave the cell empty, or write a JSON string")
+        raise HistoryError(
+            f"line {line}: {cell} could mean a value or no value. Leave the cell empty, or write a JSON string"
+        )
     try:
         return as_edn(json.loads(cell), line)
     except ValueError:

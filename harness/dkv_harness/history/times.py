@@ -64,7 +64,7 @@ def moments(rows: Sequence[Map]) -> tuple[list[Moment | None], list[float]]:
     found = [_moment(row, name) for row in rows]
     kinds = {kind for kind, _ in found if kind}
     if len(kinds) > 1:
-        raise HistoryError(f"the rows tell their times in {' and '.join(sorted(kinds))}: they cannot be compared")
+        raise HistoryError(f"the rows mix time formats, {' and '.join(sorted(kinds))}: they cannot be compared")
     moments = [moment for _, moment in found]
     return moments, _seconds(moments, SCALES[name] if kinds == {"numbers"} else 1 / SECOND_NS)
 
@@ -141,8 +141,8 @@ def ordered(events: Sequence[Event], when: Sequence[Moment | None], *, closed: b
         return Ordered(events)
     if len(known) < len(when):
         raise HistoryError(
-            f"the rows are not sorted by time, and {len(when) - len(known)} of {len(when)} have "
-            "none, so nobody can tell what happened first"
+            f"the rows are not sorted by time, and {len(when) - len(known)} of {len(when)} have none, so their order "
+            "is unknown"
         )
     places = sorted(range(len(events)), key=when.__getitem__)  # type: ignore[arg-type]  # none is None here
     ticks = []

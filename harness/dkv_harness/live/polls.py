@@ -89,7 +89,7 @@ def _of_voters(before: Poll, after: Poll) -> list[FeedEntry]:
     old = before.survey.voters
     new = after.survey.voters
     changed = [(name, "votes now") for name in new if name not in old]
-    changed += [(name, "is no voter any more") for name in old if name not in new]
+    changed += [(name, "is no longer a voter") for name in old if name not in new]
     return [FeedEntry(after.at_s, f"{name} {what}", "members", name) for name, what in changed]
 
 

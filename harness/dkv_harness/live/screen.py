@@ -232,7 +232,7 @@ def _groups(dashboard: Dashboard, rows_max: int) -> list[Text]:
 def _clients(dashboard: Dashboard) -> list[Text]:
     rows = dashboard.traffic.routes
     if not rows and not dashboard.adapted:
-        return [Text("no requests of clients just now", DIM)]
+        return [Text("no client requests at the moment", DIM)]
     return [_route(row) for row in rows[:ROUTES_MAX]]
 
 

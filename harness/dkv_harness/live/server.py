@@ -49,7 +49,7 @@ def refusal(method: str, headers: Mapping[str, str], token: str) -> str | None:
     if method in ("GET", "HEAD"):
         return None
     if headers.get("Origin") != f"http://{host}":
-        return "only the page that came from here may do that"
+        return "only this server's own page may send commands"
     if not hmac.compare_digest(headers.get(TOKEN_HEADER, "").encode(), token.encode()):
         return "this page came from an earlier `dkv-harness ui`: load it again"
     return None

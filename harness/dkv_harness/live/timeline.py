@@ -41,7 +41,7 @@ def opinions(poll: Poll) -> list[str]:
         elif status.leader is None:
             held.setdefault(f"knows of no leader (term {status.term})", []).append(name)
         elif status.leader.id != leader.name:
-            held.setdefault(f"takes {status.leader.id} for the leader (term {status.term})", []).append(name)
+            held.setdefault(f"considers {status.leader.id} the leader (term {status.term})", []).append(name)
         if (voters := status.voters) != leader.status.voters:
             held.setdefault(f"counts other voters ({', '.join(voters)})", []).append(name)
     by = f"{leader.name} leads term {leader.status.term}"

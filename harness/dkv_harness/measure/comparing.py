@@ -28,7 +28,10 @@ def is_curve(path: Path) -> bool:
 def compare(a: Path, b: Path, rng: Random, thresholds: Thresholds = DEFAULTS) -> Comparison:
     """Compare the limits and the rounds of each value that both curves have. Raises Refused."""
     if not (is_curve(a) and is_curve(b)):
-        raise Refused("a curve can be compared only with a curve: name one of its runs, such as nodes-3/round-1")
+        raise Refused(
+            "the output of `measure` can be compared only with another such output: name one of its runs, such as "
+            "nodes-3/round-1"
+        )
     values_a = _values(a)
     values_b = _values(b)
     common = [value for value in values_a if value in values_b]
@@ -50,7 +53,7 @@ def compare(a: Path, b: Path, rng: Random, thresholds: Thresholds = DEFAULTS) ->
     if len(values_b) < _planned_values(b):
         reasons.append("B was interrupted before it had reached all its values")
     if not rows:
-        reasons.append("the curves have no value whose runs both have kept")
+        reasons.append("the curves have no measured value in common")
     return Comparison(_named(a), _named(b), tuple(rows), tuple(warnings), "; ".join(reasons))
 
 

@@ -183,7 +183,7 @@ def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: in
         if name in fixed:
             raise UsageError(f"--{name} fixes what --vary varies: leave out one of the two")
         if name in factors:
-            raise UsageError(f"both --vary name {name}: list all its values in one")
+            raise UsageError(f"both --vary options name {name}: list all its values in one")
         factors[name] = _values(name, listed, count_max)
     variants = []
     for texts in product(*reversed(factors.values())):

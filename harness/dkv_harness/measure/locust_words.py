@@ -61,7 +61,7 @@ class LocustWords:
         typed = settings.typed
         decided = [*RESERVED, *_options_of(variants[0])]
         if taken := [name for name in decided if name in typed]:
-            raise UsageError(f"{_flag_of(taken[0])} is decided by `measure` and its options: leave it out after --")
+            raise UsageError(f"{_flag_of(taken[0])} is set by `measure` and its options: leave it out after --")
         if typed.get("host") and "locustfile" not in typed:
             raise UsageError("`measure` loads clusters of its own: --host is only for the application of your -f file")
         self._words = list(words)
@@ -96,9 +96,11 @@ class LocustWords:
 
     def _check_closed_loop(self, options: argparse.Namespace) -> None:
         if options.dkv_rate or options.dkv_ramp:
-            raise UsageError("a number of users makes a closed loop, which has no rate and no ramp: leave out one")
+            raise UsageError(
+                "a fixed number of users (a closed loop) cannot be combined with a rate or a ramp: leave out one"
+            )
         if self._plan.events and "locustfile" not in self._given:
-            raise UsageError("dkv's users measure events at a rate: vary `rate` in place of `users`")
+            raise UsageError("events are measured at a fixed rate: vary `rate` in place of `users`")
 
     def _round_s(self, event_s: float) -> float:
         events = self._plan.events

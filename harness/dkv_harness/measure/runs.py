@@ -61,7 +61,7 @@ def settings(words: Sequence[str]) -> Settings:
         if has_raised:
             signals.run(_locust([*asking, locustfiles([])], {}, log, 0))
         if not answer.exists():
-            raise UsageError(masked(f"Locust refuses the words after --, or its configuration: {_last_line(log)}"))
+            raise UsageError(masked(f"Locust rejects the arguments after --, or its configuration: {_last_line(log)}"))
         found = msgspec.convert(json.loads(answer.read_text()), Settings)
     if found.unknown and not has_raised:
         refusal = f"Locust refuses its options: unrecognized arguments: {' '.join(found.unknown)}"
@@ -103,7 +103,7 @@ async def run(
         if code == NeedsKvUser.EXIT_CODE:
             shutil.rmtree(folder)
             raise Unpaced(NEEDS_KV_USER)
-        raise HarnessError(f"Locust kept no results ({describe_exit(code)}): {_last_line(folder / LOG)}")
+        raise HarnessError(f"Locust saved no results ({describe_exit(code)}): {_last_line(folder / LOG)}")
     kept = recording.read(folder)
     if kept.manifest["conditions"] is None:  # They are known of every cluster of the testbed.
         raise HarnessError("the load went to another cluster: give a KvUser no host, neither in its class nor by -H")

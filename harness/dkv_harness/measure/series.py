@@ -71,14 +71,16 @@ class Series:
                 await self._run_rounds(curve.rows)
         except runs.Unpaced:
             if sets_pace:
-                raise UsageError("only a KvUser can keep a rate, and the locustfile has none: use `users`") from None
+                raise UsageError(
+                    "only a KvUser can send at a fixed rate, and the locustfile has none: use `users`"
+                ) from None
             await self._run_unpaced()
         curve.is_complete = True
 
     def _announce(self) -> None:
         search = "a search for its limit and " if self._finds_limits else ""
         each = f"each with {search}{counted(self._rounds, 'round')}"
-        say(f"{counted(len(self._curve.rows), 'value')}, {each}: {self._time_left()}; everything goes to {self._out}")
+        say(f"{counted(len(self._curve.rows), 'value')}, {each}: {self._time_left()}; output in {self._out}")
         if self._workers:
             say(f"Locust gets {self._workers} workers, for the cores that the nodes leave free")
 
@@ -95,7 +97,10 @@ class Series:
         return [row for row in curve.rows if curve.rate_per_s and row.limit]
 
     async def _run_unpaced(self) -> None:
-        say("no limit is searched for, since the locustfile has no KvUser: its users keep their own pace")
+        say(
+            "skipping the search for the maximum throughput, since the locustfile has no KvUser: its users keep "
+            "their own pace"
+        )
         if self._locust.rate_per_s:
             self._curve.warnings.append("--dkv-rate has no effect: no user is a KvUser")
         if self._workers:  # Each worker would run the locustfile's listeners, and have its own globals.

@@ -365,7 +365,7 @@ def event_remarks(rows: Sequence[Cost]) -> Iterator[str]:
         if window.left_out:
             yield f"event {number}, {row.command}, is left out: {window.left_out}"
         elif window.due_s and window.at_s - window.due_s > LATE_S:
-            yield f"event {number} came {wording.duration((window.at_s - window.due_s) * 1e3)} after its time"
+            yield f"event {number} started {wording.duration((window.at_s - window.due_s) * 1000.0)} late"
         if row.is_incomplete:
             yield f"the row of {_called(number, row)} lacks requests: they, or the event, were reported minutes late"
         yield from (f"event {number}: {remark}" for remark in (*window.warnings, *window.floods))

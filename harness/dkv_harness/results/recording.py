@@ -33,8 +33,8 @@ def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
     ):
         if one != other:
             raise Refused(
-                f"the run there is {what} ({one}; this is {other}): what is added to it would be compared with "
-                "something else. Begin a run of its own by --out"
+                f"the run there is {what} ({one}; this is {other}): the results would not be comparable. Start a new "
+                "run with --out"
             )
 
 
@@ -91,7 +91,7 @@ def read(run_directory: Path) -> Recording:
     names = (SAMPLES, FIGURES, SOURCES, EVENT_ROWS, RESULT)
     files = {name: path.read_bytes() for name in names if (path := run_directory / name).is_file()}
     if not files:
-        raise Refused(f"{run_directory} is no benchmark's directory: it has neither {SAMPLES} nor {FIGURES}")
+        raise Refused(f"{run_directory} is not a benchmark directory: it has neither {SAMPLES} nor {FIGURES}")
     path = run_directory / MANIFEST
     try:
         # Users edit the manifest to add a title or a question. Unlike msgspec, ``json`` accepts what editors may write,

@@ -46,7 +46,7 @@ class CatchUpDeadline:
     def describe_timeout(self, what: str) -> str:
         """Say how long ``what`` was waited for, and how far the transfers got."""
         timeout_s = self._deadline.timeout_s
-        text = f"waited {timeout_s:g} s for {what}: not yet"
+        text = f"timed out after {timeout_s:g} s waiting for {what}"
         if self._deadline.ends_at > self._began_at + timeout_s:
             waited_s = self._clock() - self._began_at
             text = f"waited {waited_s:.0f} s for {what}, the last {timeout_s:g} s without progress"

@@ -135,6 +135,6 @@ def parse_slots(text: str) -> list[int]:
     for part in text.split(","):
         match = re.fullmatch(r"([0-9]{1,3})(?:-([0-9]{1,3}))?", part.strip())
         if match is None or not (first := int(match[1])) <= (last := int(match[2] or first)) < SLOTS:
-            raise UsageError(f"{part!r} names no slots: they are 0 to {SLOTS - 1}, written as 7 or 0-15,40")
+            raise UsageError(f"{part!r} is not a slot or a range: slots are 0 to {SLOTS - 1}, written as 7 or 0-15,40")
         slots.update(range(first, last + 1))
     return sorted(slots)

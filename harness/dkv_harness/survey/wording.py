@@ -40,11 +40,11 @@ def headline(survey: Survey, *figures: str) -> str:
     if survey.term and not survey.groups:
         parts.append(f"term {survey.term}")
     if state is Health.NO_LEADER:
-        parts.append("an election is running, or the nodes cannot hear one another")
+        parts.append("an election is running, or the nodes cannot reach each other")
     if not survey.needs_majority:
         parts.append(f"{len(survey.statuses)} of {voters} nodes answer")
     elif state in (Health.NO_QUORUM, Health.DOWN):
-        back = "be heard again or come back" if survey.cuts else "come back"
+        back = "reconnect or come back" if survey.cuts else "come back"
         parts.append(f"{-survey.can_lose} of {voters} voters must {back} before it can serve")
     else:
         parts.append(f"can lose {survey.can_lose_safely} more of {voters}")
@@ -159,9 +159,9 @@ def member_changes(was: Member | None, now: Member) -> list[str]:
     if was.state == now.state:
         return []
     if now.state is State.RUNNING:
-        return [f"{now.name} {'goes on' if was.state is State.PAUSED else 'was started'} (pid {now.pid})"]
+        return [f"{now.name} {'was resumed' if was.state is State.PAUSED else 'was started'} (pid {now.pid})"]
     if now.state is State.DEAD:
-        return [f"{now.name} died (exit code {now.exit_code}): `dkv-harness logs {now.name}` tells why"]
+        return [f"{now.name} died (exit code {now.exit_code}): `dkv-harness logs {now.name}` shows why"]
     return [f"{now.name} was {now.state}"]
 
 

@@ -317,7 +317,7 @@ class Adapter(ABC, AdapterCode):
         if self.program:
             path = shutil.which(self.program[0])
             if path is None:
-                raise Refused(f"no program {self.program[0]}: {self.install_hint}")
+                raise Refused(f"program {self.program[0]} not found: {self.install_hint}")
             self.program = (os.path.abspath(path), *self.program[1:])
 
     def output_of(self, *flags: str) -> str:

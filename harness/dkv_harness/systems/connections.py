@@ -84,7 +84,7 @@ class HttpConnection(TcpConnection):
         try:
             status_line = (await self.reader.readuntil(b"\r\n\r\n")).partition(b"\r\n")[0]
             if status_line.split()[1:2] != [b"200"]:
-                raise ConnectionError(f"the reply begins with {status_line[:100]!r}")
+                raise ConnectionError(f"unexpected reply: it begins with {status_line[:100]!r}")
             rest = b""
             while data := await self.reader.read(READ_BYTES):
                 *lines, rest = (rest + data).split(b"\n")

@@ -198,11 +198,11 @@ class Maelstrom(Adapter):
     def require(self) -> None:
         if not self.program:
             raise UsageError(
-                "the system maelstrom is a program of yours, for chaos and pytest: name it, as in "
-                "`dkv-harness chaos --system maelstrom --node-command ./my-raft`"
+                "the system maelstrom runs your own program, in chaos and pytest only: name it, as in `dkv-harness "
+                "chaos --system maelstrom --node-command ./my-raft`"
             )
         if (first := self.settings.get(FIRST_NODE, 1)) not in (0, 1):
-            raise UsageError(f"{FIRST_NODE} is 0 or 1, not {first}")
+            raise UsageError(f"{FIRST_NODE} must be 0 or 1, not {first}")
         super().require()
 
     def _number(self, node: Node, nodes: Sequence[Node]) -> int:

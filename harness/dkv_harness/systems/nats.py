@@ -232,10 +232,10 @@ class _Monitor(HttpConnection):
     """A connection to the monitoring port, which serves pages and has no keys."""
 
     async def read(self, key: str) -> Version:
-        raise NotImplementedError("the monitoring port has no keys")
+        raise NotImplementedError("the monitoring port does not serve key-value requests")
 
     async def write(self, key: str, value: str) -> Version:
-        raise NotImplementedError("the monitoring port has no keys")
+        raise NotImplementedError("the monitoring port does not serve key-value requests")
 
 
 async def _monitored(node: Node, path: str) -> Document | None:

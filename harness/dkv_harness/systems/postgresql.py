@@ -160,7 +160,7 @@ class Postgresql(Adapter):
     def require(self) -> None:
         super().require()
         if self._level not in PROMISES:
-            raise UsageError(f"the setting isolation is one of {', '.join(PROMISES)}, not {self._level}")
+            raise UsageError(f"the setting isolation must be one of {', '.join(PROMISES)}, not {self._level}")
         if os.geteuid() == 0 and not self._namespaces:
             raise Refused(
                 "PostgreSQL does not run as root, and no user namespace can be made here (util-linux 2.35 or later): "

@@ -46,7 +46,7 @@ def find(system: str | type[Adapter]) -> type[Adapter]:
     if not set(Adapter.operations) <= set(found.operations) <= set(OPERATIONS):
         raise UsageError(f"{name}.operations must have read and write, and may have {', '.join(OPERATIONS[2:])}")
     if beyond := found.abilities - Adapter.abilities - {Ability.DAMAGE}:
-        raise UsageError(f"{name}.abilities has {', '.join(sorted(beyond))}, which only dkv's nodes can be told to do")
+        raise UsageError(f"{name}.abilities has {', '.join(sorted(beyond))}, which only dkv supports")
     return found
 
 

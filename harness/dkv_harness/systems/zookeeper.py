@@ -79,7 +79,7 @@ class ZooKeeperConnection(TcpConnection):
         """Read the server's next packet, and return it without its length prefix."""
         size_bytes = int.from_bytes(await self.reader.readexactly(4))
         if size_bytes > 2 * wire.PACKET_BYTES_MAX:
-            raise ConnectionError(f"a packet of {size_bytes} bytes: this is no ZooKeeper")
+            raise ConnectionError(f"invalid packet size of {size_bytes} bytes: this is not a ZooKeeper server")
         return await self.reader.readexactly(size_bytes)
 
     async def _read(self, key: str) -> tuple[Version, int | None]:
@@ -161,7 +161,7 @@ class ZooKeeper(Adapter):
     def require(self) -> None:
         super().require()
         if not os.environ.get(CLASSPATH) and not ARCHIVE.exists():
-            raise Refused(f"no {ARCHIVE}: Debian has it in libzookeeper-java; or set {CLASSPATH}")
+            raise Refused(f"{ARCHIVE} not found: Debian has it in libzookeeper-java; or set {CLASSPATH}")
 
     def version(self) -> str:
         if archives := os.environ.get(CLASSPATH):

@@ -146,7 +146,9 @@ class Replies:
         while len(buffer) - place >= 4:
             (length,) = _INT.unpack_from(buffer, place)
             if not 0 < length <= 2 * PACKET_BYTES_MAX:
-                raise ValueError(f"a packet of {length} bytes: this is no ZooKeeper, or it is out of step")
+                raise ValueError(
+                    f"invalid packet size of {length} bytes: this is not a ZooKeeper server, or the stream is corrupt"
+                )
             if len(buffer) - place < 4 + length:
                 break
             yield self._reply(buffer, place + 4)

@@ -71,7 +71,7 @@ async def test_set_look_and_heal(port) -> None:
         ("PUT", "/faults/disk", {"fire": True}, 400, "BAD_REQUEST", "fire"),
         ("PUT", "/faults/points", {"nowhere": {"kill_at": 1}}, 400, "BAD_REQUEST", "nowhere"),
         ("PUT", "/faults/links", b" " * (BODY_BYTES_MAX + 1), 413, "TOO_LARGE", "No fault was changed"),
-        ("GET", "/faults/links", None, 405, "METHOD_NOT_ALLOWED", "has PUT"),
+        ("GET", "/faults/links", None, 405, "METHOD_NOT_ALLOWED", "supports only PUT"),
         ("POST", "/faults", None, 405, "METHOD_NOT_ALLOWED", "GET and DELETE"),
         ("GET", "/", None, 404, "ROUTE_NOT_FOUND", "/faults/links"),
         ("PUT", "/faults/weather", {}, 404, "ROUTE_NOT_FOUND", "/faults/disk"),

@@ -258,7 +258,7 @@ async def test_a_free_place_is_used_however_many_clients_are_about_to_be_refused
             for _, writer in (first, second, *others):
                 stack.enter_context(closing(writer))
             told = (await edge.ask("GET", "/readyz?verbose")).body
-            assert (told["status"], "is full" in told["warnings"]["connections"]) == ("ok", True)
+            assert (told["status"], "connection limit" in told["warnings"]["connections"]) == ("ok", True)
             for reader, writer in (first, second):  # The second is in the reserve until it asks.
                 writer.write(GET)
                 assert (await reader.read()).startswith(b"HTTP/1.1 404 ")

@@ -279,7 +279,7 @@ async def test_a_repeated_request_does_not_wait_beyond_its_place(
         ("PUT", "/v1/locks/%00a?id=a&ttl=5", 400, "NUL"),
         ("PUT", "/v1/locks/" + "x" * 513 + "?id=a&ttl=5", 413, "512 bytes"),
         ("DELETE", "/v1/locks/jobs", 400, "needs an id"),
-        ("POST", "/v1/unlock/jobs?now", 400, "name the token"),
+        ("POST", "/v1/unlock/jobs?now", 400, "holder's token"),
         ("POST", "/v1/unlock/", 400, "no name"),
         ("GET", "/v1/locks?limit=0", 400, "1 to 1000"),
         ("POST", "/v1/locks/jobs", 405, "DELETE, GET, HEAD, PUT"),

@@ -103,7 +103,7 @@ async def test_pages_of_one_state(start_edge: Any) -> None:
         ("token=abc", "'abc' is not a page token"),
         ("token=abc&after=b", "token and after"),
         ("level=weakest", "Unknown level"),
-        ("freshness=1s", "freshness goes with level=none only"),
+        ("freshness=1s", "freshness requires level=none"),
         ("key=a", "Unknown query parameter 'key'"),
         ("prefix=%FF", "not UTF-8"),
     ],
@@ -124,7 +124,7 @@ async def test_tokens_that_mean_something_else(start_edge: Any) -> None:
             await edge.ask("GET", f"/v1/kv?prefix=b&token={page['next']}"),
             await edge.ask("GET", f"/v1/kv?snapshot&token={page['next']}"),
         ]
-    for answer, says in zip(refused, ("tells a watch", "is of a scan of ''", "from the first"), strict=True):
+    for answer, says in zip(refused, ("tells a watch", "is from a scan of ''", "from the first"), strict=True):
         assert (answer.status, says in answer.body["error"]) == (400, True), answer.body
 
 

@@ -135,7 +135,7 @@ def test_a_line_that_is_none_ends_it_when_those_before_are_stored(node: Any, thi
     imported = run("import", "-n", node.address, input=(line("a") + line("b") + third).encode("latin-1"))
     assert (imported.exit_code, imported.stdout) == (1, "")
     assert says in imported.stderr
-    assert "The lines before 3 are stored; go on with --from-line 3." in imported.stderr
+    assert "The lines before 3 are stored; continue with --from-line 3." in imported.stderr
     assert [command["key"] for command in node.seen[0].command] == ["a", "b"]
 
 
@@ -144,7 +144,7 @@ def test_the_line_that_a_node_refuses_is_found(node: Any) -> None:
     node.script = [refused, stored(node, 1), refused]
     imported = run("import", "-n", node.address, input=line("a") + line("b") + line("c"))
     assert imported.exit_code == 1
-    assert "Line 2 is refused: It says TOO_LARGE. The lines before 2 are stored; go on with --from-line 2." in (
+    assert "Line 2 is refused: It says TOO_LARGE. The lines before 2 are stored; continue with --from-line 2." in (
         imported.stderr
     )
 
@@ -160,7 +160,7 @@ def test_an_unknown_end_says_what_is_certain(node: Any, monkeypatch: pytest.Monk
     node.script = [stored(node, 1), refusal(node, 503, "LEADERSHIP_LOST", "unknown")]
     imported = run("import", "-n", node.address, input=line("a") + line("b"))
     assert imported.exit_code == 3
-    assert "The lines before 2 are stored, and perhaps some after them; go on with --from-line 2." in imported.stderr
+    assert "The lines before 2 are stored, and perhaps some after them; continue with --from-line 2." in imported.stderr
 
 
 @pytest.mark.slow

@@ -41,7 +41,7 @@ def refuse(node: Any, status: int, code: str, outcome: str = "not_applied", **mo
         (["set", "k", "v", "--cas", "0", "--ttl", "5"], "ok, revision 7\n", {"key": "k", "revision": 7}),
         (["delete", "k"], "ok, deleted\n", {"key": "k", "found": True}),
         (["remove", "n4"], "ok, n4 is removed\n", {"val": "v", "revision": 7, "found": True}),
-        (["transfer", "n4"], "ok, the leadership is handed over\n", {"val": "v", "revision": 7, "found": True}),
+        (["transfer", "n4"], "ok, leadership was transferred\n", {"val": "v", "revision": 7, "found": True}),
     ],
 )
 def test_text_and_json(node: Any, args: list[str], text: str, document: Any) -> None:
@@ -298,7 +298,7 @@ def test_an_answer_that_cannot_be_written_is_no_success(node: Any, command: list
         done = dkv(node, *command, stdout=full)
     assert done.returncode == 5
     assert done.stderr.decode() == (
-        "dkv: done, but the answer could not be written whole to standard output: No space left on device\n"
+        "dkv: done, but the answer could not be fully written to standard output: No space left on device\n"
     )
 
 
@@ -358,7 +358,7 @@ def test_help_that_cannot_be_written_is_told_in_one_line(words: str) -> None:
         command = [sys.executable, "-m", "dkv", *words.split()]
         done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60)
     assert done.returncode == 5
-    assert done.stderr == "dkv: this could not be written to standard output: No space left on device\n"
+    assert done.stderr == "dkv: cannot write to standard output: No space left on device\n"
 
 
 def on_screen(node: Any, *args: str) -> list[str]:

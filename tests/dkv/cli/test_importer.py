@@ -77,7 +77,7 @@ def test_the_right_line_of_a_key_wins_also_after_going_on(seed, keep):
     assert (whole.stored, whole.kept) == ((len(wanted), 60 - len(wanted)) if keep else (60, 0))
     with pytest.raises(DkvError) as raised:
         run(cluster := Cluster(seed, "32"), keys, keep=keep)
-    assert raised.value.message.endswith("go on with --from-line 31.")
+    assert raised.value.message.endswith("continue with --from-line 31.")
     assert "perhaps some after" in raised.value.message or max(map(int, cluster.state.values())) < 31
     run(cluster, keys, keep=keep, first=31)
     assert cluster.state == wanted

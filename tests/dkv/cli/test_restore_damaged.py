@@ -202,10 +202,10 @@ def test_files_of_another_cluster_are_never_used(tmp_path):
     segment = newest_segment(other)
     shutil.copy(segment, directory)
     told = restored(directory, lacking="entries 11 to 30 of group 1 are missing.")
-    assert told["damage"] == [{"directory": str(directory), "what": f"{segment.name} is of another log"}]
+    assert told["damage"] == [{"directory": str(directory), "what": f"{segment.name} belongs to another log"}]
     shutil.copy(other / f"checkpoint-1-{CHECKPOINT}", directory)
     refused = dkv("restore", directory, "--data-dir", tmp_path / "none", "--partial", code=1).stderr
-    assert "is of another cluster" in refused
+    assert "belongs to another cluster" in refused
     assert "entries 2 to 30 of group 1 are missing" in refused
     shutil.copy(other / "journal", directory)
     assert "several logs" in dkv("restore", directory, "--data-dir", tmp_path / "none", "--partial", code=1).stderr

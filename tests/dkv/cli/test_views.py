@@ -57,7 +57,7 @@ def test_a_view_without_a_leader_is_named(node, command):
     give_view(node, "n1", None, term=1)
     result = run(command, [node])
     assert result.exit_code == 0
-    assert "the view of 'n1', which hears no leader" in result.stderr
+    assert "the view of 'n1', which has no leader" in result.stderr
 
 
 def test_status_fails_for_nodes_of_two_clusters_and_names_both(nodes):

@@ -250,7 +250,7 @@ def test_batch(node: Any, connect: Connect) -> None:
     assert sent[1] == {"cmd": "get", "key": "b"}
     assert sent[0]["id"] + sent[2]["id"] == sent[0]["id"][:-2] + "-0" + sent[0]["id"][:-2] + "-2"
     node.script = [ok(node, [{"val": "1", "revision": 9, "found": False}])]
-    with pytest.raises(UnknownOutcome, match="1 replies to 3 commands"):
+    with pytest.raises(UnknownOutcome, match="1 replies for 3 commands"):
         client("batch", commands, idempotent=False)
 
 

@@ -50,10 +50,10 @@ def test_this_version_speaks_the_latest_level():
     [
         ([seen("n2"), seen("n3")], {}),
         ([seen("n2"), seen("n3", "0.2.0")], {"n3": "it runs version 0.2.0"}),
-        ([seen("n2")], {"n3": "gossip does not have it alive, so its version is unknown"}),
+        ([seen("n2")], {"n3": "gossip does not report it as alive, so its version is unknown"}),
         (
             [seen("n2"), seen("n3", status=Status.FAILED)],
-            {"n3": "gossip does not have it alive, so its version is unknown"},
+            {"n3": "gossip does not report it as alive, so its version is unknown"},
         ),
         ([seen("n2"), seen("n3"), seen("n4", "0.1.0")], {}),
     ],

@@ -57,7 +57,7 @@ def test_rules_are_replaced_as_a_whole_and_shown_as_given():
         ({"n2": {"send": {"loss": 1.5}}}, "<= 1.0"),
         ({"n2": {"send": {"delay_s": -1}}}, ">= 0"),
         ({"n2": {"send": {"rate_bytes_s": 0}}}, ">= 1.0"),
-        ({"n2.3f9a2c1b": {}}, "not a node's name"),
+        ({"n2.3f9a2c1b": {}}, "not a node name"),
         ({"n2": 5}, "Expected `object`"),
         ({"n2": {"send": {"messages": {"Vote": {"loss": 1}}}}}, "No message is called 'Vote'"),
     ],

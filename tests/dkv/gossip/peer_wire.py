@@ -35,7 +35,7 @@ def decode_stream(data: bytes, envelope: Envelope = PLAIN, *, dialling: bool) ->
     """Decode one message, ignoring trailing bytes. Raises ``BadPacket`` if it is invalid or incomplete."""
     message = StreamReader(envelope, dialling=dialling).feed(data)
     if message is None:
-        raise BadPacket("a message that ends too early")
+        raise BadPacket("truncated message")
     return message
 
 

@@ -185,7 +185,7 @@ def test_strangers_get_a_line_every_few_seconds(times: list[float]) -> None:
     shown = list[LogLine]()
     journal = Journal(lambda: times[0], lambda: 0.0, shown.append)
     for _ in range(1000):
-        journal.refused("label", A, "the label of another cluster")
+        journal.refused("label", A, "the message has the gossip label of another cluster")
         times[0] += 0.01
     assert len(shown) == 2
 

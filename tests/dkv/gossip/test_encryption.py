@@ -33,12 +33,12 @@ def test_there_and_back(key: bytes) -> None:
 
 @pytest.mark.parametrize("associated", [b"", b"dc2", b"dc1 "])
 def test_another_label_does_not_open(associated: bytes) -> None:
-    with pytest.raises(BadPacket, match="no key of ours"):
+    with pytest.raises(BadPacket, match="cannot decrypt"):
         Keyring(OLD).open(Keyring(OLD).seal(b"x", nonce=NONCE, associated=b"dc1"), associated=associated)
 
 
 def test_another_key_does_not_open() -> None:
-    with pytest.raises(BadPacket, match="no key of ours"):
+    with pytest.raises(BadPacket, match="cannot decrypt"):
         Keyring(NEW, LONG).open(Keyring(OLD).seal(b"x", nonce=NONCE))
 
 

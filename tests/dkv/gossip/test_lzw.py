@@ -61,13 +61,13 @@ def test_a_table_that_fills_up_without_a_clear_code() -> None:
     ],
 )
 def test_codes_that_name_nothing(codes: list[tuple[int, int]]) -> None:
-    with pytest.raises(BadPacket, match="names nothing"):
+    with pytest.raises(BadPacket, match="invalid code"):
         lzw_decompress(packed(codes), 1000)
 
 
 @pytest.mark.parametrize("data", [b"", b"\x00", packed([(CLEAR, 9), (97, 9)]), lzw_compress(b"abcdef")[:-2]])
 def test_streams_without_an_end(data: bytes) -> None:
-    with pytest.raises(BadPacket, match="too early"):
+    with pytest.raises(BadPacket, match="truncated"):
         lzw_decompress(data, 1000)
 
 

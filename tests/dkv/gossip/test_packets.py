@@ -137,7 +137,7 @@ def nested(depth: int, *, wrap: str) -> bytes:
 def test_nesting_has_an_end(wrap: str) -> None:
     assert decode_packet(nested(WRAPS_MAX, wrap=wrap)) == Packet(SAID[:1])
     for depth in (WRAPS_MAX + 1, 12):
-        with pytest.raises(BadPacket, match="inside one another"):
+        with pytest.raises(BadPacket, match="nested more than"):
             decode_packet(nested(depth, wrap=wrap))
 
 
@@ -197,7 +197,7 @@ def test_an_unknown_compression() -> None:
 
 
 def test_more_than_a_datagram() -> None:
-    with pytest.raises(BadPacket, match="datagram of"):
+    with pytest.raises(BadPacket, match="datagram too large"):
         decode_packet(b"\x08" * (DATAGRAM_BYTES_MAX + 1))
 
 

@@ -55,7 +55,7 @@ def test_there_and_back(message: StreamMessage, envelope: Envelope, compressed: 
     data = peer_stream(message, envelope, dialling=dialling, nonce=NONCE, compressed=compressed)
     assert decode_stream(data + b"more", envelope, dialling=not dialling) == message
     for size in range(0, len(data), 1 + len(data) // 50):
-        with pytest.raises(BadPacket, match="too early"):
+        with pytest.raises(BadPacket, match="truncated"):
             decode_stream(data[:size], envelope, dialling=not dialling)
 
 
@@ -104,7 +104,7 @@ def test_another_key_or_label_does_not_open() -> None:
     for envelope in (Envelope(b"dc1", Keyring(b"o" * 16)), Envelope(b"dc2", Keyring(KEY))):
         with pytest.raises(BadPacket):
             decode_stream(data, envelope, dialling=False)
-    with pytest.raises(BadPacket, match="no key of ours"):
+    with pytest.raises(BadPacket, match="cannot decrypt"):
         decode_stream(data.replace(b"dc1", b"dc2"), Envelope(b"dc2", Keyring(KEY)), dialling=False)
 
 
@@ -116,7 +116,7 @@ def test_a_rotated_key_still_opens() -> None:
 def test_the_length_of_a_frame_is_authenticated() -> None:
     data = encode_stream(MESSAGES["ping"], ENVELOPES["encrypted"], dialling=True, nonce=NONCE) + b"x"
     (length,) = struct.unpack_from(">I", data, 1)
-    with pytest.raises(BadPacket, match="no key of ours"):
+    with pytest.raises(BadPacket, match="cannot decrypt"):
         decode_stream(data[:1] + struct.pack(">I", length + 1) + data[5:], ENVELOPES["encrypted"], dialling=False)
 
 
@@ -143,7 +143,7 @@ def test_lies_are_refused_before_anything_follows(data: bytes) -> None:
 
 
 def test_a_frame_that_is_too_large_is_refused_at_its_length() -> None:
-    with pytest.raises(BadPacket, match="encrypted message of"):
+    with pytest.raises(BadPacket, match="encrypted message too large"):
         StreamReader(ENVELOPES["encrypted"], dialling=False).feed(b"\x0a\x7f\xff\xff\xff")
 
 

@@ -34,7 +34,7 @@ def test_stepping_over_anything(tree: Any, rest: bytes) -> None:
     data = msgspec.msgpack.encode(tree)
     assert end_of(data + rest, 0) == len(data)
     for size in range(0, len(data), 1 + len(data) // 40):
-        with pytest.raises(BadPacket, match="too early"):
+        with pytest.raises(BadPacket, match="truncated"):
             end_of(data[:size], 0)
 
 
@@ -144,7 +144,7 @@ def test_text_that_is_none(data: bytes) -> None:
 
 @pytest.mark.parametrize("data", [b"\xc1", b"\xc7\0\0", b"\xd4\0\0", b"\x81\xa1a\xc9\0"])
 def test_bytes_that_begin_nothing(data: bytes) -> None:
-    with pytest.raises(BadPacket, match="begins no value"):
+    with pytest.raises(BadPacket, match="invalid msgpack type"):
         end_of(data, 0)
 
 
@@ -176,5 +176,5 @@ def test_a_struct_whose_keys_are_no_text() -> None:
 
 @pytest.mark.parametrize("data", [b"", b"\x81", b"\x81\xa1", b"\x81\xa1a", b"\x81\xa1a\xcd\x01", b"\xde\x00"])
 def test_structs_that_are_cut(data: bytes) -> None:
-    with pytest.raises(BadPacket, match="too early"):
+    with pytest.raises(BadPacket, match="truncated"):
         fields_of(data)

@@ -144,5 +144,5 @@ def test_the_list_of_deletions_comes_before_all_rows() -> None:
     def misplaced() -> Iterator[bytes]:
         yield from (taken[0], taken[2], taken[1], *taken[3:])
 
-    with pytest.raises(BadBlocks, match="come behind rows"):
+    with pytest.raises(BadBlocks, match="follow the keys"):
         KeyValue.load(misplaced())

@@ -214,7 +214,7 @@ def test_a_state_whose_rows_were_hashed_by_blake2_loads_and_is_vouched_for_by_it
         taken.append(blocks.encode(block))
     loaded = KeyValue.load(iter(taken))
     assert loaded.digest() == loaded.recompute_digest() == expected.digest()
-    with pytest.raises(BadBlocks, match="their end says"):
+    with pytest.raises(BadBlocks, match="end marker says"):
         KeyValue.load(iter([*taken[:1], *taken[2:]]))
 
 
@@ -314,19 +314,22 @@ def test_everything_may_change_while_tables_are_half_written(seed: int, monkeypa
     ("spoil", "says"),
     [
         (lambda taken: [], "cannot be read"),
-        (lambda taken: taken[1:], "does not begin"),
-        (lambda taken: taken[:-1], "ends before its last block"),
-        (lambda taken: taken[:1] + taken[2:], "their end says"),
-        (lambda taken: [taken[0], taken[1], *taken[1:]], "their end says"),
-        (lambda taken: taken[:-2] + taken[-1:], "their end says"),
-        (lambda taken: [*taken[:-1], taken[0], taken[-1]], "begins a second time"),
-        (lambda taken: [*taken, taken[-1]], "goes on after its end"),
+        (lambda taken: taken[1:], "is not in format"),
+        (lambda taken: taken[:-1], "last block is missing"),
+        (lambda taken: taken[:1] + taken[2:], "end marker says"),
+        (lambda taken: [taken[0], taken[1], *taken[1:]], "end marker says"),
+        (lambda taken: taken[:-2] + taken[-1:], "end marker says"),
+        (lambda taken: [*taken[:-1], taken[0], taken[-1]], "second header"),
+        (lambda taken: [*taken, taken[-1]], "has extra data after its end marker"),
         (lambda taken: [taken[0], b"\xc1", *taken[1:]], "cannot be read"),
-        (lambda taken: [taken[0], blocks.encode(blocks.IdsBlock([b"x"])), *taken[1:]], "answered ids cannot"),
-        (lambda taken: [blocks.encode(blocks.Meta(1, 1, 5)), *taken[1:]], "does not begin"),
-        (lambda taken: [blocks.encode(blocks.Meta(3, 1, 6)), *taken[1:]], "their end says"),
+        (lambda taken: [taken[0], blocks.encode(blocks.IdsBlock([b"x"])), *taken[1:]], "idempotency ids cannot"),
+        (lambda taken: [blocks.encode(blocks.Meta(1, 1, 5)), *taken[1:]], "is not in format"),
+        (lambda taken: [blocks.encode(blocks.Meta(3, 1, 6)), *taken[1:]], "end marker says"),
         (lambda taken: [taken[0], blocks.encode(blocks.RowsBlock({"k": b"short"})), *taken[1:]], "A row cannot"),
-        (lambda taken: [taken[0], blocks.encode(blocks.RowsBlock({"k": b"h" * 16 + b"\x92"})), *taken[1:]], "end says"),
+        (
+            lambda taken: [taken[0], blocks.encode(blocks.RowsBlock({"k": b"h" * 16 + b"\x92"})), *taken[1:]],
+            "end marker says",
+        ),
     ],
 )
 def test_blocks_that_are_not_a_whole_state_do_not_load(spoil, says: str) -> None:  # type: ignore[no-untyped-def]

@@ -57,7 +57,7 @@ def test_half_a_renewal_leaves_the_old_certificate_in_use(tmp_path, caplog):
     credentials.reload()
     credentials.reload()
     assert tls.contexts == before
-    assert "the key is not the certificate's" in tls.problem
+    assert "the key does not match the certificate" in tls.problem
     assert caplog.text.count("keeps the old ones") == 1
     shutil.copy(new_cert, cert)
     credentials.reload()

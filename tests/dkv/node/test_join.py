@@ -177,7 +177,7 @@ def test_other_peoples_identities_are_refused(stored: bytes, says: str) -> None:
 
 
 def not_ready(**checks: str) -> NotReady:
-    error = NotReady("This node does not serve now.")
+    error = NotReady("This node is not ready.")
     error.details["checks"] = checks
     return error
 

@@ -142,7 +142,7 @@ async def test_another_node_names_the_one_that_holds_the_state(inside: Any) -> N
     with pytest.raises(Compacted, match="kept by the node n1, and this is n2"):
         await other.scan(Scan(None, "", 2, False, False, first.next, Level.NONE), deadline=inside.soon())
     stranger = Scans(inside.store, inside.clock, cluster="c2", group=1, node="n1", first_number=1)
-    with pytest.raises(BadRequest, match="of another cluster"):
+    with pytest.raises(BadRequest, match="from another cluster"):
         await stranger.scan(Scan(None, "", 2, False, False, first.next, Level.NONE), deadline=inside.soon())
 
 

@@ -60,9 +60,9 @@ def test_one_round_of_two_builds_is_undecided(harness: Harness, tmp_path: Path) 
     ("words", "told"),
     [
         (("--against", "oracle"), "no system is called 'oracle'"),
-        (("--only", "set 3c"), "--only leaves nothing of"),
-        (("--against", "none", "--into", "."), "--out begins a run and --into adds to one"),
-        (("--figures", "speed"), "no group of figures called 'speed'"),
+        (("--only", "set 3c"), "--only matches none of"),
+        (("--against", "none", "--into", "."), "--out starts a new run and --into adds"),
+        (("--figures", "speed"), "unknown --figures value 'speed'"),
         (("--matrix", "none"), "nothing to measure"),
         (("--matrix", "shards", "--against", "etcd"), "leave out --against"),
         (("--matrix", "shards", "--only", "speed"), "no part called 'speed'"),
@@ -86,7 +86,7 @@ def test_wrong_usage(harness: Harness, words: tuple[str, ...], told: str, tmp_pa
 @pytest.mark.slow
 def test_what_is_no_run_is_not_compared(harness: Harness, tmp_path: Path) -> None:
     done = harness.run("compare", str(tmp_path), str(tmp_path))
-    assert (done.code, "is no benchmark's directory" in done.err) == (3, True)
+    assert (done.code, "is not a benchmark directory" in done.err) == (3, True)
 
 
 def test_a_peer_that_is_not_here_is_left_out_with_a_word() -> None:

@@ -79,12 +79,12 @@ def test_pauses_are_told_in_one_sentence() -> None:
 
 def test_the_machines_speed_is_told_over_all_parts() -> None:
     (_, found, _) = told(*rounds(), **{machine.FIELD: [7_550]}, continued=[{machine.FIELD: [15_100, 3_020]}])
-    assert found == "The machine itself: a bare HTTP server answered 7,550/s (3,020–15,100)."
+    assert found == "Machine baseline: a bare HTTP server answered 7,550/s (3,020–15,100)."
 
 
 def test_a_run_that_was_broken_off_says_so_first() -> None:
     found = told(*rounds(), ended="interrupted", remarks=["n1 of etcd was slow", "it said so."])
-    assert found[0].startswith("**The run did not come to its end** (interrupted)")
+    assert found[0].startswith("**The run did not finish** (interrupted)")
     assert found[1:3] == ["N1 of etcd was slow.", "It said so."]
 
 
@@ -94,4 +94,4 @@ def test_nothing_hung_where_all_requests_wait_long() -> None:
 
 def test_a_system_without_a_counter_is_named() -> None:
     told = [caveats(Recording("run", {}, tuple(rounds(connections=4, served=served)), ())) for served in (None, 9)]
-    assert ["No counter of the servers confirms" in " ".join(each) for each in told] == [True, False]
+    assert ["could not be checked against server metrics" in " ".join(each) for each in told] == [True, False]

@@ -158,7 +158,7 @@ def test_figures_know_which_way_is_better(name: str, unit: str, more: Change, wo
 def test_other_hosts_and_versions_and_what_only_one_has_are_told() -> None:
     found = against(BASE[:14], versions={"dkv": "0.2.0"}, host={"processors": 8, "load_average_before": 9.0})
     told = "\n".join(found.warnings)
-    assert "not taken in turn" in told
+    assert "not interleaved" in told
     assert "Different host: system Linux-6.18 → none, processors 2 → 8, memory_bytes 25769803776 → none." in told
     assert "Different versions: dkv 0.1.0 → 0.2.0, etcd 3.4.23 → none, zookeeper 3.8.0 → none." in told
     assert "Only A has: linearizable get at the leader, 64 in flight." in told
@@ -166,7 +166,7 @@ def test_other_hosts_and_versions_and_what_only_one_has_are_told() -> None:
 
 def test_the_machines_own_change_is_told() -> None:
     slower = compare(run("a", **{machine.FIELD: [9_000.0]}), run("b", **{machine.FIELD: [6_000.0]}), Random(1))
-    assert "a bare HTTP server did 0.667 × in B of A's throughput" in "\n".join(slower.warnings)
+    assert "a bare HTTP server had 0.667 × as much throughput in B as in A" in "\n".join(slower.warnings)
     assert "bare HTTP" not in "\n".join(against(BASE).warnings)
 
 
@@ -184,7 +184,7 @@ def test_ours_comes_first_and_columns_line_up() -> None:
 def test_nothing_in_common() -> None:
     found = compare(run("a", ()), run("b"), Random(1))
     assert (found.rows, found.exit_code) == ((), 2)
-    assert "nothing of dkv is in both" in text(found)
+    assert "no result of dkv is in both runs" in text(found)
     assert comparison.HEAD[0] in text(found)
 
 

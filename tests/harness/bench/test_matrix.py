@@ -52,7 +52,7 @@ def test_narrowing(only: list[str], names: list[str]) -> None:
 
 
 def test_narrowing_to_nothing_is_wrong_usage() -> None:
-    with pytest.raises(UsageError, match="leaves nothing of"):
+    with pytest.raises(UsageError, match="matches none of"):
         matrix.narrowed(matrix.quick(), ["set 3c"])
     assert matrix.narrowed((), ["set"]) == ()
 

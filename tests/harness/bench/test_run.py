@@ -89,7 +89,7 @@ async def test_a_block_in_which_the_leadership_moved_is_done_again(scene: Scene)
     found = await scene.run(SET)
     assert len(found.samples) == 4
     assert len([entry for entry in scene.calls if entry[:2] == ("dkv", "load")]) == 5
-    assert any("thrown away" in sentence for sentence in scene.progress.said)
+    assert any("was discarded" in sentence for sentence in scene.progress.said)
 
 
 @pytest.mark.asyncio
@@ -107,7 +107,7 @@ async def test_a_block_that_the_servers_counted_otherwise_is_done_again(scene: S
     scene.contenders["dkv"].miscounted = {3}
     found = await scene.run(SET)
     assert [sample.served for sample in found.samples] == [200] * 4
-    (remark,) = (remark for remark in found.manifest["remarks"] if "thrown away" in remark)
+    (remark,) = (remark for remark in found.manifest["remarks"] if "was discarded" in remark)
     assert "round 1: the generator counted 200 replies and the servers 199" in remark
 
 
@@ -200,7 +200,7 @@ def test_parts_of_a_run_are_of_one_machine_and_one_commit(scene: Scene, differs:
     scene.runner.files.figure(figure(1))
     earlier = recording.read(scene.path)
     before = (scene.path / recording.MANIFEST).read_bytes()
-    with pytest.raises(Refused, match="Begin a run of its own"):
+    with pytest.raises(Refused, match="Start a new run"):
         RunFiles(scene.path, {"git": None, **differs}, earlier)
     assert (scene.path / recording.MANIFEST).read_bytes() == before
 
@@ -275,7 +275,7 @@ def test_groups_of_figures_are_chosen_by_name() -> None:
     assert commands.chosen_figures("none") == ()
     assert commands.chosen_figures("all") == tuple(commands.GROUPS)
     assert commands.chosen_figures("costs, failover,costs") == ("costs", "failover")
-    with pytest.raises(UsageError, match="no group of figures called 'speed'"):
+    with pytest.raises(UsageError, match="unknown --figures value 'speed'"):
         commands.chosen_figures("speed")
 
 

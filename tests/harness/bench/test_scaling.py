@@ -45,7 +45,7 @@ async def test_every_size_has_its_turn_in_each_round(tmp_path: Path) -> None:
         (nodes, number) for nodes in scaling.NODES for number in (1, 2)
     ]
     assert {(figure.name, figure.value, figure.unit) for figure in found.figures} == {("rate-by-nodes", 100.0, "/s")}
-    assert any("so the block was thrown away" in sentence for sentence in scene.progress.said)
+    assert any("so the sample was discarded" in sentence for sentence in scene.progress.said)
 
 
 @pytest.mark.slow

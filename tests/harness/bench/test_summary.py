@@ -122,7 +122,7 @@ def test_parts_are_told_where_there_are_several(run: Path, tmp_path: Path) -> No
     told = page(directory)
     assert "| part |" in told
     assert "- part 2: `dkv-harness bench --into run`, begun 2026-11-23T13:00:00+00:00" in told
-    assert "**Part 2 of the run did not come to its end** (interrupted)" in told
+    assert "**Part 2 of the run did not finish** (interrupted)" in told
     assert "measured in 2 parts" in told
     (failover,) = (line for line in told.splitlines() if line.startswith("| leader killed") and "| dkv |" in line)
     assert failover.endswith("| 2 |")
@@ -176,7 +176,7 @@ def test_a_line_that_was_not_written_to_its_end_is_left_out(tmp_path: Path) -> N
 
 
 def test_what_is_no_run_is_refused(tmp_path: Path) -> None:
-    with pytest.raises(Refused, match="is no benchmark's directory"):
+    with pytest.raises(Refused, match="is not a benchmark directory"):
         summary.write(tmp_path)
     (tmp_path / recording.SAMPLES).write_text('{"system": 1}\n')
     with pytest.raises(Refused, match=r"cannot be read: .* Nothing was written"):

@@ -223,7 +223,7 @@ def test_episodes_respect_the_given_options(machine: Machine) -> None:
     [
         ("--nodes 2", "three nodes"),
         ("--budget 1m --faults delay", "add kill, pause or isolate"),
-        ("--every 1s", "not by --every"),
+        ("--every 1s", "combined with --every"),
         (f"--system {__name__}:Store", "elects_by_majority"),
     ],
 )

@@ -61,5 +61,5 @@ def test_a_defect_is_no_verdict(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     (tmp_path / "history").write_text(INVOKE)
     result = CliRunner().invoke(check, [str(tmp_path / "history")])
     assert result.exit_code == 2
-    assert "defect" in result.output
+    assert "a bug in" in result.output
     assert "rule 12" in result.output

@@ -128,7 +128,7 @@ REFUSED: dict[str, tuple[str, Row]] = {
     "needs \\[expected, new\\]": ("register", ("cas", 1, OK, 1)),
     "was answered with": ("register", ("write", 1, OK, 2)),
     "texts": ("kv", ("put", 1, OK, 1)),
-    "read as a list": ("append", ("read", None, OK, "abc")),
+    "expected a list": ("append", ("read", None, OK, "abc")),
     "whole numbers": ("counter", ("increment", "x", OK, "x")),
 }
 

@@ -179,7 +179,7 @@ REFUSED: dict[str, list[Micros]] = {
     "appended to 'x' twice": [(A,), (A,)],
     "cannot be judged together": [(A, ("w", "y", 1))],
     "r, w or append|reads": [(("cas", "x", 1),)],
-    "read as a list": [(A, ("r", "x", 1))],
+    "expected a list": [(A, ("r", "x", 1))],
 }
 
 

@@ -56,7 +56,7 @@ OVERDRAWN = "{:process 0 :type :ok :f :read :value {0 -1, 1 4}}"
         ("My test\n\n" + STALE.replace(",", " ; ").upper(), "", 1, "2 operations"),
         (STALE.replace("1,1,2", "1,1,"), "", 0, ""),
         (STALE.replace("3,4", "4,3"), "", 2, "line 2: the operation ends before"),
-        (STALE.replace(",,", ",N/A,"), "", 2, "a value or none"),
+        (STALE.replace(",,", ",N/A,"), "", 2, "a value or no value"),
         (STALE + "0,cas,k,[1,2],5,6\n", "", 2, "line 4 has more cells"),
         (STALE + "0,write,k\n", "", 2, "line 4"),
         ("process,type,f,value\n0,invoke,write,1\n0,ok,write,1\n1,invoke,read,\n1,ok,read,1.0\n", "", 0, ""),

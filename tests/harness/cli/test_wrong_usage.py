@@ -126,7 +126,7 @@ def test_a_testbed_that_breaks_gives_no_verdict(monkeypatch: pytest.MonkeyPatch)
     monkeypatch.setattr("dkv_harness.chaos.commands.chaos", broken)
     done = CliRunner().invoke(verbs, ["chaos"])
     assert done.exit_code == TROUBLE
-    assert "says nothing of the nodes" in done.output
+    assert "no verdict on the nodes" in done.output
 
 
 def test_unknown_is_told_apart(tmp_path: Path) -> None:

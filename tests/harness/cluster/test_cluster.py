@@ -58,7 +58,7 @@ def test_the_leader_is_waited_for(asked: list[Any], verb: str) -> None:
 
 def test_a_wait_that_times_out_names_the_cut_links(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster = Scripted(WHOLE)
-    with pytest.raises(Undecided, match="status` tells more"):
+    with pytest.raises(Undecided, match="status` shows more"):
         cluster.wait(lambda _: False, 0, "n3 to be ready")
     monkeypatch.setattr(cluster.operator.links, "current", lambda: Broken(both_ways(["n1"], ["n3"])))
     with pytest.raises(Undecided, match=r"Links are cut: n1 ↮ n3; `dkv-harness heal`"):

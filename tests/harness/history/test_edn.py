@@ -31,14 +31,14 @@ READ = {
     "[1,2,,3]": [(1, 2, 3)],
 }
 REFUSED = {
-    "[1": "no end",
-    "1]": "closes nothing",
-    "[1)": "closes nothing",
+    "[1": "never closed",
+    "1]": "no opening bracket",
+    "[1)": "no opening bracket",
     "{:a}": "no value",
     '"abc': "cannot read",
     "[1\n\n": "line 1",
     "1\n2\n}": "line 3",
-    "#tag": "no end",
+    "#tag": "never closed",
     r'"\q"': "unknown escape",
     "1/0": "divides",
 }

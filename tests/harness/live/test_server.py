@@ -152,5 +152,5 @@ def act(browser: Browser, token: str, looking: list[Generator[dict[str, Any]]]) 
         assert any(dashboard["cards"][1]["state"] == "paused" for dashboard in dashboards)
     assert browser.act({"verb": "start", "nodes": ["n1"]}, token) == (
         409,
-        {"done": False, "told": ["n1 runs already"]},
+        {"done": False, "told": ["n1 is already running"]},
     )

@@ -92,7 +92,7 @@ def test_the_feed_is_on_one_clock_and_says_what_changed() -> None:
         (11, "leader", "no leader is known (it was n1)"),
         (12, "leader", "n2 leads now (term 8)"),
         (13, "links", "cut: n2 ↮ n3"),
-        (14, "links", "every link is whole again"),
+        (14, "links", "all link faults are cleared"),
     ]
 
 
@@ -104,7 +104,7 @@ def test_members_come_and_go() -> None:
         "n4 was added",
         "n4 votes now",
         "n4 is no longer part of this cluster",
-        "n4 is no voter any more",
+        "n4 is no longer a voter",
     ]
 
 
@@ -114,7 +114,7 @@ def test_only_opinions_that_last_are_told() -> None:
     assert seen(poll(10, statuses=behind), poll(11), poll(12, statuses=behind)).disagreements == ()
     assert seen(poll(10, statuses=behind), poll(11, statuses=behind), poll(12, statuses=behind)).disagreements == (
         "n1 leads term 7, but n2 leads as well (term 6)",
-        "n1 leads term 7, but n3 takes n2 for the leader (term 6)",
+        "n1 leads term 7, but n3 considers n2 the leader (term 6)",
     )
     alone = {"n3": status("n3", "n1", voters=("n1", "n3"))}
     assert seen(poll(10, statuses=alone), poll(12, statuses=alone)).disagreements == (

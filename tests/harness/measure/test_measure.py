@@ -85,7 +85,7 @@ def rows_in(out):
     [
         ("", "one or two --vary"),
         ("--vary nodes=1 --vary flush=0 --vary users=1", "one or two --vary"),
-        ("--vary nodes=1 --vary nodes=3", "both --vary name nodes"),
+        ("--vary nodes=1 --vary nodes=3", "both --vary options name nodes"),
         ("--vary nodes=1 --vary users=1,2,3,4,5,6,7", "1 to 6 values"),
         ("--vary rate=100 --users 8", "closed loop"),
         ("--vary rate=5s:100", "requests per second"),
@@ -105,7 +105,7 @@ def rows_in(out):
         ("--vary production=maybe", "no or yes"),
         ("--vary node-command=/no/dkv", "was not found"),
         ("--vary nodes=1 --level stale", "none, weak, linearizable, strong"),
-        pytest.param("--vary nodes=1 -- --dkv-ou x", "--dkv-out is decided by `measure`", marks=pytest.mark.slow),
+        pytest.param("--vary nodes=1 -- --dkv-ou x", "--dkv-out is set by `measure`", marks=pytest.mark.slow),
         pytest.param("--vary nodes=1 -- -t soon", "time", marks=pytest.mark.slow),
         pytest.param("--vary nodes=1 -- --no-such", "unrecognized arguments: --no-such", marks=pytest.mark.slow),
     ],
@@ -128,7 +128,7 @@ def test_fixed_factors_reach_every_variant():
 @pytest.mark.parametrize(
     ("typed", "refusal"),
     [
-        ({"dkv_level": "weak"}, "--dkv-level is decided by `measure`"),
+        ({"dkv_level": "weak"}, "--dkv-level is set by `measure`"),
         ({"host": "127.0.0.1:1"}, "clusters of its own"),
         ({"dkv_events": "explode"}, "--dkv-events"),
         ({"dkv_rate": "5s:100"}, "no ramp"),

@@ -109,7 +109,7 @@ def test_a_leader_that_is_cut_off_is_not_shown_as_leading() -> None:
 
 def test_the_headline_of_splinters() -> None:
     told = headline(Survey(FIVE, links.between([["n1"], ["n2"], ["n3"], ["n4", "n5"]])))
-    assert told.endswith("1 of 5 voters must be heard again or come back before it can serve")
+    assert told.endswith("1 of 5 voters must reconnect or come back before it can serve")
 
 
 def troubled(number: int, *troubles: Trouble, role: str = "follower", **status: object) -> Member:
@@ -227,7 +227,7 @@ def test_a_node_that_is_no_voter_yet_is_not_counted() -> None:
             WHOLE,
             ELECTING,
             [
-                "n1 died (exit code -9): `dkv-harness logs n1` tells why",
+                "n1 died (exit code -9): `dkv-harness logs n1` shows why",
                 "no leader is known (it was n1)",
                 headline(ELECTING),
             ],
@@ -241,7 +241,7 @@ def test_a_node_that_is_no_voter_yet_is_not_counted() -> None:
         (
             Survey((*WHOLE.members[:2], member(3, state=State.PAUSED))),
             WHOLE,
-            ["n3 goes on (pid 103)"],
+            ["n3 was resumed (pid 103)"],
         ),
         (
             Survey((member(1, "leader"), member(2), troubled(3, low("n3")))),

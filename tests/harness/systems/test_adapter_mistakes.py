@@ -141,12 +141,12 @@ def test_a_run_in_which_nothing_succeeds_names_the_commonest_error() -> None:
     [
         (
             lambda: asyncio.run(client().write("k", "v")),
-            f"the adapter broke, .*: Careless.write \\({re.escape(__file__)}, line",
+            f"the adapter failed, .*: Careless.write \\({re.escape(__file__)}, line",
         ),
-        (lambda: asyncio.run(client().read("k")), "the adapter broke, .*: its read returned 'a bare text'"),
-        (lambda: Mine().command(NODES[0], NODES), "the adapter broke, .*: Mine.command .* raised FileNotFoundError"),
-        (lambda: registry.find("unfinished:Store"), "the adapter broke, .* raised NameError.* while it was imported"),
-        (lambda: {}["k"], "the testbed itself broke"),
+        (lambda: asyncio.run(client().read("k")), "the adapter failed, .*: its read returned 'a bare text'"),
+        (lambda: Mine().command(NODES[0], NODES), "the adapter failed, .*: Mine.command .* raised FileNotFoundError"),
+        (lambda: registry.find("unfinished:Store"), "the adapter failed, .* raised NameError.* while it was imported"),
+        (lambda: {}["k"], "the testbed itself failed"),
     ],
 )
 def test_a_bug_is_blamed_on_whoever_has_it(

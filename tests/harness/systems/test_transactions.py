@@ -107,7 +107,7 @@ def test_the_isolation_level_names_the_promise(workload: str, level: str, asked:
 
 def test_what_postgresql_cannot_be(monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("asyncpg", reason=NO_DRIVER)
-    with pytest.raises(UsageError, match="isolation is one of serializable, repeatable-read, read-committed"):
+    with pytest.raises(UsageError, match="isolation must be one of serializable, repeatable-read, read-committed"):
         adapter_for("postgresql", "bank", "sh", {"isolation": "snapshot"})
     with pytest.raises(UsageError, match="at most 1 node, and 3 were asked for"):
         registry.check_count("postgresql", registry.find("postgresql"), 3)

@@ -41,7 +41,7 @@ def test_the_limit_is_found_from_below_within_the_gap(capacity: int) -> None:
 def test_it_doubles_and_then_halves_the_gap() -> None:
     steps = searched(2_600)
     assert [step.rate_per_s for step in steps] == [500, 1_000, 2_000, 4_000, 3_000, 2_500, 2_750]
-    assert limit.conclusion(steps) == "limit: 2,500 requests a second held, 2,750 did not"
+    assert limit.conclusion(steps) == "limit: 2,500 requests per second held, 2,750 did not"
     assert (
         "ended before the search did" in verdict_of(Plan(500, finds_limit=True), Window(0), steps=steps[:3]).warnings[0]
     )
@@ -64,7 +64,7 @@ def test_a_term_on_the_rate_does_not_fail_the_first_steps() -> None:
 
 
 def test_quick_answers_to_a_part_of_the_requests_do_not_hold() -> None:
-    assert limit.judged(500, second(300, 1_000), TERMS).missed == ("only 300 a second were answered",)
+    assert limit.judged(500, second(300, 1_000), TERMS).missed == ("only 300 per second were answered",)
 
 
 @pytest.mark.parametrize(("code", "pause_s"), [("UNANSWERED", 0), ("TIMEOUT", 5)])

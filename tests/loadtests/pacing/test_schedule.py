@@ -24,7 +24,7 @@ def test_a_late_caller_gets_the_times_that_were_intended() -> None:
     ("cpu_s", "late_s", "counts", "warning"),
     [
         (0.5, 0.0002, {}, 0),
-        (0.5, 0.005, {}, "was late"),
+        (0.5, 0.005, {}, "fell behind schedule"),
         (0.9, 0.005, {}, "was too busy"),
         (0.5, 0.0002, {"queued": 7, "unsent": 3}, "7 requests waited"),
         (0.5, 0.0002, {"unsent": 3}, "3 requests were never sent"),
@@ -58,7 +58,7 @@ def test_a_late_generator_is_told_if_it_decides_a_figure(late_ms: tuple, took_ms
     for is_tail in [False] * 90 + [True] * 10:
         window.sent(late_ms[is_tail] / 1e3)
         window.latencies.succeeded("kv:get", took_ms[is_tail] / 1e3)
-    assert any("was late" in caveat.text for caveat in window.generator_warnings()) is warns
+    assert any("fell behind schedule" in caveat.text for caveat in window.generator_warnings()) is warns
 
 
 @pytest.mark.parametrize(

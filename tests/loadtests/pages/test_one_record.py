@@ -94,7 +94,7 @@ def test_every_warning_reaches_every_view(tmp_path):
     curve = curve_of(run)
     views = [verdict.conclusion(), run.manifest, top, tables.text(curve), *tables.records(curve)]
     for view in (*views, comparison.text(compared(run, run))):
-        assert "the load generator was late" in str(view)
+        assert "Locust fell behind schedule" in str(view)
         assert "--dkv-zipf has no effect" in str(view)
     assert compared(run, run).exit_code == 0
 
@@ -160,7 +160,7 @@ def test_two_curves_are_compared_value_by_value(tmp_path):
     found = comparing.compare(before, after, Random(0))
     assert {row.what.partition(":")[0] for row in found.rows if row.is_regression} == {"nodes-5"}
     assert "Only B has: nodes-7." in found.warnings
-    with pytest.raises(Refused, match="only with a curve"):
+    with pytest.raises(Refused, match="only with another such output"):
         comparing.compare(before, after / "nodes-3/round-1", Random(0))
 
 

@@ -131,7 +131,7 @@ def test_the_time_after_a_list_shows_an_end_and_counts_in_no_term(fails_until_s:
     usual = judge(loaded(misbehaving("fails"), plan), RESTART, plan)
     found = judge(in_overtime(loaded(misbehaving("fails"), plan), fails_until_s=fails_until_s), RESTART, plan)
     assert (found.causes, found.findings, found.costs) == (causes, usual.findings, usual.costs)
-    assert (found.overtime_s, "went on for 8.0 s" in found.table(0)[-1]) == (8, True)
+    assert (found.overtime_s, "continued for 8.0 s" in found.table(0)[-1]) == (8, True)
 
 
 @pytest.mark.parametrize(("still_open", "held"), [([], True), ([Wait(11, 9, "POST", "buy")], False)])
@@ -359,4 +359,4 @@ def test_a_full_machine_is_named_beside_a_missed_recovery_and_excuses_nothing(la
     ledger.window.machine_busy_s[""] = END_S * busy_share
     found = judge(ledger, RESTART, plan)
     assert found.held is (later_s == USUAL[0])
-    assert any("recovery may be that of the machine" in warning for warning in found.warnings) is is_named
+    assert any("recovery time may be due to the machine" in warning for warning in found.warnings) is is_named

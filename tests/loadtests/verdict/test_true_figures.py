@@ -151,12 +151,12 @@ def test_a_name_that_was_frequent_only_at_the_start_is_rare_later(others: str) -
 def test_a_term_warns_if_its_stall_would_fit_between_two_requests(required: str, warns: bool) -> None:
     verdict = judged(required, (4, 0.01, ""), (8, 0.01, ""), others="GET")
     assert verdict.held
-    assert (f"WARNING: {required} has shown nothing in event 1" in str(verdict.conclusion())) is warns
+    assert (f"WARNING: {required} was not tested in event 1" in str(verdict.conclusion())) is warns
 
 
 def test_only_terms_on_events_warn_of_an_unused_cluster() -> None:
     (warning,) = judged("p99<1s,stall<1s", unused_cluster="at all").warnings
-    assert warning == "stall<1s has shown nothing: the application sent this cluster no request at all"
+    assert warning == "stall<1s was not tested: the application sent this cluster no request at all"
 
 
 @pytest.mark.parametrize(

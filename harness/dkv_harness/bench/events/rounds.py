@@ -116,9 +116,7 @@ class EventRounds:
         planned = [(system, number) for number in range(1, rounds + 1) for system in in_turn(systems, number - 1)]
         left = [each for each in planned if (listed, *each) not in runner.files.taken_events]
         if len(left) < len(planned):
-            runner.progress.say(
-                f"the run has {len(planned) - len(left)} of {len(planned)} rounds: they are not taken again"
-            )
+            runner.progress.say(f"the run has {len(planned) - len(left)} of {len(planned)} rounds: skipping those")
         with ExitStack() as stack:
             kernel = self.programs.hosts.kernel
             if kernel is None and self.has_kernel:

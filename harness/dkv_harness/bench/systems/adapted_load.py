@@ -38,7 +38,7 @@ class AdapterDialect:
         return Request(key, b"", method="read")
 
     def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        raise Unmeasurable("an adapter has no batches")
+        raise Unmeasurable("adapters do not support batches")
 
 
 class Job(msgspec.Struct, frozen=True):

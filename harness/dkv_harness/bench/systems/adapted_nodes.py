@@ -82,9 +82,9 @@ class AdaptedNodes(Contender):
     ) -> LoadResult:
         level = LINEARIZABLE if self._adapter.linearizable_reads else NONE
         if cell.loop is Loop.OPEN:
-            raise Unmeasurable(f"{self.name} is loaded in closed loops only")
+            raise Unmeasurable(f"{self.name} supports only closed-loop load")
         if self.wire is None and matrix.kind(cell.operation) != "set" and cell.level != level:
-            raise Unmeasurable(f"the reads of {self.name} have the level {level}")
+            raise Unmeasurable(f"{self.name} supports only the read level {level}")
         return await self._load(addresses, cell.connections, connections, traffic, duration_s)
 
     async def fill(self, keys: int, values: Values) -> None:

@@ -63,7 +63,7 @@ def _sent(address: str) -> int:
             link.sendall(b"srvr")
             return int(reply.read().partition(b"\nSent: ")[2].partition(b"\n")[0])
     except (OSError, ValueError) as error:
-        raise Undecided(f"ZooKeeper at {address} did not tell how many packets it has sent: {error}") from error
+        raise Undecided(f"ZooKeeper at {address} did not report how many packets it has sent: {error}") from error
 
 
 def _connection(address: str, timeout_s: float) -> socket.socket:

@@ -35,7 +35,7 @@ class Http1Wire(Wire[bytes]):
         try:
             self._parser.feed_data(data)
         except httptools.HttpParserError as error:
-            raise ValueError(f"this is no HTTP: {error}") from error
+            raise ValueError(f"the reply is not HTTP: {error}") from error
         self.replies += sum(successes)
         return self._answered(successes)
 

@@ -22,10 +22,10 @@ class NatsDialect:
         return Request(f"{self._stream}.{key}", value.encode())
 
     def get(self, key: str, level: str) -> Request:
-        raise NotImplementedError("NATS is loaded with sets alone")
+        raise NotImplementedError("the benchmark supports only sets for NATS")
 
     def batch(self, pairs: Pairs, *, anywhere: bool = False) -> Request:
-        raise NotImplementedError("NATS is loaded with sets alone")
+        raise NotImplementedError("the benchmark supports only sets for NATS")
 
 
 class NatsWire(Wire[tuple[bytes, bytes]]):

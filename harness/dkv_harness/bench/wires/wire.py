@@ -59,6 +59,6 @@ class Wire(ABC, Generic[Prepared]):
     def _answered(self, successes: Sequence[bool]) -> list[int]:
         """Match replies to the oldest requests in flight, and return ``feed``'s result. For in-order protocols."""
         if len(successes) > len(self._sent_ns):
-            raise ValueError("an answer that nobody asked for")
+            raise ValueError("received a reply without a request")
         oldest = self._sent_ns.popleft
         return [sent_ns if is_good else FAILED for is_good in successes for sent_ns in (oldest(),)]

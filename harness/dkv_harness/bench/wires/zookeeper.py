@@ -65,7 +65,7 @@ class ZooKeeperWire(Wire[tuple[bytes, int]]):
                 self._has_session = True
                 continue
             if not packets:
-                raise ValueError("an answer that nobody asked for")
+                raise ValueError("received a reply without a request")
             self._is_good &= error in (OK, NODE_EXISTS)  # The traffic repeats, so an insert may find its key.
             packets[0] -= 1
             if not packets[0]:

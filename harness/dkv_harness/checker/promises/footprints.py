@@ -121,9 +121,13 @@ def footprints_of(model: Model, operations: Sequence[Operation]) -> Footprints:
         return _Lists(operations).footprints()
     if model.name == "kv":
         if any(each.f == "append" or (each.f != "put" and each.known and each.result is None) for each in operations):
-            raise HistoryError("weaker promises are not decided for texts that are appended to, or are read as null")
+            raise HistoryError(
+                "weaker consistency models cannot be checked for strings that are appended to, or are read as null"
+            )
     elif model.name not in ("register", "transactions", "store"):
-        raise HistoryError(f"weaker promises are decided for registers and lists, and this is the {model.name} model")
+        raise HistoryError(
+            f"weaker consistency models can be checked only for registers and lists, and this is the {model.name} model"
+        )
     return _Registers(model, operations).footprints()
 
 
@@ -219,7 +223,7 @@ def _micros(operation: Operation) -> Iterator[tuple[bool, Any, Any]]:
             yield True, value_of(key), value_of(value)
         elif operation.known:
             if not isinstance(value, list | tuple | None):
-                raise HistoryError(f"a list is read as a list, not as {shown(value)}")
+                raise HistoryError(f"expected a list, got {shown(value)}")
             yield False, value_of(key), tuple(map(value_of, value or ()))
 
 
@@ -236,7 +240,7 @@ class _Lists:
                 _claim(owners, key, each.operation)
                 if appends:
                     if (key, value) in self._makers and each.operation.type is not EventType.FAIL:
-                        raise HistoryError(f"{shown(value)} was appended twice, so lists do not tell who wrote them")
+                        raise HistoryError(f"{shown(value)} was appended twice, so its writer cannot be identified")
                     self._makers.setdefault((key, value), each)
                     each.writes[key] = (*each.writes.get(key, ()), value)
                 elif key not in self._longest or len(value) > len(self._longest[key][0]):

@@ -53,7 +53,7 @@ class Broken:
     @property
     def ended(self) -> str:
         """The sentence that says that these faults are over."""
-        return "every fault has ended" if self.settings or self.floods else "every link is whole again"
+        return "every fault has ended" if self.settings or self.floods else "all link faults are cleared"
 
     def active(self) -> list[ActiveFault]:
         """Return the faults, those of links first."""

@@ -156,8 +156,8 @@ def take(numbers: Iterable[int], first_offset: int = 0, *, ours: bool = False) -
             stack.pop_all()
             return Held(offset, held)
     raise Refused(
-        f"no block of free ports is left: {OFFSET_MAX // OFFSET_STEP + 1} of them, from {', '.join(map(str, LOW))} on, "
-        "were tried"
+        f"no block of free ports is left: {OFFSET_MAX // OFFSET_STEP + 1} blocks were tried, starting at "
+        f"{', '.join(map(str, LOW))}"
     )
 
 

@@ -213,7 +213,7 @@ def _validated(read: Roster) -> Roster:
     """Return the roster if it is plausible. Otherwise raise ValueError, or whatever error a wrong type causes."""
     numbers = (read.offset, read.next_number, *(port for node in read.nodes for port in node.ports))
     if not read.nodes or not all(isinstance(number, int) and number >= 0 for number in numbers):
-        raise ValueError("there are no nodes in it, or they have no ports")
+        raise ValueError("it lists no nodes, or invalid ports")
     if not read.command or not all(isinstance(word, str) for word in read.command):
-        raise ValueError("it does not say what starts a node")
+        raise ValueError("it has no node command")
     return read

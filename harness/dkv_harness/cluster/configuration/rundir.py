@@ -261,10 +261,10 @@ def find(given: str | None) -> RunDir:
     could hit another cluster.
     """
     if given == "":
-        raise UsageError("--dir is empty: it wants a folder")
+        raise UsageError("--dir is empty: expected a folder")
     found = RunDir(Path(given or os.environ.get(ENVIRONMENT) or DEFAULT))
     if not (there := next(place for place in (found.path, *found.path.parents) if place.exists())).is_dir():
-        raise Refused(f"{there} is not a folder, so no cluster can lie in it: --dir names another place")
+        raise Refused(f"{there} is not a folder: choose another --dir")
     return found
 
 

@@ -56,7 +56,7 @@ def parse_duration(text: str) -> float:
     if math.isnan(seconds):
         raise UsageError(f"{quoted(text)} is not a duration, which is written as {TIMES_WITH_UNIT}")
     if seconds > DELAY_S_MAX:
-        raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: `partition` cuts")
+        raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: use `partition` to cut a link")
     return seconds
 
 

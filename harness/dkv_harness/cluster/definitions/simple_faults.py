@@ -66,7 +66,7 @@ class SimpleFault(Definition):
             return {self.field: True}
         ((keyword, value),) = given.items()
         if not self.quantity.allows(value):
-            raise UsageError(f"{keyword} is {self.quantity.allowed}, not {value:g}")
+            raise UsageError(f"{keyword} must be {self.quantity.allowed}, not {value:g}")
         return {self.field: value}
 
     def text(self, template: str, where: str, value: float) -> str:

@@ -29,8 +29,8 @@ def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> 
     survey = None if run_dir.supervisor_pid() is None else observe.survey(run_dir)
     if survey is not None and survey.member(name).pid is not None:
         raise Refused(
-            f"{name} runs, and only the files of a stopped node are damaged; nothing was changed. "
-            f"`dkv-harness kill {name}` or `dkv-harness stop {name}` ends it"
+            f"{name} is running, and only a stopped node's files can be damaged; nothing was changed. `dkv-harness "
+            f"kill {name}` or `dkv-harness stop {name}` ends it"
         )
     unmended = {other for other in roster.names if damage_log.read(run_dir.out(other)).is_pending}
     danger = _danger(roster, survey, name, unmended)
@@ -45,7 +45,7 @@ def corrupt(run_dir: RunDir, name: str, aim: Aim, seed: int, *, force: bool) -> 
         sentences.append(f"WARNING: {danger}, so acknowledged writes may be lost")
     return damage, [
         *sentences,
-        f"`dkv-harness {'up' if survey is None else f'start {name}'}` shows what {name} makes of it",
+        f"`dkv-harness {'up' if survey is None else f'start {name}'}` shows how {name} handles the damage",
     ]
 
 

@@ -126,7 +126,7 @@ def _why_not(files: Sequence[DataFile], aim: Aim) -> str:
         more = ", …" if len(sizes) > NAMES_SHOWN_MAX else ""
         return f"it has no file {aim.file}: there are {', '.join(sorted(sizes)[:NAMES_SHOWN_MAX])}{more}"
     if aim.kind is DamageKind.LOSE_FILE:
-        return f"{aim.kind} takes the whole file, and no offset"
+        return f"{aim.kind} affects the whole file, and takes no offset"
     name = aim.file or max(sizes, key=sizes.__getitem__)
     return f"{name}{'' if aim.file else ', its largest file,'} has {sizes[name]} bytes, and no byte {aim.offset or 0}"
 

@@ -50,8 +50,8 @@ class Tally:
     def __str__(self) -> str:
         failures = ", ".join(f"{count:,} {code}" for code, count in Counter(self.failures).most_common())
         return (
-            f"the flood of {self.in_flight} {self.kind} got {self.succeeded:,} done in {self.seconds:.1f} s, "
-            f"{self.per_s:,.1f} per second; {f'failed: {failures}' if failures else 'none failed'}"
+            f"the flood of {self.in_flight} {self.kind} completed {self.succeeded:,} requests in {self.seconds:.1f} "
+            f"s, {self.per_s:,.1f} per second; {f'failed: {failures}' if failures else 'none failed'}"
             + (f"; {self.unknown:,} of unknown outcome" if self.unknown else "")
         )
 
@@ -61,7 +61,8 @@ def parse(text: str) -> tuple[str, int]:
     found = re.fullmatch(rf"({'|'.join(KINDS)})(?: +([1-9][0-9]{{0,3}}))?", text.strip())
     if found is None or int(found[2] or 0) > IN_FLIGHT_MAX:
         raise UsageError(
-            f"{text!r} is not a flood: write one of {', '.join(KINDS)}, then perhaps 1 to {IN_FLIGHT_MAX} in flight"
+            f"{text!r} is not a flood: write one of {', '.join(KINDS)}, optionally followed by 1 to {IN_FLIGHT_MAX} "
+            "in flight"
         )
     return found[1], int(found[2] or IN_FLIGHT)
 

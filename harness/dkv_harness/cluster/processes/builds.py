@@ -77,7 +77,7 @@ def _build(folder: Path) -> Build:
         python = [str(folder.absolute() / "bin" / "python"), "-P"]
     else:
         raise UsageError(
-            f"--build {folder}: no dkv is there. It wants a checkout, a virtual environment that has dkv, or an "
+            f"--build {folder}: no dkv is there. Expected a checkout, a virtual environment that has dkv, or an "
             "unpacked wheel (`python -m zipfile -e WHEEL FOLDER`)"
         )
     asked = subprocess.run([*python, "-c", ASK], capture_output=True, text=True, timeout=ASKED_S, check=False)

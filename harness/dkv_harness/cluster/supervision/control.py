@@ -42,7 +42,7 @@ def ask(run_dir: RunDir, verb: str, timeout_s: float = ANSWER_S, **arguments: An
     except (ConnectionError, FileNotFoundError) as error:
         raise Refused(f"no cluster is running in {run_dir.path}: `dkv-harness up` starts one") from error
     except OSError as error:
-        raise Refused(f"the supervisor of {run_dir.path} cannot be asked: {explained(error)}") from error
+        raise Refused(f"the supervisor of {run_dir.path} cannot be reached: {explained(error)}") from error
     if not line:
         raise Undecided(f"the supervisor of {run_dir.path} ended while it was asked to {verb}")
     reply: dict[str, Any] = json.loads(line)

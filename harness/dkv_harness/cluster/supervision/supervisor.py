@@ -155,7 +155,7 @@ class Supervisor:
 
     async def _answer(self, verb: str, request: Request) -> Request:
         if verb not in self._verbs:
-            return {"ok": False, "error": f"the supervisor has no verb {verb!r}"}
+            return {"ok": False, "error": f"the supervisor does not support the request {verb!r}"}
         try:
             return {"ok": True, **await self._verbs[verb](request)}
         except (HarnessError, OSError) as error:
@@ -367,7 +367,7 @@ def main() -> None:
     parser.add_argument("--dir", required=True)
     parser.add_argument("--parent", type=int, help="die with this process")
     parser.add_argument("--temporary", action="store_true", help="delete the directory if the parent ends first")
-    parser.add_argument("--allowed-hosts", default="", help="the names that nodes take in Host")
+    parser.add_argument("--allowed-hosts", default="", help="the names that nodes accept in the Host header")
     arguments = parser.parse_args()
     dies_at_once = arguments.parent is not None and not arguments.temporary  # Otherwise it polls its parent.
     if dies_at_once and (die_with_parent := linux.parent_death_signal()):
@@ -375,7 +375,7 @@ def main() -> None:
     run_dir = find(arguments.dir)
     cluster = run_dir.load()
     if cluster is None or (lock := run_dir.take_lock()) is None:
-        sys.exit(f"{run_dir.path}: no cluster.json, or another supervisor is at work")
+        sys.exit(f"{run_dir.path}: no cluster.json, or another supervisor is running")
     origin = os.getcwd()
     # The socket is bound by a relative path, because its address has room for only about 100 bytes.
     os.chdir(run_dir.path)

@@ -66,10 +66,10 @@ def leave(cluster: Cluster, selector: str, timeout_s: float | None = None) -> li
     with cluster.operator.acting("leave", [member.name]):
         reply = _request_removal(cluster, member.name, member, "POST", "/leave", _deadline(timeout_s))
         if reply is not None and reply.status >= 300:
-            raise Refused(f"{member.name} does not leave: {reply.error}")
+            raise Refused(f"{member.name} could not leave: {reply.error}")
         cluster.say(f"waiting until {member.name} has left")
         cluster.wait(
-            lambda s: s.member(member.name).pid is None, timeout_s or CHANGE_S, f"{member.name} to leave and end"
+            lambda s: s.member(member.name).pid is None, timeout_s or CHANGE_S, f"{member.name} to leave and exit"
         )
     ended = cluster.survey().member(member.name)
     if ended.exit_code != 0:
@@ -77,7 +77,7 @@ def leave(cluster: Cluster, selector: str, timeout_s: float | None = None) -> li
     seen = described(cluster.survey(detailed=True).member(member.name).gossip)
     ask(cluster.run_dir, "drop", name=member.name)
     gossip = f" (gossip state: {seen})" if seen else ""
-    return [f"{member.name} left and ended by itself{gossip}; its files stay until `clean`"]
+    return [f"{member.name} left the cluster and exited{gossip}; its files stay until `clean`"]
 
 
 def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> list[str]:
@@ -91,8 +91,8 @@ def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> l
     with cluster.operator.acting("remove", [name]):
         reply = _request_removal(cluster, name, leader, "DELETE", f"/nodes/{name}", _deadline(timeout_s))
         if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:
-            raise Refused(f"{leader.name} does not remove {name}: {reply.error}")
-        cluster.say(f"waiting until {name} is no voter any more")
+            raise Refused(f"{leader.name} could not remove {name}: {reply.error}")
+        cluster.say(f"waiting until {name} is no longer a voter")
         cluster.wait(
             lambda s: s.leader is not None and not _votes(s, name), timeout_s or CHANGE_S, f"{name} to be removed"
         )
@@ -100,7 +100,7 @@ def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> l
     ask(cluster.run_dir, "drop", name=name)
     done = f"removed {name} from the cluster"
     if reply is not None and reply.status == NO_MEMBER:
-        done = f"{name} was no member any more"
+        done = f"{name} had already been removed"
     return [done, *stopped, f"the files of {name} stay until `clean`"]
 
 
@@ -114,7 +114,7 @@ def transfer(cluster: Cluster, name: str | None, timeout_s: float = CHANGE_S) ->
     with cluster.operator.acting("transfer", [leader.name, target.name]):
         reply = _call(cluster, leader, "POST", "/leader", {"target": target.name}, timeout_s=timeout_s)
         if reply is not None and reply.status >= 300:
-            raise Refused(f"{leader.name} does not hand over: {reply.error}")
+            raise Refused(f"{leader.name} could not transfer its leadership: {reply.error}")
         cluster.say(f"waiting until {target.name} leads")
         after = cluster.wait(
             lambda s: s.leader is not None and s.leader.name == target.name, timeout_s, f"{target.name} to lead"
@@ -155,13 +155,15 @@ def _one(cluster: Cluster, selector: str) -> Member:
     if len(chosen) != 1:
         raise Refused(f"one node at a time: {selector!r} selects {len(chosen)}")
     if chosen[0].pid is None:
-        raise Refused(f"{chosen[0].name} does not run, so it cannot leave by itself: `dkv-harness remove` takes it out")
+        raise Refused(
+            f"{chosen[0].name} is not running, so it cannot leave by itself: `dkv-harness remove` takes it out"
+        )
     return chosen[0]
 
 
 def _leader(survey: Survey) -> Member:
     if survey.leader is None:
-        raise Refused("there is no leader, and only a leader can do that; `dkv-harness status` tells why")
+        raise Refused("there is no leader, and only a leader can do that; `dkv-harness status` shows why")
     return survey.leader
 
 

@@ -61,7 +61,7 @@ def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
 def _require_sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
     survey = cluster.survey_for("leader")
     if survey.leader is None:
-        raise Refused("there is no leader of group 1, which decides on moves; `dkv-harness status` tells why")
+        raise Refused("there is no leader of group 1, which decides on moves; `dkv-harness status` shows why")
     if survey.table is None or not survey.groups:
         raise Refused("this cluster has one group, so nothing can move: `down` and then `up --groups 6` shard it")
     if group not in survey.groups:
@@ -76,7 +76,7 @@ def _move(cluster: Cluster, survey: Survey, request: Mapping[str, Any], what: st
     table = command(survey.leader.rest, "POST", MOVES, request, MOVE_S, cluster.credentials)
     sentences = [f"moved {what} in {time.monotonic() - began:.2f} s"]
     if table.balance and not table.settled:
-        sentences.append("balancing is on, so the cluster now evens out by moving something else")
+        sentences.append("balancing is on, so the cluster may now move something else to rebalance")
     return sentences
 
 

@@ -39,5 +39,6 @@ def advice(access: Access, run_dir: RunDir | None) -> str:
         needed.append(f"a token such as that in {run_dir.root_token if run_dir else '$DKV_TOKEN_FILE'}")
     return (
         f"requests to the nodes failed for lack of credentials. Your own HTTP client needs {' and '.join(needed)}: "
-        'see "TLS and tokens" in harness/docs/locust.md, or derive the user from KvUser and call its get and set'
+        "configure it to trust the CA and send the token as `Authorization: Bearer TOKEN`, or derive the user from "
+        "KvUser and call its get and set"
     )

@@ -275,13 +275,13 @@ def _ask_for_members(address: str, access: Access) -> dict[str, Any]:
         reply = access.get(address, "/nodes", ASK_S)
         if reply.get("code") == "UNAUTHORIZED":
             raise NoCluster(
-                f"the node at {address} wants a token that it knows: name its file in DKV_TOKEN_FILE, and the node by "
+                f"the node at {address} requires a valid token: name its file in DKV_TOKEN_FILE, and the node by "
                 "--host or DKV_NODES. A host that is typed into the page gets no token"
             )
     except Unanswered as error:
         cause = error.__cause__
         if isinstance(cause, ssl.SSLError):
-            raise NoCluster(f"no TLS with the node at {address}: {cause}; DKV_TLS_CA names its CA") from error
+            raise NoCluster(f"TLS with the node at {address} failed: {cause}; DKV_TLS_CA names its CA") from error
         raise NoCluster(f"the node at {address} does not answer: {cause}") from error
     except UnicodeError as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error

@@ -159,7 +159,7 @@ async def _carry_out(order: Order, cluster: Cluster, parent: Parent) -> None:
     cluster.cancelled.clear()
     ending = asyncio.create_task(asyncio.to_thread(wait_for_end))
     reporting = asyncio.create_task(report_progress())
-    error = "a defect of the testbed; see its traceback"
+    error = "a bug in the testbed; see its traceback"
     try:
         await driver.run(keep_faults_until_end)
         error = ""

@@ -92,7 +92,7 @@ class Foreign(UnderLoad):
     def _started(self, events: Sequence[Event]) -> tuple[Node, ...]:
         """Start the nodes once, with the FUSE disks and the kernel network that ``events`` need, where available."""
         if isinstance(self._environment.runner, WorkerRunner):
-            raise NoCluster("the master has named no nodes")
+            raise NoCluster("the Locust master sent no node addresses")
         if self._process is None:
             has_kernel = not self._for_application and self._enter_namespace(events)
             system = self._options.dkv_system

@@ -81,14 +81,14 @@ class Preload:
         name = options.dkv_system
         if plan.workload:
             name = f"{options.dkv_workload} ({plan.workload.title})"
-        self._say(f"{name}: writing {options.dkv_keys:,} records first")
+        self._say(f"{name}: preloading {options.dkv_keys:,} records")
         self.why_not = ""
         try:
             cluster.fill("v" * plan.value_bytes, self._progress(name))
         except NoCluster as error:
             if plan.workload:
                 raise
-            self.why_not = "the cluster did not take them"
+            self.why_not = "the cluster did not accept them"
             self._say(masked(f"{name}: {error}"))
         self._tried_for = wanted
         self.stored_keys = cluster.key_count()

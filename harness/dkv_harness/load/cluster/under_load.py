@@ -125,7 +125,7 @@ class UnderLoad(ABC):
             self._set_host(self._as_host() if is_for_all else None)
         self._host = environment.host or ""
         if not self.addresses:
-            return "dkv: no cluster runs or is named, so only the application's requests are judged"
+            return "dkv: no cluster is running or was specified, so only the application's requests are judged"
         if not (environment.host or has_application):
             self.default_host = self._as_host()
         nodes = counted(self.node_count, "node")

@@ -101,7 +101,7 @@ def parse_requirement(text: str) -> tuple[Term, ...]:
 def _term(text: str) -> Term:
     match = _TERM.fullmatch(text)
     if match is None:
-        raise ValueError(f"--dkv-require: {text!r} is no comparison; a requirement looks like '{EXAMPLE}'")
+        raise ValueError(f"--dkv-require: {text!r} is not a comparison; a requirement looks like '{EXAMPLE}'")
     name, measure, sign, limit, unit = match.groups()
     term = Term(text, None, measure, sign, float(limit), unit)
     if unit not in _MICROS and not math.isnan(limit_s := seconds_in(limit + unit, needs_unit=True)):
@@ -146,7 +146,7 @@ def _flaw(term: Term) -> str:
         )
     if term.measure in (*EVENT_TIMES, SLOW):
         return "is not measured for one name: of an event's results only the stall is, as in buy.stall<1s"
-    return "measures nothing that is known: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
+    return "names an unknown metric: there are percentiles such as p50 and p99.9, mean, max, failures and rate"
 
 
 def judge(terms: Iterable[Term], latencies: Latencies, seconds: float, costs: Sequence[Cost] = ()) -> list[Finding]:

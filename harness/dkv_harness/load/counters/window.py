@@ -155,7 +155,7 @@ class Window:
         """Return a line on the generator's CPU use and punctuality."""
         parts = [f"{self.generator_share:.0%} of a core"]
         if self.late_micros:
-            parts.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
+            parts.append(f"99% of the requests were sent within {wording.number(self.late_p99_ms)} ms of schedule")
         if added := self.counts["added"]:
             parts.append(f"{counted(added, 'user')} added to keep the rate")
         return f"load generator: {'; '.join(parts)}"
@@ -166,14 +166,14 @@ class Window:
         both = (Affects.LATENCY, Affects.THROUGHPUT)
         if self.generator_share > GENERATOR_SHARE_MAX:
             less = "a lower --dkv-rate" if self.late_micros else "fewer users"
-            text = f"the load generator was too busy: latencies contain its queue. Use {less} or --processes."
+            text = f"the load generator was too busy: its queueing inflates the latencies. Use {less} or --processes."
             yield Caveat(text, latency if self.late_micros else both)
         elif self.was_late:
-            text = "the load generator was late, which the whole test's latencies contain. Give it a core."
+            text = "Locust fell behind schedule, which inflates the whole test's latencies. Give it a core."
             yield Caveat(text, latency)
         unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:
-            text = f"no more users could be added: {queued:,} requests waited for one, which their latencies contain."
+            text = f"no more users could be added: {queued:,} requests waited for one, which inflates their latencies."
             yield Caveat(f"{text} {unsent:,} were never sent.", both) if unsent else Caveat(text, latency)
         elif unsent > self.latencies.successes() / 100:
             yield Caveat(f"the load generator was behind: {unsent:,} requests were never sent.", both)

@@ -177,16 +177,16 @@ class Course:
         if lower is None:
             self._carry_out(began_s)
         elif not is_repeat:
-            run.say("dkv: the quiet window was strained; repeating it")
+            run.say("dkv: the baseline before the first event was overloaded; repeating it")
             self._pause(offering)
             self._events_at(rate_per_s, lowerings, is_repeat=True)
         elif lower < RATE_PER_S_MIN:
             self.trouble = "no request ended before the first event: does the cluster serve?"
         elif not lowerings:
-            unheld = f"{rate_per_s:,g} requests per second were not held before any event"
+            unheld = f"{rate_per_s:,g} requests per second could not be sustained even before the first event"
             self.trouble = f"{unheld}{shortfall.cause(run.ledger.window)}; try --dkv-rate {lower:g}"
         else:
-            run.say(f"dkv: {rate_per_s:g} requests per second are too many here; beginning again at {lower:g}")
+            run.say(f"dkv: {rate_per_s:g} requests per second cannot be sustained; restarting at {lower:g}")
             self._pause(offering)
             run.environment.stats.reset_all()
             run.plan = replace(run.plan, rate_per_s=lower)
@@ -255,6 +255,8 @@ class Course:
     def _wait_failures_end(self, until_s: float) -> None:
         """End the measurement, but keep up the load and the faults."""
         self._run.ledger.freeze()
-        self._run.say(f"dkv: requests still fail; the load goes on until that ends, for {OVERTIME_S_MAX:g} s at most")
+        self._run.say(
+            f"dkv: requests still fail; the load continues until they succeed, for {OVERTIME_S_MAX:g} s at most"
+        )
         while time.monotonic() < until_s and self._do_failures_last():
             sleep(OVERTIME_POLL_S)

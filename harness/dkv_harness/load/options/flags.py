@@ -110,20 +110,26 @@ def add_flags(parser: Any) -> None:
     add("--dkv-out", "keep the run and its plots in this directory", default="", metavar="DIR")
     ramp = "in place of -u and -r: 30s:100,2m:100,10s:0 rises to 100 users in 30 s, holds them, and falls to none"
     add("--dkv-ramp", ramp, on_page=False, default="", metavar="TIME:USERS,…")
-    add("--dkv-event-time", "seconds of a window after its command", type=_seconds, default=WINDOW_S)
+    add("--dkv-event-time", "seconds to measure after each event", type=_seconds, default=WINDOW_S)
     client = "Client or AsyncClient of dkv, or raw answers (auto: Client with events, else raw)"
     add("--dkv-client", client, default=AUTO, choices=CLIENTS)
     workloads = (NO_WORKLOAD, *ycsb.WORKLOADS)
-    add("--dkv-workload", "in place of the users' own mix", type=_workload, default=NO_WORKLOAD, choices=workloads)
-    add("--dkv-read-share", "of gets, from 0 to 1; the rest are sets", default="", metavar="SHARE")
-    add("--dkv-keys", "how many there are", type=int, default=KEYS, action=_GivenKeys)
+    add(
+        "--dkv-workload",
+        "a workload to run in place of the users' own mix",
+        type=_workload,
+        default=NO_WORKLOAD,
+        choices=workloads,
+    )
+    add("--dkv-read-share", "the share of gets, from 0 to 1; the rest are sets", default="", metavar="SHARE")
+    add("--dkv-keys", "the number of keys", type=int, default=KEYS, action=_GivenKeys)
     add("--dkv-zipf", "skew of the keys; 0 is uniform", type=float, default=ycsb.THETA)
     size = f"bytes, or such as 1KB (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})"
     add("--dkv-value-size", size, default="", metavar="SIZE")
     add("--dkv-level", "of reads", default="linearizable", choices=("linearizable", "weak", "none", "strong"))
     add(
         "--dkv-reads",
-        "auto follows the leader's invitation; spread asks all nodes",
+        "auto reads from followers when the leader is busy; spread asks all nodes",
         default=AUTO,
         choices=(AUTO, SPREAD),
     )
@@ -209,13 +215,15 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
         rate_per_s = rate_per_s or EVENTS_RATE_PER_S
     if options.dkv_find_limit:
         if stages:
-            raise ValueError("--dkv-find-limit chooses the rates itself: give --dkv-rate only the first, and no ramp")
+            raise ValueError(
+                "--dkv-find-limit chooses the rates itself: --dkv-rate may set the starting rate, but no ramp"
+            )
         rate_per_s = math.ceil(rate_per_s or limit.FIRST_PER_S)
         if all(term.measure == RATE for term in terms):
             terms += parse_requirement(limit.USUAL_REQUIREMENT)
     if rate_per_s and options.dkv_ramp:
         raise ValueError(
-            "--dkv-ramp changes the users, which changes nothing at a given rate: leave out one of the two. "
+            "--dkv-ramp changes the number of users, which has no effect at a fixed rate: leave out one of the two. "
             "The rate is ramped by --dkv-rate 30s:1000,1m:1000"
         )
     workload = _chosen_workload(options)
@@ -331,5 +339,5 @@ def _chosen_workload(options: Any) -> ycsb.Workload | None:
     if options.dkv_workload not in ycsb.WORKLOADS:
         raise ValueError(f"--dkv-workload {options.dkv_workload}: expected one of {', '.join(ycsb.WORKLOADS)}")
     if _has_tags(options):
-        raise ValueError("--dkv-workload has a mix of its own, in which tags choose nothing: leave out one of the two")
+        raise ValueError("--dkv-workload has a mix of its own, so tags have no effect: leave out one of the two")
     return ycsb.WORKLOADS[options.dkv_workload]

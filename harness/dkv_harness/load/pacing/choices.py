@@ -86,7 +86,7 @@ def fit_users(environment: Any, operations: Sequence[str]) -> None:
         if tasks := [task for task in user.tasks if not getattr(task, "locust_tag_set", set()) & lacking]:
             user.tasks = tasks
         elif not isinstance(environment.runner, WorkerRunner):
-            raise ValueError(f"{user.__name__} needs what only dkv has: an adapter reads, writes and may delete")
+            raise ValueError(f"{user.__name__} works only with dkv: adapters support only reads, writes and deletes")
 
 
 def drop_unnamed_users(environment: Any, options: Any) -> None:
@@ -125,7 +125,7 @@ def drop_idle_users(environment: Any, options: Any) -> None:
     busy = [user for user in environment.user_classes if any(map(stays, user.tasks))]
     if not busy and any(map(is_ours, environment.user_classes)):
         raise ValueError(
-            "the tags leave no task. There are read, write, get, set and delete; scan and txn if WideUser is named; "
-            "watch if WatchUser is named"
+            "no task matches the tags. The tags are read, write, get, set and delete; scan and txn if WideUser is "
+            "named; watch if WatchUser is named"
         )
     environment.user_classes[:] = busy or environment.user_classes

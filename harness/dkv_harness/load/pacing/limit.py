@@ -81,7 +81,7 @@ def judged(rate_per_s: int, window: Window, terms: Sequence[Term], peak_per_s: f
     unmet = tuple(finding for finding in findings if not finding.held)
     missed = [*map(str, unmet)]
     if _is_behind(rate_per_s, window):
-        missed.append(f"only {wording.number(window.rate_per_s)} a second were answered")
+        missed.append(f"only {wording.number(window.rate_per_s)} per second were answered")
     return Step(rate_per_s, window, tuple(missed), bool(missed) and peak_per_s >= PEAK_SHARE_MIN * rate_per_s, unmet)
 
 
@@ -174,9 +174,9 @@ def conclusion(steps: Sequence[Step]) -> str:
     if not steps:
         return "limit: the test ended before the first step did"
     held = best(steps)
-    parts = [f"{held.rate_per_s:,} requests a second held" if held else "no rate held"]
+    parts = [f"{held.rate_per_s:,} requests per second held" if held else "no rate held"]
     if failed := lowest_missed(steps):
-        parts.append(f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} a second")
+        parts.append(f"{failed.rate_per_s:,} did not" if held else f"not even {failed.rate_per_s:,} per second")
     return f"limit: {', '.join(parts)}"
 
 

@@ -101,7 +101,7 @@ class Raised:
                 if isinstance(error, RuntimeError) and isinstance(error.__context__, GreenletExit):
                     raise GreenletExit from None
                 if OWN not in self._first:  # A listener of requests would fill the log.
-                    logging.getLogger(__name__).exception("dkv: an exception reached dkv's own code")
+                    logging.getLogger(__name__).exception("dkv: unexpected exception in dkv's own code")
                 self.note(OWN, error)
                 self.has_defect = True
                 return then()

@@ -21,7 +21,7 @@ def of_terms(
     terms = [finding.term for finding in findings if finding.held and finding.term.event is not None]
     if terms and unused_cluster:
         texts = ",".join(term.text for term in terms)
-        yield f"{texts} has shown nothing: the application sent this cluster no request {unused_cluster}"
+        yield f"{texts} was not tested: the application sent this cluster no request {unused_cluster}"
     if of_times := [term for term in terms if term.measure in EVENT_TIMES]:
         requests = [*ledger.log.requests(), *waiting, *table.silences(ledger), *as_requests(ledger.window.pauses_s)]
         for term in of_times:
@@ -33,7 +33,7 @@ def of_machine(findings: Sequence[Finding], cores: Cores) -> Iterator[str]:
     """Yield a warning if a recovery was missed on a full machine, where a node's start takes time from all others."""
     recoveries = [finding for finding in findings if finding.term.measure == "recovery" and finding.value is not None]
     if cores.is_machine_full and not all(finding.held for finding in recoveries):
-        yield f"the recovery may be that of {cores.cause()}; lower the load, or free some cores"
+        yield f"the recovery time may be due to {cores.cause()}; lower the load, or free some cores"
 
 
 def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[Cost]) -> Iterator[str]:
@@ -46,4 +46,4 @@ def _of_sparse(term: Term, ordered: Sequence[Request], costs: Sequence[Cost]) ->
     gap_ms, number = max(gaps_ms, default=(0, 0))
     if gap_ms > (term.limit_ms or 0):
         gap = wording.duration(gap_ms)
-        yield f"{term.text} has shown nothing in event {number}: requests were too sparse, up to {gap} apart"
+        yield f"{term.text} was not tested in event {number}: requests were too sparse, up to {gap} apart"

@@ -111,7 +111,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         else:
             caveats += _about([early], Affects.THROUGHPUT)
     if not reasons and not _has_requests(measured, costs, happened, plan):
-        reasons.append(Reason(Cause.NO_LOAD, "no request ended while the test measured, so it shows nothing"))
+        reasons.append(Reason(Cause.NO_LOAD, "no request completed in the measured period, so there is no result"))
     if happened.own_exit_code:
         reasons.append(Reason(Cause.OWN_EXIT_CODE, f"it has set the exit code {happened.own_exit_code}"))
     verdict = Verdict(plan, window, reasons, findings, costs, happened.steps, happened.history, happened.lost_users_s)

@@ -30,12 +30,12 @@ from dkv_harness.results.causes import Profile
 from dkv_harness.results.record import Caveat, EventResult, Result
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
-OVERTIME = "failures lasted beyond the list, so the load went on for {:.1f} s; only Locust's own tables have that time"
+OVERTIME = (
+    "failures lasted beyond the last event, so the load continued for {:.1f} s; only Locust's own tables have that time"
+)
 PASSED = "PASSED"
 FAILED = "FAILED"
-CLOSED_LOOP = (
-    "users wait for their answers, so they send less during a stall: that hides a part of it, in slow % and p99"
-)
+CLOSED_LOOP = "users wait for their answers, so they send less during a stall: slow % and p99 understate it"
 
 
 class Cause(Enum):
@@ -163,9 +163,9 @@ class Verdict:
         if self.steps:
             rate_per_s = self._shown_step.rate_per_s
             shares = ()
-        loop = f"open loop, {rate_per_s:,.10g} a second offered" if rate_per_s else "closed loop"
+        loop = f"open loop, {rate_per_s:,.10g} per second offered" if rate_per_s else "closed loop"
         if rate_varies:
-            loop = f"open loop, {window.due / window.seconds:,.0f} a second offered on average"
+            loop = f"open loop, {window.due / window.seconds:,.0f} per second offered on average"
         latencies = window.latencies
         head, *rows = success_lines(result)
         found = [

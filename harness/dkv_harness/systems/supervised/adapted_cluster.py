@@ -46,7 +46,9 @@ def prepare(run_dir: RunDir, spec: ClusterSpec) -> startup.PreparedCluster:
         run_dir.remove()
     elif known is not None:
         if spec.node_command is not None and run_dir.supervisor_pid() is None:
-            raise Refused(f"the cluster in {run_dir.path} keeps its node command: `dkv-harness clean` deletes it")
+            raise Refused(
+                f"the cluster in {run_dir.path} cannot change its node command: `dkv-harness clean` deletes it"
+            )
         return startup.prepare(run_dir, spec)
     kind = registry.find(spec.system)
     adapter = kind(() if spec.node_command is None else startup.words_of(spec.node_command))

@@ -158,8 +158,8 @@ class Supervised:
         for name, mount in [*self._mounts.items()]:
             if failure := mount.failure:
                 raise Refused(
-                    f"the testbed's file system under {name} has failed, which says nothing of the nodes: {failure} "
-                    f"(see {self.run_dir.data(name).with_name(LOG)})"
+                    f"the testbed's file system under {name} has failed, so there is no verdict on the nodes: "
+                    f"{failure} (see {self.run_dir.data(name).with_name(LOG)})"
                 )
         return [masked(sentence) for _, sentence in self._crashed()]
 

@@ -114,10 +114,10 @@ class DkvSystem(Supervised):
             self.first_write_s = serving.first_write_s
             if serving.all_voters_s is None:
                 raise Undecided(
-                    "it serves, but not every node is a voter: the machine is too busy, or something is wrong"
+                    "the cluster serves, but not every node is a voter: the machine is too busy, or something is wrong"
                 )
             if serving.settled_s is None:
-                raise Undecided(f"it serves, but its groups have not settled within {moves.SETTLE_S:g} s")
+                raise Undecided(f"the cluster serves, but its groups have not settled within {moves.SETTLE_S:g} s")
             self.user = security.client_credentials(self.run_dir, plan.roster)
 
         await self._serving(wait)

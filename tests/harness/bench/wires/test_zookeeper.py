@@ -86,7 +86,7 @@ def test_an_error_within_a_multi_undoes_all_of_it(body: bytes, error: int) -> No
 
 
 def test_who_speaks_something_else_is_noticed() -> None:
-    with pytest.raises(ValueError, match="this is no ZooKeeper"):
+    with pytest.raises(ValueError, match="not a ZooKeeper server"):
         list(wire.Replies().feed(b"HTTP/1.1 400 Bad Request\r\n\r\n"))
 
 

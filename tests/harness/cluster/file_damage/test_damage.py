@@ -68,7 +68,7 @@ def test_an_offset_is_kept_and_chooses_a_file_that_has_it() -> None:
         (FILES, Aim(file="old", offset=100), "old has 100 bytes, and no byte 100"),
         (FILES, Aim(offset=10**9), "log, its largest file, has 409600 bytes"),
         (FILES, Aim(DamageKind.FLIP_BIT, "empty"), "empty has 0 bytes"),
-        (FILES, Aim(DamageKind.LOSE_FILE, offset=1), "takes the whole file"),
+        (FILES, Aim(DamageKind.LOSE_FILE, offset=1), "affects the whole file"),
     ],
 )
 def test_what_cannot_be_done_is_refused(files: list[DataFile], aim: Aim, why: str) -> None:

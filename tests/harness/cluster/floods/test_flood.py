@@ -165,4 +165,4 @@ async def test_each_kind_is_served_with_tls_and_tokens_and_an_unserved_flood_mis
         cluster.operator.end_floods()
         await system.stop()
     assert [len(window.floods) for window in driver.windows] == [0, 0, 1]
-    assert costs([], driver.windows)[2].error.startswith("the flood of 2 values got 0 done in ")
+    assert costs([], driver.windows)[2].error.startswith("the flood of 2 values completed 0 requests in ")
