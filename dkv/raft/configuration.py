@@ -33,7 +33,7 @@ def encode_change(op: ChangeOp, node: NodeId) -> bytes:
     id.
     """
     if op not in OPS or not NODE_ID.fullmatch(node):
-        raise ValueError(f"not a change of voters: {op!r} {node!r}")
+        raise ValueError(f"invalid membership change: {op!r} {node!r}")
     name = node.encode("ascii")
     return _HEAD + op.encode("ascii") + _MIDDLE + len(name).to_bytes(4, "little") + name + _TAIL
 
@@ -45,7 +45,7 @@ def decode_change(command: bytes) -> tuple[ChangeOp, NodeId]:
     for op in OPS:
         if text == op.encode("ascii") and NODE_ID.fullmatch(node) and command == encode_change(op, node):
             return op, node
-    raise ValueError(f"not a canonical change of voters ({len(command)} bytes)")
+    raise ValueError(f"malformed membership change entry ({len(command)} bytes)")
 
 
 def is_change(command: bytes) -> bool:

@@ -66,7 +66,7 @@ class Guard:
                 raise BadMessage(f"entry {entry.index} of term {entry.term} does not follow {index - 1} of term {term}")
             term = entry.term
             if not entry.command or entry.command[0] not in (REGULAR, NO_OP, CONFIGURATION):
-                raise BadMessage(f"entry {entry.index} is of no known kind")
+                raise BadMessage(f"entry {entry.index} has an unknown type")
             if is_change(entry.command):
                 try:
                     decode_change(entry.command)

@@ -333,7 +333,7 @@ class Host:
         elif self._is_flushing and hosted.replica.needs_no_flush(sender, message):
             self._receive_beside_commit(hosted, sender, message)
         elif self._inbox_bytes + len(body) > INBOX_BYTES_MAX:
-            self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes wait for a turn")
+            self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes are already queued")
         else:
             self._inbox_bytes += len(body)
             hosted.has_work = True
@@ -632,7 +632,7 @@ class Host:
     def _finish(self, commit_s: float | None, loop_ran_s: float) -> None:
         # The commit has returned. Only from here on may peers and clients learn of what it recorded.
         if self.space.full:
-            log.warning("there is room on the disk again: this node goes on")
+            log.warning("there is room on the disk again: resuming")
         self._phase = _IDLE
         self.space.full = False
         self.turns += 1
@@ -758,7 +758,7 @@ class Host:
         self._timer.cancel()
         if self._turn_handle is not None:
             self._turn_handle.cancel()
-        stopping = ShuttingDown("This node is stopping; another one serves.")
+        stopping = ShuttingDown("This node is stopping; try another node.")
         for hosted in self._groups.values():
             hosted.source.refuse(stopping)
         self.waiters.fail_all(stopping)

@@ -114,7 +114,7 @@ class _LogJournal(Journal):
         self.log.truncate_from(self.log.first_index + offset)
 
     def deleteEntriesTo(self, offset: int) -> None:
-        raise FatalError("the library trims the log only after a dump, and it makes none")
+        raise FatalError("unexpected call: pysyncobj must not trim the log")
 
     def _destroy(self) -> None:
         pass
@@ -155,7 +155,7 @@ class _NoDumps(os.PathLike[str]):
         return 0, None
 
     def serialize(self, data: Any, index: int) -> None:
-        raise FatalError("the library must not dump the state")
+        raise FatalError("pysyncobj must not dump the state")
 
     def getTransmissionData(self, node: Node) -> tuple[str, bool, bool]:
         return "pull a snapshot", True, True
@@ -270,7 +270,7 @@ def _configuration(
     options: Options, journal: _LogJournal, dumps: _NoDumps, role_changed: Callable[[int, int], None]
 ) -> SyncObjConf:
     def never_called(*_: Any) -> None:
-        raise FatalError("the library must neither dump nor load the state")
+        raise FatalError("pysyncobj must neither dump nor load the state")
 
     return SyncObjConf(
         autoTick=False,

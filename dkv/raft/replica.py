@@ -420,7 +420,7 @@ class Replica(Generic[M]):
     def _not_leading(self) -> DkvError:
         if self.leader is None:
             return no_leader()
-        return NotLeader("This node does not lead; nothing was changed. Send it to the leader.")
+        return NotLeader("This node is not the leader; nothing was changed. Send it to the leader.")
 
     # ---- the turn
 

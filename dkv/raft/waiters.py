@@ -67,7 +67,7 @@ class Waiter:
             text = f"The {self.what} was not confirmed within its deadline; it may still take effect."
             self.fail(Timeout(text, outcome=Outcome.UNKNOWN))
         else:
-            text = f"The {self.what} was not taken up within its deadline; nothing was changed. Try again."
+            text = f"The {self.what} was not started within its deadline; nothing was changed. Try again."
             self.fail(Timeout(text, outcome=Outcome.NOT_APPLIED))
 
 

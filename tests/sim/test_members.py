@@ -240,7 +240,7 @@ def test_a_pickle_from_the_network_never_reaches_the_library(pickled: bytes) -> 
 def test_without_the_rule_the_log_refuses_it_still() -> None:
     stage = led_by_a(B, C)
     entry = Entry(b"\x02" + pickle.dumps(Bomb()), 3, 1)
-    with mock.patch.object(Guard, "check_entries"), pytest.raises(ValueError, match="canonical"):
+    with mock.patch.object(Guard, "check_entries"), pytest.raises(ValueError, match="malformed membership change"):
         stage[B].receive(A, AppendEntries(1, 2, 1, 2, [entry]))
     assert Bomb.heard == []
 

@@ -459,4 +459,4 @@ def test_chaos_keeps_no_secret_of_its_node_command_and_a_replay_asks_for_it(tmp_
     kept = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
     assert re.findall(b"sesame|hunter2", kept + out.encode()) == []
     code, out = run(tmp_path, *chaos, "--replay", "out")
-    assert (code, "give --node-command once more" in out) == (64, True), out
+    assert (code, "masked secret; pass it again" in out) == (64, True), out

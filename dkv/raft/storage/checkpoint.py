@@ -104,7 +104,7 @@ def encode_record_head(data: bytes) -> bytes:
 def decode_record_head(head: bytes) -> tuple[int, int] | None:
     """Return the length and CRC of the record that follows, or None if the footer begins here."""
     if len(head) < RECORD.size:
-        raise CheckpointCorrupt("it ends within a block")
+        raise CheckpointCorrupt("the file is truncated within a block")
     length, crc = RECORD.unpack(head)
     if length == _FOOTER_MARKER:
         return None
@@ -168,7 +168,7 @@ def check_prologue(data: bytes) -> int:
     if version > FORMAT_OF_SEED:
         raise CheckpointCorrupt(f"it has format {version}, and this dkv knows {FORMAT_OF_SEED}")
     if version < FORMAT:
-        raise CheckpointCorrupt(f"there is no format {version}")
+        raise CheckpointCorrupt(f"unknown checkpoint format {version}")
     return version
 
 
@@ -270,7 +270,7 @@ class FileCheckpoints:
             raise CheckpointCorrupt(f"{self.path(index)} is of group {file.header.group}, at {file.header.last.index}")
         if file.header.cluster != self._cluster:
             file.close()
-            raise CheckpointCorrupt(f"{self.path(index)} is of another cluster ({file.header.cluster})")
+            raise CheckpointCorrupt(f"{self.path(index)} belongs to another cluster ({file.header.cluster})")
         return file
 
     def foreign(self) -> list[Path]:

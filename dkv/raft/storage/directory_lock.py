@@ -34,7 +34,7 @@ def open_directory(directory: Path, files: Files) -> DirectoryLock:
     except OSError as error:
         raise unusable(Path(error.filename or directory), error) from error
     except ValueError as error:
-        raise StartupError(f"the data directory {str(directory)!r} cannot be one: {error}") from None
+        raise StartupError(f"the data directory {str(directory)!r} cannot be used: {error}") from None
     return DirectoryLock(directory)
 
 

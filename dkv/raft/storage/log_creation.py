@@ -133,7 +133,7 @@ def _check_leftovers(directory: Path, files: Files, identity: bytes | None) -> N
     if identity is not None:
         for name, manifest in manifests.items():
             if manifest is not None and manifest.identity != identity:
-                raise mixed_logs(directory, f"{name} is of another node")
+                raise mixed_logs(directory, f"{name} belongs to another node")
         return
     names = files.names(directory)
     is_unused = NEW_MARKER in names and all(each is not None and not each.states for each in manifests.values())

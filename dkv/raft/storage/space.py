@@ -47,7 +47,7 @@ HYSTERESIS: Final = 1.25
 REFUSALS: Final = {
     Room.NONE: "disk is full: writes are refused until there is room",
     Room.UPKEEP: "disk is all but full: writes, deletes too, are refused until there is room",
-    Room.DELETES: "disk is nearly full: sets are refused until there is room, deletes go on",
+    Room.DELETES: "disk is nearly full: sets are refused until there is room, deletes still work",
 }
 """The text for each level that refuses writes. It follows "This node's" or "n1's"."""
 

@@ -299,7 +299,7 @@ class Storage:
         files = self._files
         drop_cache(directory / JOURNAL)  # After a failed flush, the page cache may hold records that the disk lacks.
         if log_database.is_log(_database_head(directory, files)):
-            raise mixed_logs(directory, f"{DATABASE} is a log of its own, and so is {JOURNAL}")
+            raise mixed_logs(directory, f"found two Raft logs: {DATABASE} (old format) and {JOURNAL}")
         self._opened = open_log(directory, files, self._repair)
         self._logs = {group: self._buffer(group, state) for group, state in self._store.states.items()}
         self._count_repairs()

@@ -67,7 +67,7 @@ class Budget:
             )
 
     def series(self) -> Series:
-        title = f"a budget of {_minutes(self.budget_s)} with --seed {self.dealer.seed}, a line after each run"
+        title = f"a budget of {_minutes(self.budget_s)} with --seed {self.dealer.seed}, one line per run"
         return Series(
             title, self._attempts(), self.coverage, self._place, seed=self.dealer.seed, spending=self._spending
         )

@@ -170,11 +170,11 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
     system = former.system if former else options["system"]
     for_dkv = (*OF_DKV, "backups", "flood")
     if system != "dkv" and (flags := [flag_of(name) for name in for_dkv if options.get(name)]):
-        raise UsageError(f"{', '.join(flags)}: the testbed can do that with dkv only, not with {system}")
+        raise UsageError(f"{', '.join(flags)}: supported only for dkv, not for {system}")
     if options.get("flood") is not None:
         flood.parse(options["flood"])
     if former and MASK in (former.cluster.node_command or "") and not options["node_command"]:
-        raise UsageError("the run has not kept the secret of its command: give --node-command once more")
+        raise UsageError("the saved --node-command has a masked secret; pass it again")
     chosen = recorded(former) if former else {}
     chosen |= {name: value for name, value in options.items() if value and name not in ("system", "nodes")}
     chosen |= {name: 0.0 for name in ("round_trip_s", "flush_s", "cpu") if options.get(name) == 0 and name in chosen}
@@ -202,7 +202,7 @@ def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fu
     """
     usual_s = former.cluster.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
     if asked_s is not None and system == "dkv" and not fuse:
-        raise UsageError("--writeback is about the testbed's file system, which dkv's nodes have only with --fuse")
+        raise UsageError("--writeback applies to the testbed's file system, which dkv's nodes have only with --fuse")
     return usual_s if asked_s is None else None if asked_s == math.inf else asked_s
 
 
@@ -400,7 +400,8 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
     shrinker = Shrinker(trials.run, options["reruns"] or SHRINK_RERUNS, say, options["shrink_s"])
     pair = _load_earlier_plan(original, setting)
     say(
-        f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails as {original} did; a line a run"
+        f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails as {original} did; one line "
+        "per run"
     )
     try:
         shrinker.shrink(pair, known.statistics.get("violation_seen_s", math.inf) if known else math.inf)

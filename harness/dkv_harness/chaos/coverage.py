@@ -155,14 +155,14 @@ class Coverage:
     def left_out(self) -> list[str]:
         """Return a sentence for each reason for which something was not tested."""
         idle = {
-            kind: "planned, but not seen to fire" if kind in self.total.faults else "in no decided run"
+            kind: "planned, but not seen to fire" if kind in self.total.faults else "not tested"
             for kind in self.scope.kinds
             if not self.total.faults.get(kind)
         }
         runs = self.total.workloads
         occasional = self.scope.occasional_checks.items()
         others = (
-            ("workloads", [name for name in self.scope.workloads if name not in runs], "in no decided run"),
+            ("workloads", [name for name in self.scope.workloads if name not in runs], "not tested"),
             (
                 "workloads",
                 [name for name, count in runs.items() if not count],

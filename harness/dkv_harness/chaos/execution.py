@@ -232,7 +232,7 @@ class Trials:
             return None
         except (Refused, Undecided) as error:
             # A cluster that did not start says nothing about the plan, so the search goes on.
-            self._say(f"a run could not be done, and counts as one that did not fail: {error}")
+            self._say(f"a run could not be completed, and counts as not reproducing the failure: {error}")
             shutil.rmtree(path, ignore_errors=True)
             return Outcome(False)
         failed = {check.name for check in verdict.checks if check.validity is Validity.INVALID}

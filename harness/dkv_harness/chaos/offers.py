@@ -122,7 +122,7 @@ def episode_kinds(options: Mapping[str, Any], means: Means, size: Size) -> tuple
     if means.adapter is not None and not means.adapter.elects_by_majority:
         raise UsageError(f"--episodes requires a majority to serve, but for {options['system']} {NO_MAJORITIES}")
     if not ClusterShape(min(size.nodes, size.layout.replicas or size.nodes)).spare:
-        raise UsageError("--episodes leaves a node out of each majority, so it takes three nodes and replicas or more")
+        raise UsageError("--episodes leaves a node out of each majority, so it needs three nodes and replicas or more")
     kinds = usable(kinds_for(means, options["faults"], size, 0), is_dkv=means.adapter is None)
     if not kinds:
         raise UsageError(
@@ -146,7 +146,7 @@ def _occasional_checks(offer: Offer) -> dict[str, str]:
         return {liveness.NAME: NO_MAJORITIES}
     reasons = {liveness.NAME: "it needs a run with episodes, which the budget or the options did not allow"}
     if offer.is_dkv:
-        reasons[idle_phase.NAME] = "in no decided run"
+        reasons[idle_phase.NAME] = "not tested"
     return reasons
 
 

@@ -35,12 +35,12 @@ def opening(plan: Plan, path: Path) -> str:
             if plan.episodes.is_timed
             else f"of {counted(len(plan.episodes.steps), 'step')}"
         )
-        return f"seed {plan.seed}: {counted(plan.nodes, 'node')}, episodes {length}; everything goes to {path}"
+        return f"seed {plan.seed}: {counted(plan.nodes, 'node')}, episodes {length}; output in {path}"
     families = Counter(KINDS[fault.kind].family for fault in plan.faults)
     faults = ", ".join(f"{count} {family}" for family, count in sorted(families.items())) or "none"
     return (
-        f"seed {plan.seed}: {counted(plan.nodes, 'node')}, {counted(plan.clients, 'client')}, "
-        f"{plan.operations.count} operations in {plan.duration_s:g} s; faults: {faults}; everything goes to {path}"
+        f"seed {plan.seed}: {counted(plan.nodes, 'node')}, {counted(plan.clients, 'client')}, {plan.operations.count} "
+        f"operations in {plan.duration_s:g} s; faults: {faults}; output in {path}"
     )
 
 

@@ -70,7 +70,7 @@ def of_seeds(seeds: Sequence[int], attempt: Callable[[int], Attempt], coverage: 
     def place(rows: Sequence[Row]) -> str:
         return f"{len(rows):>{len(str(len(seeds)))}}/{len(seeds)}  seed {rows[-1].seed:<{len(str(max(seeds)))}}"
 
-    return Series(f"{counted(len(seeds), 'seed')}, a line after each", map(attempt, seeds), coverage, place, len(seeds))
+    return Series(f"{counted(len(seeds), 'seed')}, one line per seed", map(attempt, seeds), coverage, place, len(seeds))
 
 
 def run_all(series: Series, known_file: Path | None, out: Path, *, as_json: bool) -> int:
@@ -79,7 +79,7 @@ def run_all(series: Series, known_file: Path | None, out: Path, *, as_json: bool
     rows = summary.rows
     results = Results()
     if not as_json:
-        print(f"{series.title}; everything goes to {out}", file=sys.stderr)
+        print(f"{series.title}; output in {out}", file=sys.stderr)
     warn_of(series.coverage.scope.unavailable)
     try:
         for attempt in series.attempts:
@@ -187,7 +187,7 @@ class _Summary:
 
     def _totals(self) -> list[str]:
         totals = triage.totals(self.rows, self._series.planned or len(self.rows), self._known)
-        totals += [f"Seed {seed} was begun too, but has no decision." for seed in self._coverage.dropped]
+        totals += [f"Seed {seed} was started, but has no verdict." for seed in self._coverage.dropped]
         if self._series.spending is not None:
             totals.append(self._series.spending())
         if self.is_interrupted:

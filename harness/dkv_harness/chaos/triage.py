@@ -146,10 +146,10 @@ def totals(rows: Sequence[Row], planned: int, known: Sequence[Known]) -> list[st
         f"{sum(row.ok for row in rows):,} operations succeeded under {faults}.",
     ]
     if kept := sum(row.kept for row in rows):
-        lines.append(f"Not run now: {counted(kept, 'seed')} with a verdict kept from before.")
+        lines.append(f"Skipped: {counted(kept, 'seed')} with a verdict kept from before.")
     if failed := Counter(each.partition(":")[0] for row in rows for each in row.assumptions):
         names = ", ".join(f'"{name}" in {count}' for name, count in failed.most_common())
-        lines.append(f"Valid runs that fell short of their own plans, by assumption: {names}.")
+        lines.append(f"Valid runs that tested less than planned, by unmet assumption: {names}.")
     if times_s := [row.found_s for row in rows if row.found_s is not None]:
         lines.append(f"Median time to a violation, of the runs that found one: {median(times_s):.1f} s.")
     for name in dict.fromkeys(entry.name for entry in known):

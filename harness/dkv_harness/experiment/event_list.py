@@ -85,7 +85,7 @@ def parse_events(text: str) -> tuple[Event, ...]:
         raise ValueError(f"expected 1 to {EVENTS_MAX} events, such as 'kill leader; start all' or churn")
     times_s = [event.at_s for event in events if event.at_s is not None]
     if times_s != sorted(times_s) or not all(1 <= at_s <= AT_S_MAX for at_s in times_s):
-        raise ValueError(f"times must rise, from 1s, which leaves a quiet window, to {AT_S_MAX}s")
+        raise ValueError(f"event times must be in ascending order, from 1s to {AT_S_MAX}s")
     return events
 
 
@@ -109,13 +109,13 @@ def _event(text: str) -> Event:
     timed = _AT.fullmatch(text)
     event = Event(timed[2], seconds_in(timed[1], needs_unit=True)) if timed else Event(text)
     if timed and math.isnan(event.at_s or 0.0):
-        raise ValueError(f"{text!r} is no event: {quoted(timed[1])} is not a time, written as {TIMES_WITH_UNIT}")
+        raise ValueError(f"{text!r} is not an event: {quoted(timed[1])} is not a time, written as {TIMES_WITH_UNIT}")
     words = event.words
     known = offered(Interface.EVENT)
     if BY_NAME.get(event.verb) not in known:
         raise ValueError(
-            f"{text!r} is no event: there are {', '.join(each.name for each in known)}, each also behind 'at 20s'; "
-            f"the lists {', '.join(NAMED)}; and @FILE"
+            f"{text!r} is not an event: there are {', '.join(each.name for each in known)}, each optionally after "
+            f"'at 20s'; the lists {', '.join(NAMED)}; and @FILE"
         )
     try:
         if event.verb == "flood":

@@ -103,7 +103,7 @@ def means_of(system: str | type[Adapter], no_kernel: str | None) -> Means:
     ``no_kernel`` says why the nodes do not run in network namespaces, where the kernel can cut their links. It is None
     if they do.
     """
-    no_relay = f"faults of links need the kernel's network, but {no_kernel}" if no_kernel else relay.obstacle()
+    no_relay = f"link faults need network namespaces, but {no_kernel}" if no_kernel else relay.obstacle()
     if system == "dkv":
         lacks = {Ability.CLIENTS: no_relay} if no_relay else {}
         lacks |= {Ability.RESET: no_relay} if no_kernel and no_relay else {}

@@ -226,7 +226,7 @@ def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Pr
         return Promise.LINEARIZABLE
     name = asked or (adapter.isolation() if adapter else Promise.LINEARIZABLE)
     if name not in ISOLATIONS:
-        raise UsageError(f"transactions are judged as {', '.join(ISOLATIONS)}, not as {name!r}")
+        raise UsageError(f"transactions can be checked as {', '.join(ISOLATIONS)}, not as {name!r}")
     if workload != LIST_APPEND.name and not Promise(name).reads_one_state:
         raise UsageError(
             f"{name} promises nothing that the workload {workload} could check: take list-append, or name a stronger "

@@ -435,7 +435,7 @@ async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_roo
     await cluster.until(lambda: cluster.pilot.decisions()[-1]["decision"] in ("transfer", "keep"))
     assert cluster.replica.changes == ([] if heir is None else [f"transfer {heir.identity}"])
     last = cluster.pilot.decisions()[-1]
-    assert "disk is nearly full: sets are refused until there is room, deletes go on" in last["reason"]
+    assert "disk is nearly full: sets are refused until there is room, deletes still work" in last["reason"]
     assert (last["decision"], last["member"]) == (("keep", "n1") if heir is None else ("transfer", heir.name))
 
 

@@ -58,7 +58,7 @@ def test_no_other_bytes_are_taken_for_a_change(node, data):
     ],
 )
 def test_anything_but_the_canonical_encoding_is_refused(command):
-    with pytest.raises(ValueError, match="not a canonical change"):
+    with pytest.raises(ValueError, match="malformed membership change"):
         decode_change(command)
 
 
@@ -74,7 +74,7 @@ def test_anything_but_the_canonical_encoding_is_refused(command):
     ],
 )
 def test_what_cannot_be_a_change_is_not_encoded(op, node):
-    with pytest.raises(ValueError, match="not a change"):
+    with pytest.raises(ValueError, match="invalid membership change"):
         encode_change(op, node)
 
 

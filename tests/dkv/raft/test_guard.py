@@ -118,11 +118,13 @@ def test_entries_that_follow_each_other_pass(entries):
         pytest.param([Entry(NO_OP, 5, 2)], "of term 2 does not follow 4 of term 3", id="a term below the one before"),
         pytest.param([Entry(NO_OP, 5, 4), Entry(NO_OP, 6, 3)], "does not follow", id="a term that falls"),
         pytest.param([Entry(NO_OP, 5, TERM + 1)], "does not follow", id="a term above the leader's"),
-        pytest.param([Entry(b"", 5, 3)], "entry 5 is of no known kind", id="an empty command"),
-        pytest.param([Entry(b"\x03\x80", 5, 3)], "of no known kind", id="the library's version entry"),
-        pytest.param([Entry(Kinds.PICKLE, 5, 3)], "not a canonical change", id="a real pickle"),
-        pytest.param([Entry(Kinds.BOMB, 5, 3)], "not a canonical change", id="a pickle that runs a program"),
-        pytest.param([Entry(Kinds.CHANGE + b".", 5, 3)], "not a canonical change", id="a change and one byte more"),
+        pytest.param([Entry(b"", 5, 3)], "entry 5 has an unknown type", id="an empty command"),
+        pytest.param([Entry(b"\x03\x80", 5, 3)], "has an unknown type", id="the library's version entry"),
+        pytest.param([Entry(Kinds.PICKLE, 5, 3)], "malformed membership change", id="a real pickle"),
+        pytest.param([Entry(Kinds.BOMB, 5, 3)], "malformed membership change", id="a pickle that runs a program"),
+        pytest.param(
+            [Entry(Kinds.CHANGE + b".", 5, 3)], "malformed membership change", id="a change and one byte more"
+        ),
     ],
 )
 def test_entries_that_the_library_must_not_see_are_refused(entries, diagnosis):

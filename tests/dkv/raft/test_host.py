@@ -553,7 +553,7 @@ async def applied(scene: Scene, index: int, deadline: float) -> None:
 async def test_a_nearly_full_disk_refuses_writes_but_not_reads(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(disk_space, "CHECK_S", 0.0)
     scene.storage.free = 999
-    with pytest.raises(NoSpace, match="sets are refused until there is room, deletes go on"):
+    with pytest.raises(NoSpace, match="sets are refused until there is room, deletes still work"):
         scene.host.space.check(1)
     scene.host.space.check(1, Room.DELETES)
     await applied(scene, 7, soon())

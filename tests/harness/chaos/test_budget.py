@@ -302,7 +302,7 @@ def test_a_run_that_is_cut_off_is_named(machine: Machine, budget_s: int, endless
     assert machine.chaos(f"--budget {budget_s} --seed 1").exit_code == code
     assert machine.now_s <= budget_s
     assert "the budget ended before its verdict" in machine.summary
-    assert ("Seed 1002 was begun too, but has no decision." in machine.summary) == (code == 0)
+    assert ("Seed 1002 was started, but has no verdict." in machine.summary) == (code == 0)
     cases = ElementTree.parse(machine.out / "junit.xml").findall("testcase")
     assert len(cases) == endless
     assert [each.tag for each in cases[-1]] == ["error" if code else "skipped"]
@@ -366,13 +366,13 @@ def test_a_verdict_is_kept_only_for_the_same_program(machine: Machine, named: st
     options = f"--seeds 1 --time 6 --system {__name__}:Store {named}"
     machine.found = lambda run: CRASH if run == 1 else []
     assert [machine.chaos(options).exit_code for _ in range(2)] == [1, 1]
-    assert "Not run now: 1 seed" in machine.summary
+    assert "Skipped: 1 seed" in machine.summary
     program.write_text("mended")
     assert machine.chaos(options).exit_code == 0
-    assert "Not run now" not in machine.summary
+    assert "Skipped" not in machine.summary
     assert len([*machine.out.glob("seed-1-before-*/verdict.json")]) == 1
     assert machine.chaos(options).exit_code == 0
-    assert "Not run now: 1 seed" in machine.summary
+    assert "Skipped: 1 seed" in machine.summary
 
 
 def test_a_budget_runs_again_after_a_fix_although_other_faults_fire(machine: Machine) -> None:

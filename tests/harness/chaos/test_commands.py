@@ -37,7 +37,7 @@ PROGRESS = Progress(
 def test_the_first_line_tells_the_seed_and_the_place() -> None:
     told = progress.opening(planned(2, "pause-blink")[0], Path("runs/x"))
     assert "seed 2: 5 nodes, 6 clients, 960 operations in 12 s; faults: " in told
-    assert told.endswith(" pause; everything goes to runs/x")
+    assert told.endswith(" pause; output in runs/x")
 
 
 def test_a_line_tells_everything() -> None:

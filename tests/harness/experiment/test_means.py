@@ -51,8 +51,8 @@ def test_a_run_sets_one_of_the_two_clocks(faults: str, by_seed: list[list[str]])
     [
         ("etcd", "clock", None, "libfaketime cannot set the monotonic clock of etcd"),
         ("zookeeper", "clock-jump", None, "libfaketime cannot set the monotonic clock of zookeeper"),
-        ("etcd", "partition", "nft is missing", "need the kernel's network, but nft is missing"),
-        ("dkv", "clients", "nft is missing", "need the kernel's network, but nft is missing"),
+        ("etcd", "partition", "nft is missing", "need network namespaces, but nft is missing"),
+        ("dkv", "clients", "nft is missing", "need network namespaces, but nft is missing"),
         ("dkv", "everything", "nft is missing", "name the other families"),
     ],
 )

@@ -120,7 +120,9 @@ def troubled(number: int, *troubles: Trouble, role: str = "follower", **status: 
 
 
 def low(name: str) -> Trouble:
-    return Trouble("disk_nearly_full", f"{name}'s disk is nearly full: sets are refused, deletes go on", check="disk")
+    return Trouble(
+        "disk_nearly_full", f"{name}'s disk is nearly full: sets are refused, deletes still work", check="disk"
+    )
 
 
 def full(name: str) -> Trouble:
@@ -140,7 +142,7 @@ LEADS = "leader n1 · term 7 · can lose"
         pytest.param(
             [troubled(1, low("n1"), role="leader"), member(2), member(3)],
             False,
-            f"DEGRADED · {LEADS} 1 more of 3 · n1's disk is nearly full: sets are refused, deletes go on",
+            f"DEGRADED · {LEADS} 1 more of 3 · n1's disk is nearly full: sets are refused, deletes still work",
             id="the leader's disk is nearly full",
         ),
         pytest.param(
@@ -152,7 +154,7 @@ LEADS = "leader n1 · term 7 · can lose"
         pytest.param(
             [member(1, "leader"), troubled(2, low("n2")), member(3)],
             True,
-            f"DEGRADED · {LEADS} 1 more of 3 · n2's disk is nearly full: sets are refused, deletes go on",
+            f"DEGRADED · {LEADS} 1 more of 3 · n2's disk is nearly full: sets are refused, deletes still work",
             id="a follower's is",
         ),
         pytest.param(

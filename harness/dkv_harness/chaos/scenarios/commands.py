@@ -60,7 +60,7 @@ def _build(given: Path, scratch: Path) -> Build:
                 wheel.extractall(scratch)
         return builds([folder])[0]
     except zipfile.BadZipFile as error:
-        raise UsageError(f"--from {given} is neither a folder nor a whole wheel: {error}") from error
+        raise UsageError(f"--from {given} is neither a folder nor a valid wheel: {error}") from error
     except UsageError as error:  # That message begins with `--build`, an option of `bench`, which is replaced here.
         raise UsageError(f"--from {given}: {str(error).partition(f'{folder}: ')[2]}") from error
 
@@ -79,7 +79,7 @@ def _execute(script: Script, older: Build | None, options: dict[str, Any], as_js
         if not as_json:
             print(sentence, file=sys.stderr, flush=True)
 
-    say(f"starting {spec.count} nodes{f' of {older.name}' if older else ''}; everything goes to {out}")
+    say(f"starting {spec.count} nodes{f' of {older.name}' if older else ''}; output in {out}")
     experiment = Experiment(dkv_target(system), plan, files, SubprocessChecker())
     experiment.order.by_key = spec.layout.groups != 1
     return present(out, run_to_end(Scenario(experiment, system, say).run(script)), [manifest.again], as_json)

@@ -100,7 +100,7 @@ async def _read_release(scenario: Scenario, system: DkvSystem) -> Release:
     async for _ in scenario.polls():
         if (status := (await system.statuses(["n1"]))["n1"]).version:
             return Release.of(status)
-    raise Undecided(f"n1 in {system.run_dir.path} does not tell its version")
+    raise Undecided(f"n1 in {system.run_dir.path} does not report its version")
 
 
 async def _new_release(scenario: Scenario, node_command: str | None) -> Release:

@@ -83,7 +83,9 @@ def chosen(words: str) -> tuple[str, ...]:
     names = tuple(word.strip() for word in words.split(","))
     for name in names:
         if name not in POINTS:
-            raise UsageError(f"no point is called {name!r}: there are {', '.join(POINTS)}; for fsyncs use --fsyncs")
+            raise UsageError(
+                f"no crash point is called {name!r}: there are {', '.join(POINTS)}; for fsyncs use --fsyncs"
+            )
     return names
 
 

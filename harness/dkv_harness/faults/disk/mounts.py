@@ -132,4 +132,4 @@ def obstacle() -> str | None:
 def require() -> None:
     """Raise Refused unless FUSE disks work on this machine."""
     if (reason := obstacle()) is not None:
-        raise Refused(f"disk faults from outside are not available here, so nothing was started: {reason}")
+        raise Refused(f"FUSE disk faults are not available here, so nothing was started: {reason}")

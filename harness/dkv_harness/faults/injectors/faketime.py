@@ -115,7 +115,7 @@ class FakeClocks:
 
     async def clock(self, name: str, state: Mapping[str, Any]) -> None:
         if state.keys() - {self._which}:
-            raise Refused(f"these nodes were started for faults of the {self._which} clock")
+            raise Refused(f"these nodes support only faults of the {self._which} clock")
         drift = state.get(self._which, {})
         self._skews.drift(name, **drift)
         self._jumps_s[name] += drift.get("jump_s", 0.0)

@@ -320,7 +320,9 @@ class KernelNetwork:
         ones and restores their order.
         """
         if any(shape.messages for shape in wanted.shapes.values()):
-            raise NotImplementedError("the kernel's network knows no kinds of messages; the nodes' own hook does")
+            raise NotImplementedError(
+                "the kernel cannot apply a fault to one type of message; that needs the nodes' own hook"
+            )
         with self._lock:
             if wanted.cuts != self._cuts:
                 run("nft", "-f", "-", script=cut_script(map(self._pair, wanted.cuts)))

@@ -147,9 +147,9 @@ def from_json(data: bytes) -> Plan:
     except (msgspec.DecodeError, NoText) as error:
         raise UsageError(f"this is not a plan: {error}") from None
     if (plan.format, plan.version) != (FORMAT, VERSION):
-        raise UsageError(f"a plan of format {plan.format} {plan.version}: this testbed reads {FORMAT} {VERSION}")
+        raise UsageError(f"the plan has the format {plan.format} {plan.version}: this testbed reads {FORMAT} {VERSION}")
     if unknown := [name for name in plan.workloads if name not in WORKLOADS]:
-        raise UsageError(f"a plan with the workload {unknown[0]!r}: this testbed has {', '.join(WORKLOADS)}")
+        raise UsageError(f"the plan has the unknown workload {unknown[0]!r}: this testbed has {', '.join(WORKLOADS)}")
     faults = [msgspec.structs.replace(fault, parameters=_numbers(fault.parameters)) for fault in plan.faults]
     settings = {name: int(value) if str(value).isdecimal() else value for name, value in plan.settings.items()}
     return msgspec.structs.replace(plan, faults=tuple(faults), settings=settings)

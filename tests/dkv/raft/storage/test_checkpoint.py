@@ -190,7 +190,7 @@ def test_a_snapshot_cannot_bring_a_foreign_pickle_into_the_log(store, tmp_path):
     assert store.headers() == []
     sink = FileCheckpoints(tmp_path / "there", "c", 1).receive()
     sink.write((tmp_path / "checkpoint-1-50").read_bytes())
-    with pytest.raises(CheckpointCorrupt, match="canonical"):
+    with pytest.raises(CheckpointCorrupt, match="malformed membership change"):
         sink.finish()
 
 
