@@ -53,7 +53,9 @@ class Authority:
             signer = serialization.load_pem_private_key(key, password=None)
             known = x509.load_pem_x509_certificates(certificates)
         except (TypeError, ValueError, UnsupportedAlgorithm):
-            raise ValueError("they are not PEM files, or the key is encrypted or of an unknown kind") from None
+            raise ValueError(
+                "the certificate or key is not a PEM file, or the key is encrypted or of an unknown kind"
+            ) from None
         if not isinstance(
             signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
         ):

@@ -37,7 +37,7 @@ _cas = click.option(
     "--cas",
     type=click.IntRange(min=0, max=arguments.REVISION_MAX),
     metavar="REVISION",
-    help="Only if the key is at this revision; 0: only if it is absent.",
+    help="Write only if the key is at this revision; 0: only if it is absent.",
 )
 
 

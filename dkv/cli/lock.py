@@ -73,7 +73,7 @@ NAME = "DKV_LOCK_NAME"
     type=Time(0.1, arguments.TTL_S_MAX),
     default="10s",
     show_default=True,
-    help="The lock is free after this time if this machine dies.",
+    help="The lock's TTL: it expires this long after its last renewal, as when this machine dies.",
 )
 @click.option(
     "--wait",
@@ -124,7 +124,10 @@ def _advising_wait() -> Iterator[None]:
 @client_command("unlock")
 @click.argument("name")
 @click.option(
-    "--token", type=click.IntRange(1, arguments.REVISION_MAX), metavar="N", help="Only if it is held by this token."
+    "--token",
+    type=click.IntRange(1, arguments.REVISION_MAX),
+    metavar="N",
+    help="Revoke the lock only if it is held by this token.",
 )
 @click.option(
     "--now", "at_once", is_flag=True, help="Release it immediately, although its holder may still be running."

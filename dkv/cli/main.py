@@ -132,7 +132,9 @@ def program() -> None:
 @click.option("--gossip-key", metavar="FILE", help="Gossip encryption keys in base64, one per line.")
 @click.option("--gossip-profile", metavar="local|lan|wan", help="Gossip timeouts, the same on all nodes. [lan]")
 @click.option("--gossip-label", metavar="TEXT", help="Keeps the gossip of several clusters apart.")
-@click.option("--gossip-rpc", metavar="HOST:PORT", help="For `serf ... -rpc-addr`; disabled by default.")
+@click.option(
+    "--gossip-rpc", metavar="HOST:PORT", help="The listen address for `serf ... -rpc-addr`; disabled by default."
+)
 @click.option("--gossip-rpc-auth", metavar="FILE", help="The token that clients of --gossip-rpc must send.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
 @click.option("--shutdown-delay", metavar="TIME", help="Fail /readyz but keep serving before shutdown. [0]")
@@ -166,11 +168,19 @@ def program() -> None:
 @click.option("--tls-cert", metavar="FILE", help="This node's certificate, in PEM: HTTPS, and TLS between nodes.")
 @click.option("--tls-key", metavar="FILE", help="The certificate's key.")
 @click.option("--tls-ca", metavar="FILE", help="The CA certificates used to verify other nodes.")
-@click.option("--plain-http", metavar="allow|refuse", help="Plain HTTP on a node that has a certificate. [allow]")
-@click.option("--plain-peers", metavar="allow|refuse", help="Peers without TLS, during a migration. [refuse]")
+@click.option(
+    "--plain-http",
+    metavar="allow|refuse",
+    help="Whether to accept plain HTTP on a node that has a certificate. [allow]",
+)
+@click.option(
+    "--plain-peers", metavar="allow|refuse", help="Whether to accept peers without TLS, during a migration. [refuse]"
+)
 @click.option("--token-file", metavar="FILE", help="The root token, shared by all nodes. Enables authentication.")
 @click.option(
-    "--anonymous", metavar="allow|refuse", help="Requests without a token, while tokens are introduced. [refuse]"
+    "--anonymous",
+    metavar="allow|refuse",
+    help="Whether to accept requests without a token, while tokens are introduced. [refuse]",
 )
 @click.option("--probes", metavar="open|token", help="Whether /livez, /readyz and /metrics need a token. [open]")
 @click.option(

@@ -173,7 +173,8 @@ def _parse_groups(context: click.Context, parameter: click.Parameter, text: str 
     "--groups",
     metavar="COUNT|per-node|auto",
     callback=_parse_groups,
-    help="per-node: one for each node, also as nodes join. auto: 6, and 12 beyond six nodes.",
+    help="The number of Raft groups. per-node: one for each node, also as nodes join. auto: 6, and 12 beyond six "
+    "nodes.",
 )
 @click.option(
     "--replicas",
@@ -181,7 +182,11 @@ def _parse_groups(context: click.Context, parameter: click.Parameter, text: str 
     metavar="COUNT",
     help="Replicas per group: 5 tolerate two failed nodes, 3 only one.",
 )
-@click.option("--balance", type=click.Choice(["on", "off"]), help="off: the cluster only replaces lost replicas.")
+@click.option(
+    "--balance",
+    type=click.Choice(["on", "off"]),
+    help="Automatic rebalancing. off: the cluster only replaces lost replicas.",
+)
 def _set(options: Options, groups: int | str | None, replicas: int | None, balance: str | None) -> None:
     """Shard a running cluster, or change its settings. The number of groups can only grow.
 

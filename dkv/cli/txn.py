@@ -98,7 +98,13 @@ def _json_at_start(text: str) -> str:
 
 
 @client_command("txn", answers_no=True)
-@click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"Repeatable; all must hold. {CONDITIONS}")
+@click.option(
+    "--if",
+    "conditions",
+    multiple=True,
+    metavar="CONDITION",
+    help=f"A condition; repeatable, and all must hold. {CONDITIONS}",
+)
 @click.option("--then", "then", multiple=True, metavar="COMMAND", help=f"Repeatable. {ACTIONS}")
 @click.option(
     "--else", "otherwise", multiple=True, metavar="COMMAND", help="Repeatable: what is done if a condition fails."

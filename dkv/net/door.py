@@ -55,7 +55,7 @@ def bind(host: str, port: int) -> socket.socket:
     This is for a node that must tell others its address before it knows which cluster it will serve.
     """
     if not 0 <= port < 65536:
-        raise StartupError(f"cannot use {host}:{port} for the peers' connections: no such port")
+        raise StartupError(f"cannot use {host}:{port} for the peers' connections: invalid port")
     try:
         family, kind, protocol, _, address = socket.getaddrinfo(
             host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE

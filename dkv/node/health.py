@@ -198,7 +198,7 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
     if node.slowness is not None:
         yield Trouble("slow", f"{node.name} is slow: {node.slowness.describe(name_in(node.slowness.peer))}")
     if node.overloaded_by is not None:
-        text = f"gets large requests faster than it can serve them, most of all from {node.overloaded_by}"
+        text = f"gets large requests faster than it can serve them, mostly from {node.overloaded_by}"
         yield Trouble("overloaded", f"{node.name} {text}")
     if node.refuses_connections:
         yield Trouble("connections_full", f"{node.name} has reached its connection limit, and rejects new clients")

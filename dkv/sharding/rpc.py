@@ -267,7 +267,7 @@ class Rpc:
         try:
             frame = _frames.decode(body)
         except UNREADABLE as error:
-            log.debug("a frame of %s cannot be read: %s", sender, error)
+            log.debug("a frame from %s cannot be read: %s", sender, error)
             return
         if isinstance(frame, _RequestFrame):
             self._seen[frame.life] = seen = self._seen.pop(frame.life, None) or _Seen()

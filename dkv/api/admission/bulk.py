@@ -184,4 +184,4 @@ class Bulk:
         self._meter.heaviest_caller = max(costs, key=lambda each: costs[each])
         self._reported_at = now
         fields = {"waiting": self.waiting, "waited_s": round(waited_s, 2), "refused": self._meter.refused}
-        _logger.warning("overloaded with large requests, most of all by %s", self._meter.heaviest_caller, extra=fields)
+        _logger.warning("overloaded with large requests, mostly from %s", self._meter.heaviest_caller, extra=fields)

@@ -36,7 +36,7 @@ def bind(address: Address) -> Sockets:
     """Bind both sockets. The host may be a name, and port 0 picks a free port. Raises ``StartupError``."""
     where = addresses.Address(*address)
     if not 0 <= address.port < 65536:
-        raise StartupError(f"cannot use {where} for gossip: no such port")
+        raise StartupError(f"cannot use {where} for gossip: invalid port")
     try:
         family, _, _, _, place = socket.getaddrinfo(
             address.host, address.port, type=socket.SOCK_DGRAM, flags=socket.AI_PASSIVE

@@ -239,7 +239,7 @@ def _builds_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     if useless := [name for name in useless if options[name] != "none"]:
         raise UsageError(f"--matrix builds compares only builds of dkv: leave out --{useless[0]}, or choose a --matrix")
     if not options["build"]:
-        raise UsageError("--matrix builds needs another build to compare with: name its folder by --build")
+        raise UsageError("--matrix builds needs another build to compare with: name its folder with --build")
     _require_histograms()
     programs = _programs(options)
     systems = lineup.chosen("none", programs.builds)
@@ -261,7 +261,7 @@ def _builds_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 
 def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     if options["tolerance"] is not None and not options["build"]:
-        raise UsageError("--tolerance judges this dkv against another build: name its folder by --build")
+        raise UsageError("--tolerance judges this dkv against another build: name its folder with --build")
     if options["tolerance"] is not None and options["matrix"] in ("events", "shards"):
         raise UsageError(f"--tolerance cannot judge --matrix {options['matrix']}: leave out one of the two")
     if options["matrix"] == "events":

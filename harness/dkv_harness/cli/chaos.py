@@ -262,7 +262,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     type=click.Choice(["auto", "kernel", "hook"]),
     default="auto",
     show_default=True,
-    help="What breaks links: the kernel, or a hook in dkv's nodes. auto: the kernel where it can.",
+    help="How link faults are injected: by the kernel, or by a hook in dkv's nodes. auto: the kernel where it can.",
 )
 @click.option("--fuse", is_flag=True, help="Inject dkv's disk faults through a FUSE file system, as for other systems.")
 @click.option(

@@ -53,7 +53,9 @@ from dkv_harness.survey.survey import Survey
 @click.option(
     "--replicas", type=click.IntRange(1), help="Replicas per Raft group; group 1 is on all nodes. [default: 5]"
 )
-@click.option("--zones", metavar="NAME,...", help="The nodes take these zones in turn; replicas spread over them.")
+@click.option(
+    "--zones", metavar="NAME,...", help="Zones, assigned to the nodes round-robin; replicas spread over them."
+)
 @click.option("--node-command", help="The command that starts a node (default: this Python's dkv serve).")
 @click.option(
     "--port-offset",

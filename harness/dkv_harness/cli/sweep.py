@@ -22,7 +22,7 @@ from dkv_harness.exits import ended, wants_json
     show_default=True,
     help="Crash at the 1st, 2nd, … fsync, up to this one.",
 )
-@click.option("--points", default="all", show_default=True, help="Crash points: names with commas, all, or none.")
+@click.option("--points", default="all", show_default=True, help="Crash points: comma-separated names, all, or none.")
 @click.option(
     "--on",
     type=click.Choice(["leader", "follower", "both"]),
@@ -33,7 +33,8 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--power/--no-power",
     default=None,
-    help="Whether a crash also loses what was not flushed. [default: each point both ways; fsyncs take turns]",
+    help="Whether a crash also loses what was not flushed. [default: both for each crash point; alternating for "
+    "fsyncs]",
 )
 @click.option(
     "--only", multiple=True, metavar="CRASH", help="Only this crash, by its name, such as fsync@7/leader/power."

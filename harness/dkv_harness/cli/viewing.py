@@ -52,7 +52,8 @@ def top(view: View, run_dir: RunDir, once: bool) -> None:
     default="127.0.0.1",
     show_default=True,
     metavar="ADDRESS",
-    help="Where it listens: 0.0.0.0 in a container. Whoever can reach the port can control the cluster.",
+    help="The address to listen on, such as 0.0.0.0 in a container. Whoever can reach the port can control the "
+    "cluster.",
 )
 def ui(view: View, run_dir: RunDir, port: int, bind: str) -> None:
     """Show the cluster live in a browser, with controls, until Ctrl-C."""

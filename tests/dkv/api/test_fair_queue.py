@@ -158,7 +158,7 @@ async def test_cheap_requests_and_renewals_pass_a_flood_whose_rest_is_refused(st
         refusals = [each.body for each in await flood if each.status != 200]
         assert [(each["code"], each["outcome"]) for each in refusals] == [("BUSY", "not_applied")] * waiting
         assert b"dkv_http_queue_refused_total %d.0" % waiting in (await edge.ask("GET", "/metrics")).body
-        assert caplog.text.count("most of all by 127.0.0.1") == 1
+        assert caplog.text.count("mostly from 127.0.0.1") == 1
         assert not bulk.work.running | bulk.memory.running
 
 

@@ -70,7 +70,7 @@ def test_one_round_of_two_builds_is_undecided(harness: Harness, tmp_path: Path) 
         (("--matrix", "events", "--events", "kill n7"), "--events: 'kill n7': there is no n7"),
         (("--matrix", "events", "--clients", "curl"), "there is no 'curl'"),
         (("--matrix", "events", "--only", "set"), "leave out --only"),
-        (("--tolerance", "10%"), "name its folder by --build"),
+        (("--tolerance", "10%"), "name its folder with --build"),
         (("--tolerance", "10"), "such as 10% or 0.1"),
         (("--tolerance", "10%", "--build", ".", "--against", "etcd"), "leave out --against"),
         (("--rounds", "0"), "--rounds"),
