@@ -178,7 +178,7 @@ def test_bad_addresses_are_refused(text: str) -> None:
         ({"gossip_label": "x" * 256}, "at most 255"),
         ({"gossip_key": "/nowhere/key"}, "--gossip-key /nowhere/key: No such file"),
         ({"gossip_rpc_auth": "/nowhere/token", "gossip_rpc": "127.0.0.1:0"}, "No such file"),
-        ({"join": ["127.0.0.1:0"]}, "--join '127.0.0.1:0': the gossip address"),
+        ({"join": ["127.0.0.1:0"]}, "--join '127.0.0.1:0': expected the gossip address"),
         ({"rest": "30001"}, "--rest '30001': expected HOST:PORT"),
         ({"rest": "127.0.0.1:" + "9" * 5000}, "expected HOST:PORT"),
         ({"rest": "a" * 100 + ":1"}, "not a host name"),

@@ -101,7 +101,7 @@ WITH_AN_END = ("-t", "1h", "--dkv-require", "ping.failures=0")
         ("stop", (*WORKERS, *WITH_AN_END), 0, "requirement held: ping.failures=0"),
         ("failure", ONE, 1, "requests MISSED"),
         ("failure", WORKERS, 1, "requests MISSED"),
-        ("no request", ONE, 1, "load MISSED: no request ended"),
+        ("no request", ONE, 1, "load MISSED: no request completed"),
         ("task", WORKERS, 1, "a task raised an exception: task"),
         ("timeout", ONE, 1, "a user raised an exception: Timeout: 0.01 seconds"),
         ("timeout", WORKERS, 1, "a user raised an exception: Timeout: 0.01 seconds"),

@@ -131,7 +131,7 @@ def test_the_page_waits_for_a_host_and_its_picker_starts_watches(node: str, tmp_
             page.terminate()
         out, _ = page.communicate(timeout=PATIENCE_S)
     assert "Traceback" not in out, out
-    assert len(re.findall(r"^dkv: 1 node, .* open loop, 50 a second", out, re.MULTILINE)) == 1, out
+    assert len(re.findall(r"^dkv: 1 node, .* open loop, 50 per second", out, re.MULTILINE)) == 1, out
 
 
 SILENT = """

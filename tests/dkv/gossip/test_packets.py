@@ -83,7 +83,7 @@ def test_a_label_in_the_clear_does_not_lend_itself_to_another_packet() -> None:
     """The label is under the authentication: exchanging it outside is noticed."""
     ours = Envelope(b"dc1", Keyring(KEY))
     data = encode_packet(PARTS, Envelope(b"dc2", Keyring(KEY)), nonce=NONCE)
-    with pytest.raises(BadPacket, match="another label"):
+    with pytest.raises(BadPacket, match="another key or label"):
         decode_packet(data.replace(b"dc2", b"dc1", 1), ours)
 
 

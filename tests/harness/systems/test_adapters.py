@@ -226,7 +226,7 @@ def test_an_installed_package_names_its_adapter(tmp_path: Path, monkeypatch: pyt
         ({"operations": ("read",)}, "register", UsageError, "must have read and write"),
         ({"abilities": frozenset({Ability.DISK})}, "register", UsageError, "has disk, which only dkv"),
         ({}, "set", UsageError, "needs a cas"),
-        ({"program": ("store-of-my-dreams",)}, "register", Refused, "no program store-of-my-dreams"),
+        ({"program": ("store-of-my-dreams",)}, "register", Refused, "program store-of-my-dreams not found"),
     ],
 )
 def test_what_cannot_be_run(fields: dict[str, Any], workload: str, kind: type[Exception], told: str) -> None:
