@@ -47,10 +47,11 @@ def test_commands_go_on_after_removals_by_a_client(harness):
     run_dir = up(harness, 4)
     with Client([run_dir.load().node("n1").rest], 30) as client:
         client.set("colour", "green")
+        eventually(lambda: run_dir.was_ready("n4"), True)
         run(harness, "kill", "n4")
         client.remove("n4")
         status = run(harness, "status")
-        assert "n4 is not a member of the cluster" in status
+        assert "n4 was removed from the cluster" in status
         assert "skipped n4" in run(harness, "start", "all")
 
         client.remove("n3")

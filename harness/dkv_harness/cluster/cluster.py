@@ -18,8 +18,7 @@ from contextlib import closing, suppress
 from typing import TypeVar
 
 from dkv.slots import HOME
-from dkv_harness.cluster import removed_nodes
-from dkv_harness.cluster.access import observe, security
+from dkv_harness.cluster.access import observe, removed_nodes, security
 from dkv_harness.cluster.access.exchange import Credentials, KeptConnections, get_all
 from dkv_harness.cluster.access.fault_ports import FAULT_S
 from dkv_harness.cluster.access.links import Broken
@@ -239,8 +238,6 @@ class Cluster:
         member = observe.processes(self.run_dir).member(name)
         if removed_nodes.has_logged_removal(self.run_dir, member):
             return True
-        if not self.run_dir.was_ready(name):  # A wrapper may exit with 0 although its node has failed to join.
-            return False
         return name in removed_nodes.according_to_leader(self.run_dir, self.survey_for("leader"))
 
     def _wait_started(self, names: Sequence[str], began: float) -> list[str]:

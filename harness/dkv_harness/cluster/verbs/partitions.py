@@ -7,8 +7,8 @@ from dataclasses import replace
 from itertools import chain
 from typing import Any
 
-from dkv_harness.cluster import acts, removed_nodes
-from dkv_harness.cluster.access import links, observe
+from dkv_harness.cluster import acts
+from dkv_harness.cluster.access import links, observe, removed_nodes
 from dkv_harness.cluster.access.active_faults import typed_names
 from dkv_harness.cluster.access.exchange import KeptConnections
 from dkv_harness.cluster.access.fault_ports import FaultPorts

@@ -97,7 +97,7 @@ class View:
         if running := versions(survey):
             console.print(Text(clean(running), style="dim"))
         for name in survey.removed:
-            console.print(Text(f"{name} is not a member of the cluster; `dkv-harness remove {name}` drops its row"))
+            console.print(Text(f"{name} was removed from the cluster; `dkv-harness remove {name}` drops its row"))
         for stranger in survey.strangers:
             console.print(Text(_stranger_line(stranger), style="dim"))
         for sentence in _autopilot_lines(survey):

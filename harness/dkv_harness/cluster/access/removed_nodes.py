@@ -16,12 +16,14 @@ LOG_LINES = 50
 
 
 def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
-    """Return the stopped nodes that have data, but are neither voters nor learners. Crashed ones are left out."""
+    """Return the stopped nodes that once were ready, and so voters, but are not voters now. Crashed ones are left out.
+
+    The learners say nothing, because a leader lists a removed node among them for a while.
+    """
     if survey.is_adapted or survey.leader is None:
         return ()
-    members = {*survey.voters, *survey.statuses[survey.leader.name].learners}
     stopped = [member.name for member in survey.members if member.state in (State.STOPPED, State.KILLED)]
-    return tuple(name for name in stopped if name not in members and not run_dir.is_empty(name))
+    return tuple(name for name in stopped if name not in survey.voters and run_dir.was_ready(name))
 
 
 def has_logged_removal(run_dir: RunDir, member: Member) -> bool:
