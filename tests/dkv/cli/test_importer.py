@@ -93,7 +93,7 @@ def test_batches_without_a_key_in_common_are_in_flight_together():
 def test_nothing_is_stored_behind_a_line_that_is_refused():
     with pytest.raises(BadRequest) as raised:
         run(cluster := Cluster(0), [*"abcde", "", *"ghijkl"])
-    assert raised.value.message.startswith("Line 6 is refused: No. The lines before 6 are stored; go on")
+    assert raised.value.message.startswith("Line 6 is refused: No. The lines before 6 are stored; continue")
     assert sorted(cluster.state) == [*"abcde"]
 
 

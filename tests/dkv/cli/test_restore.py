@@ -124,7 +124,7 @@ def test_restore_takes_a_fresh_volume_and_no_directory_with_data(survivor, tmp_p
 def test_revisions_rise_whatever_the_clock_says():
     revisions = [first_revision(7, age_ms, 0) for age_ms in (-86_400_000, 1000, 10**15)]
     assert 7 + REVISION_GAP == revisions[0] < revisions[1] < revisions[2]
-    with pytest.raises(StartupError, match="no room"):
+    with pytest.raises(StartupError, match="too high"):
         first_revision(FIRST_REVISION_MAX, 0, 0)
 
 

@@ -127,7 +127,7 @@ REFUSED: dict[str, tuple[str, Row]] = {
     "no operation 'enqueue'": ("register", ("enqueue", 1, OK, 1)),
     "needs \\[expected, new\\]": ("register", ("cas", 1, OK, 1)),
     "was answered with": ("register", ("write", 1, OK, 2)),
-    "texts": ("kv", ("put", 1, OK, 1)),
+    "strings": ("kv", ("put", 1, OK, 1)),
     "expected a list": ("append", ("read", None, OK, "abc")),
     "whole numbers": ("counter", ("increment", "x", OK, "x")),
 }

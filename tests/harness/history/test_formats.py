@@ -357,7 +357,7 @@ REFUSED = {
     "hello world": "not a history",
     "{:process 0 :type :invoke": "not valid EDN",
     "{:process 0 :type :invoke :f :read}\n{:process 0 :f :read}": "line 2: a row without type",
-    "[1 2 3]": "maps",
+    "[1 2 3]": "expected a map",
     "INFO  jepsen.core - Setting up nodes": "no line of this log",
     "We ran jepsen.util, and all was well": "not a history",
     "\x1f\x8bnot packed": "gzip",
