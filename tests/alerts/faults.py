@@ -220,6 +220,7 @@ TRIALS = {
         {"DkvRestoredNodeYields"},
         planned("restore", "follower"),
         mistake(restored),
+        is_judged=False,
     ),
     "digests": Trial(
         "each node tells digests of its own", {"DkvDigestsDiffer"}, planned("other-digests"), mistake(disagreeing)

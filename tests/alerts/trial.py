@@ -57,6 +57,8 @@ class Trial:
     groups: int = 1
     replicas: int | None = None
     quiet_s: float = 0.0
+    is_judged: bool = True
+    """False if the fault starts a second cluster, whose log indexes the verdict would compare with the first's."""
 
 
 @dataclass(frozen=True)
@@ -92,7 +94,8 @@ def conduct(trial: Trial, directory: Path, queries: Sequence[str]) -> Outcome:
         watcher = Watcher(trial, pki, prometheus)
         pair = msgspec.structs.replace(plan, faults=trial.faults), operations
         verdict = execute(pair, directory / "run", setting, watcher.direct)
-        flaws = watcher.flaws if verdict.validity is Validity.VALID else [verdict.sentence, *watcher.flaws]
+        is_accepted = verdict.validity is Validity.VALID or not trial.is_judged
+        flaws = watcher.flaws if is_accepted else [verdict.sentence, *watcher.flaws]
         return Outcome(verdict, watcher.fired, flaws, prometheus.without_data(queries))
 
 

@@ -43,7 +43,7 @@ def test_a_restored_cluster_has_all_and_lives_beside_its_origin(start, tmp_path)
             place = watch.token
 
     dkv("restore", file, "--data-dir", tmp_path / "r1", "--id", "r1")
-    restored = start("r1", "--join", nodes[0].ready["gossip"])
+    restored = start("r1")
     joiner = start("r2", "--join", restored.ready["gossip"])
     eventually(joiner.voters, ["r1", "r2"])
     assert [each["id"] for each in joiner.ask("GET", "/nodes").json["members"]] == ["r1", "r2"]
@@ -57,10 +57,13 @@ def test_a_restored_cluster_has_all_and_lives_beside_its_origin(start, tmp_path)
         assert take(client, "later") > later
     eventually(lambda: len({node.ask("GET", "/hashkv").json["digest"] for node in (restored, joiner)}), 1)
 
+    restored.end()
+    restored = start("r1", "--join", nodes[0].ready["gossip"])  # With a second member, it does not yield.
     eventually(lambda: nodes[1].gossip().get("r1"), "alive")
     nodes[1].end()
     assert start("n2").get("later") == "1"
     assert nodes[0].voters() == ["n1", "n2"]
+    assert restored.get("later") == "2"
 
     # Without a majority nobody knows what was acknowledged.
     restored.end(signal.SIGKILL)

@@ -108,7 +108,7 @@ def test_a_removal_right_after_an_election_waits_for_a_distant_voter():
 
 
 def test_a_voter_does_not_exit_for_the_list_of_a_lagging_follower():
-    world = world_of(5)
+    world = world_of(5, on_cut_link="stay")
 
     async def plot():
         for tenths in range(1, 150):  # The delay grows slowly, so that n2 keeps hearing its leader.
