@@ -77,6 +77,10 @@ class Obstruction:
             await self._set_crash_point({self._step.at: 1})
 
     async def has_hit(self) -> bool:
+        """A hit is remembered, since a node that has crashed may be started again before the obstacle ends."""
+        return self.can_hit and await self._life.look(self._evidence)
+
+    async def _shows_hit(self) -> bool:
         if self._obstacle is Obstacle.CRASH:
             return self._victim in self._context.view.dead
         return await self._hits(self._context.injector.faults) > self._hits_before
@@ -101,7 +105,7 @@ class Obstruction:
 
     async def _watch(self) -> Evidence:
         if self.can_hit:
-            return self.has_hit
+            return self._shows_hit
         if self._obstacle is Obstacle.CUT:
             return await self._context.injector.watch_links(Faults(is_frozen=True))
         if self._obstacle is Obstacle.SLOW_DISK:
