@@ -77,7 +77,7 @@ def ignoring_faults(system):
     ],
 )
 def test_faults_that_the_nodes_ignore_leave_the_run_undecided(tmp_path, fields):
-    pair = planned(Episodes(kinds=PORTABLE, steps=(Step(number=1, episode=1, **fields),), is_timed=False))
+    pair = planned(Episodes(kinds=PORTABLE, steps=(Step(number=1, episode=1, **fields),), is_timed=False), 2)
     assert all(covered_by(executed(tmp_path / "sound", pair)).faults.values())
     verdict = executed(tmp_path / "ignored", pair, target=ignoring_faults)
     assert set(covered_by(verdict).faults.values()) == {0}
