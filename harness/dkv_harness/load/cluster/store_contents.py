@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from statistics import fmean
 from typing import Any
 
@@ -17,7 +17,12 @@ from dkv.runtime.transfer_window import TransferWindow
 from dkv_harness.load.clients import records
 
 IN_FLIGHT_MAX = 4
-"""The most batches in flight, as in ``dkv import``. A slow link gets fewer."""
+WINDOW_BYTES_MIN = 4 * 1024
+"""The most requests in flight, and their bytes at first, as in ``dkv import``. On a slow link, larger requests would
+delay the heartbeats until the leader is deposed.
+"""
+COMMAND_BYTES = 50
+"""The size of a set in a request, besides its value."""
 RECORD_OVERHEAD_BYTES = 190
 """What a node counts against its quota for a record, besides the value: the key, its revision, and Python's objects."""
 SAMPLED_KEYS = 32
@@ -27,8 +32,8 @@ Batch = list[dict[str, Any]]
 
 
 def write(client: Client, batches: Iterable[Batch], *, is_sharded: bool) -> None:
-    """Write batches of sets that have no key in common, several at a time. Raises DkvError."""
-    window = TransferWindow(1, IN_FLIGHT_MAX)
+    """Write batches of sets of equal size and distinct keys, several at a time. Raises DkvError."""
+    window = TransferWindow(WINDOW_BYTES_MIN, IN_FLIGHT_MAX * records.BATCH_BYTES_MAX)
     in_flight: deque[gevent.Greenlet] = deque()
 
     def send(batch: Batch, window_size: int) -> DkvError | None:
@@ -46,14 +51,29 @@ def write(client: Client, batches: Iterable[Batch], *, is_sharded: bool) -> None
         in_flight.popleft()
 
     try:
-        for batch in batches:
-            while len(in_flight) >= window.size:
+        for batch in _split(batches, window):
+            room = window.size // (len(batch) * _size_bytes(batch[0]))
+            while in_flight and len(in_flight) >= min(room, IN_FLIGHT_MAX):
                 wait_for_oldest()
             in_flight.append(gevent.spawn(send, batch, window.size))
         while in_flight:
             wait_for_oldest()
     finally:
         gevent.killall(in_flight)
+
+
+def _split(batches: Iterable[Batch], window: TransferWindow) -> Iterator[Batch]:
+    """Yield parts of which IN_FLIGHT_MAX fit the window, or else single commands."""
+    for batch in batches:
+        rest = batch
+        while rest:
+            count = max(1, window.size // IN_FLIGHT_MAX // _size_bytes(rest[0]))
+            yield rest[:count]
+            rest = rest[count:]
+
+
+def _size_bytes(command: Mapping[str, Any]) -> int:
+    return COMMAND_BYTES + len(command["val"])
 
 
 def quota_share_after(client: Client, keys: int, value_bytes: int, shards: Mapping[str, Any]) -> float:
