@@ -22,7 +22,11 @@ KINDS = {wording.READS: "read_", wording.WRITES: "write_", wording.ALL: ""}
 """The prefix of each kind's columns."""
 PERCENTILES = {"p50": "Median latency", "p99": "p99 latency"}
 PER_S = "requests per second"
-EVENT_PANELS = {"stall_ms": "longest stall, ms", "recovery_ms": "time to recover, ms"}
+EVENT_PANELS = {
+    "stall_ms": "longest stall, ms",
+    "recovery_ms": "time to recover, ms",
+    "command_ms": "time of the command, ms",
+}
 EVENT_LINES_MAX = 4
 """The most events in one picture. The commands of more would not fit its legend."""
 

@@ -49,7 +49,7 @@ COUNTS_BY_KIND = {
 }
 COLUMNS = OVERALL | LATENCY_BY_KIND | COUNTS_BY_KIND
 """The quantities by their names in the CSV file."""
-OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms"}
+OF_EVENTS = {"stall_ms": "stall ms", "recovery_ms": "recovery ms", "command_ms": "command ms"}
 """The quantities of each event, with their headings."""
 LIMIT = "limit_per_s"
 RATIOS = {LIMIT: "limit ratio", "rate_per_s": "per s ratio", "p50_ms": "p50 ratio", "p99_ms": "p99 ratio"}

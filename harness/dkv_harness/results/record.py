@@ -86,15 +86,11 @@ class EventResult(msgspec.Struct, frozen=True):
     command: str
     stall_ms: float | Literal["never"] | None = None
     recovery_ms: float | Literal["never"] | None = None
-
-    @classmethod
-    def of(cls, command: str, stall_ms: float | None, recovery_ms: float | None) -> EventResult:
-        return cls(
-            command, "never" if stall_ms == math.inf else stall_ms, "never" if recovery_ms == math.inf else recovery_ms
-        )
+    command_ms: float | None = None
+    """How long the command took, such as until a new node had caught up."""
 
     def time_ms(self, name: str) -> float | None:
-        """Return one of the two times as a number."""
+        """Return one of the times as a number."""
         value = getattr(self, name)
         return math.inf if value == "never" else value
 

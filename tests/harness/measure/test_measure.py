@@ -20,7 +20,7 @@ from dkv_harness.measure.locust_words import LocustWords, Settings
 from dkv_harness.measure.series import Estimate
 from dkv_harness.results import plots, recording
 from dkv_harness.results.causes import Diagnosis, Limiter
-from dkv_harness.results.record import Limit, Requests, Result, SearchStep
+from dkv_harness.results.record import EventResult, Limit, Requests, Result, SearchStep
 
 from tests.benchmarks.known_capacity import serving
 from tests.system.processes import eventually
@@ -89,6 +89,8 @@ def rows_in(out):
         ("--vary nodes=1 --vary users=1,2,3,4,5,6,7", "1 to 6 values"),
         ("--vary rate=100 --users 8", "closed loop"),
         ("--vary rate=5s:100", "requests per second"),
+        ("--vary keys=0", "from 1 to 100M"),
+        ("--vary keys=1MB", "such as 5000, 100k or 1M"),
         ("--vary users=0", "from 1 to"),
         ("--vary cpu=15", "share of a core"),
         ("--vary node=3", "'node' cannot be varied; there are nodes, groups"),
@@ -405,3 +407,19 @@ def test_an_interrupt_leaves_no_process_and_keeps_the_limit(tmp_path):
     assert float(row["limit_per_s"]) == limit.value
     assert row["limited_by"]
     assert (tmp_path / "report.html").exists()
+
+
+def test_each_event_is_shown_by_the_number_of_keys(undrawn, tmp_path, monkeypatch):
+    drawn = {}
+    monkeypatch.setattr(plots, "svg", lambda chart: drawn.update({chart.stem: chart}) or "")
+    for keys, recovery_ms in ((10_000, 900), (1_000_000, "never")):
+        events = EventResult("kill leader", keys / 1e3, 50), EventResult("add", 20, recovery_ms)
+        undrawn.outcomes.append(round_of(1000, events=events, stored_keys=keys))
+    done = measure(tmp_path, "--vary", "keys=10k,1M", "--rate", "100", "--rounds", "1")
+    assert [flags["--dkv-keys"] for flags in undrawn.flags] == ["10000", "1000000"]
+    assert "2 add 1M 20.0 ∞" in " ".join(done.output.split())
+    last = rows_in(tmp_path)[1]
+    assert (last["stored_keys"], last["event_1"], last["event_1_stall_ms"]) == ("1000000", "kill leader", "1000.0")
+    stalls, *_ = drawn["events"].panels
+    assert [(point.x, point.y.median) for point in stalls.lines[0].points] == [(10_000, 10), (1_000_000, 1_000)]
+    assert "endless" in drawn["events"].finding

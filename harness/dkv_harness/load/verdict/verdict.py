@@ -130,7 +130,7 @@ class Verdict:
             held=self.held,
             missed=tuple(self.missed),
             stored_keys=self.stored_keys,
-            events=tuple(EventResult.of(cost.command, cost.stall_ms, cost.recovery_ms) for cost in listed),
+            events=tuple(map(_event_result, listed)),
         )
 
     @property
@@ -229,3 +229,13 @@ class Verdict:
             *self.missed,
             f"verdict: {PASSED if self.held else FAILED}",
         ]
+
+
+def _event_result(cost: event_costs.Cost) -> EventResult:
+    window = cost.window
+    return EventResult(
+        cost.command,
+        stall_ms="never" if cost.stall_ms == math.inf else cost.stall_ms,
+        recovery_ms="never" if cost.recovery_ms == math.inf else cost.recovery_ms,
+        command_ms=1e3 * (window.done_s - window.at_s) if window.done_s > window.at_s and not window.error else None,
+    )
