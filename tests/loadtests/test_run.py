@@ -6,6 +6,7 @@ import math
 import os
 import threading
 import time
+from argparse import ArgumentParser
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -18,7 +19,9 @@ import gevent
 import pytest
 from dkv_harness.load.clients.targets import OPEN, Access, Target, of_master
 from dkv_harness.load.counters.timeline import Condition
+from dkv_harness.load.options import flags
 from dkv_harness.load.verdict.verdict import Cause
+from dkv_harness.runtime import shared_clock
 from dkv_harness.runtime.shared_clock import CLOCK
 from gevent import GreenletExit
 from gevent.event import Event
@@ -548,3 +551,58 @@ def test_the_host_of_our_users_class_names_the_cluster(make: Make) -> None:
     user.host = "127.0.0.1:5,127.0.0.1:6"
     run.prepare()
     assert run.nodes.known == ("127.0.0.1:3", "127.0.0.1:4"), "a visitor's host must not get the token"
+
+
+def test_reset_after_stop_clears_the_page_but_not_the_exit_code(make: Make) -> None:
+    run = make()
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    for _ in range(2):
+        run.environment.events.test_start.fire()
+        run.timeline.note_poll(CLOCK.now_s(), (), 1)
+        run.record("/cart", 1.5, "lost")
+        run.end()
+        run.report()
+        assert "FAILED" in run.section()
+        run.environment.events.reset_stats.fire()
+        assert run.section() == ""
+    run.decide()
+    assert run.environment.process_exit_code == 1
+
+
+def test_a_suspend_gives_a_warning_and_is_in_no_duration(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    run = make()
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    run.begin()
+    run.record("/cart", 1.5)
+    for module, name in ((time, "time"), (shared_clock, "boot_time")):
+        clock = getattr(module, name)
+        monkeypatch.setattr(module, name, lambda clock=clock: clock() + 7_200)
+    run.end()
+    run.decide()
+    assert (run.verdict.held, run.window.seconds < 600) == (True, True)
+    assert any(warning.startswith("the machine slept for 7,200 s") for warning in run.verdict.warnings)
+
+
+@pytest.mark.parametrize(
+    ("words", "share", "why_not"),
+    [([], 0.1, "only if --dkv-keys is given"), (["--dkv-keys=10000"], 0.84, ""), (["--dkv-keys=10000"], 0.85, "85%")],
+)
+def test_much_data_is_preloaded_on_request_if_it_fits(make: Make, words: list, share: float, why_not: str) -> None:
+    from dkv_harness.load.cluster.preload import Preload
+
+    flags.add_flags(parser := ArgumentParser())
+    cluster = MagicMock(quota_bytes=lambda: 1e9, quota_share_after=lambda *_: share)
+    preload = Preload(parser.parse_args(words), print)
+    preload.write_if_fitting(cluster, "", flags.Plan(value_bytes=20_000))
+    assert (cluster.fill.called, why_not in preload.why_not) == (not why_not, True)
+
+
+def test_a_worker_times_its_masters_heartbeat_itself(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    from dkv_harness.load.roles import workers
+
+    monkeypatch.setattr(workers, "MASTER_HEARTBEAT_TIMEOUT", 0.01)
+    has_quit = Event()
+    runner = MagicMock(last_heartbeat_timestamp=time.time(), quit=has_quit.set)
+    workers.Master(runner, print, print).time_heartbeat()
+    assert runner.last_heartbeat_timestamp is None
+    assert has_quit.wait(60)

@@ -56,6 +56,8 @@ DELAY_LAGS_MIN = 2
 """A delay must also be so many times the lag of the event loops. A node that is short of CPU inflates both alike."""
 SLOWER_NODE_FACTOR = 2.5
 """A node's disk or network is slow by itself if it takes so many times as long as those of the other nodes."""
+FAULT_DELAY_FACTOR = 10
+"""Under a fault, a mean delay explains a latency unless it is so many times as long. At 20 % loss it is about 3."""
 LONG_DELAY_MS = 50.0
 LONG_DELAY_LAGS = 10
 """Waiting for a core cannot explain a delay that is this long, and so many times the lag of the event loops."""
@@ -452,7 +454,7 @@ def _active_fault(profile: Profile, slow: SlowRequests) -> Diagnosis | None:
     lag_ms = _typical_ms(each.loop_lag_ms for each in nodes)
     least_ms = max(DELAY_MS_MIN, DELAY_LAGS_MIN * lag_ms, min(LONG_DELAY_MS, LATENCY_SHARE_MIN * slow.latency_ms))
     for delay_ms, cause in sorted(_delays(nodes), reverse=True):
-        if cause in slowed and delay_ms >= least_ms:
+        if cause in slowed and least_ms <= delay_ms < FAULT_DELAY_FACTOR * slow.latency_ms:
             return Diagnosis(cause, f"a fault slows the {cause}: {_mean(cause, delay_ms)}, and {slow.took}")
     return None
 

@@ -47,6 +47,7 @@ def diagnosis(write_ms, nodes, machine, *, last=None, read_ms=0.6, at=None):
         pytest.param(310, STARVED | {"fsync_ms": 208}, BUSY_LOOPS, "disk", id="but not by 200 ms"),
         pytest.param(210, STARVED | {"round_trip_ms": 439}, LOSS, "network", id="loss, with a long mean round trip"),
         pytest.param(3000, STARVED | {"round_trip_ms": 439}, LOSS, "network", id="loss, with a queue"),
+        pytest.param(5, {"round_trip_ms": 186}, LOSS, "unclear", id="the requests have not met the fault"),
         pytest.param(18, STARVED, LOSS, "other-programs", id="loss on links that no majority needs"),
         pytest.param(9.7, {"fsync_ms": 6}, {"other_programs": 0.5}, "disk", id="other programs on spare cores"),
         pytest.param(50, {}, {"locust_late_ms": 45, "locust_blocked": 0.3}, "load-generator", id="blocked at a rate"),
@@ -153,3 +154,8 @@ def test_terminal_says_what_was_not_seen():
     assert cause.startswith("cause: unclear")
     assert unseen.startswith("not seen: the disk and network of db1:1")
     assert "on the nodes' hosts" in unseen
+
+
+def test_mean_above_the_latency_is_not_called_a_part_of_it():
+    sentence = diagnosis(55, {"fsync_ms": 67.5}, {}).sentence
+    assert sentence.endswith("mean fsync 67.5 ms, time-weighted median latency 55.0 ms")

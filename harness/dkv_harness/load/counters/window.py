@@ -155,7 +155,8 @@ class Window:
         """Return a line on the generator's CPU use and punctuality."""
         parts = [f"{self.generator_share:.0%} of a core"]
         if self.late_micros:
-            parts.append(f"99% of the requests left within {wording.number(self.late_p99_ms)} ms of their time")
+            requests = "requests that had a free user" if self.counts["queued"] else "requests"
+            parts.append(f"99% of the {requests} left within {wording.number(self.late_p99_ms)} ms of their time")
         if added := self.counts["added"]:
             parts.append(f"{counted(added, 'user')} added to keep the rate")
         return f"load generator: {'; '.join(parts)}"

@@ -213,7 +213,7 @@ class Run(ABC):
     def collect(self) -> None:
         """Bring the ledger up to now."""
         self.ledger.advance(CLOCK.now_s())
-        if self.is_running:
+        if not (self.ledger.is_preparing or self.ledger.is_stopping):
             self.ledger.slept_s = max(self.ledger.slept_s, asleep_s() - self._asleep_before_s)
 
     def _close(self, **_: Any) -> None:
