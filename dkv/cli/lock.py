@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -72,7 +73,7 @@ NAME = "DKV_LOCK_NAME"
     type=Time(0.1, arguments.TTL_S_MAX),
     default="10s",
     show_default=True,
-    help="The lock is free after this time if this machine dies.",
+    help="The lock's TTL: it expires this long after its last renewal, as when this machine dies.",
 )
 @click.option(
     "--wait",
@@ -123,7 +124,10 @@ def _advising_wait() -> Iterator[None]:
 @client_command("unlock")
 @click.argument("name")
 @click.option(
-    "--token", type=click.IntRange(1, arguments.REVISION_MAX), metavar="N", help="Only if it is held by this token."
+    "--token",
+    type=click.IntRange(1, arguments.REVISION_MAX),
+    metavar="N",
+    help="Revoke the lock only if it is held by this token.",
 )
 @click.option(
     "--now", "at_once", is_flag=True, help="Release it immediately, although its holder may still be running."
@@ -210,8 +214,7 @@ class Run:
             while not channel.is_over:
                 match channel.receive(min(UPDATE_INTERVAL_S, self._ttl_s * UPDATE_INTERVAL_SHARE)):
                     case [["failed", number]]:
-                        complain(f"{self._command[0]} cannot be run: {os.strerror(number)}")
-                        return NOT_FOUND if number == errno.ENOENT else NOT_EXECUTABLE
+                        return _report_not_run(self._command[0], number)
                     case [["ended", int(code), False]]:
                         return BY_SIGNAL - code if code < 0 else code
                     case []:
@@ -255,6 +258,14 @@ class Run:
         """
         if self._channel is not None and not (number in BY_TERMINAL and _foreground() == os.getpgrp()):
             self._channel.send("signal", number, sys.stdin is None or not sys.stdin.isatty())
+
+
+def _report_not_run(program: str, number: int) -> int:
+    """Say why the program could not be run, and return a shell's exit code for the errno ``number``."""
+    if number == errno.EACCES and os.sep not in program and shutil.which(program, os.F_OK) is None:
+        number = errno.ENOENT  # The search met a folder of PATH that this user cannot read.
+    complain(f"{program} cannot be run: {os.strerror(number)}")
+    return NOT_FOUND if number == errno.ENOENT else NOT_EXECUTABLE
 
 
 def _foreground() -> int | None:

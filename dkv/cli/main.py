@@ -112,9 +112,9 @@ def program() -> None:
 @click.option("--gossip", metavar="HOST:PORT", help="Gossip listen address; port 0: any. [127.0.0.1:40000]")
 @click.option("--raft", metavar="HOST:PORT", help="Peer listen address; port 0: any. [127.0.0.1:50000]")
 @click.option("--advertise", metavar="HOST", help="The advertised host; required with 0.0.0.0 and [::].")
-@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The same for --rest alone; used in redirects.")
-@click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The same for --gossip alone.")
-@click.option("--advertise-raft", metavar="HOST[:PORT]", help="The same for --raft alone.")
+@click.option("--advertise-rest", metavar="HOST[:PORT]", help="The advertised address of --rest; used in redirects.")
+@click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The advertised address of --gossip.")
+@click.option("--advertise-raft", metavar="HOST[:PORT]", help="The advertised address of --raft.")
 @click.option("--data-dir", metavar="DIR", help="The data directory; created if it is missing.")
 @click.option("--join", metavar="HOST:PORT", multiple=True, help="Gossip address of any member; repeatable.")
 @click.option(
@@ -132,7 +132,9 @@ def program() -> None:
 @click.option("--gossip-key", metavar="FILE", help="Gossip encryption keys in base64, one per line.")
 @click.option("--gossip-profile", metavar="local|lan|wan", help="Gossip timeouts, the same on all nodes. [lan]")
 @click.option("--gossip-label", metavar="TEXT", help="Keeps the gossip of several clusters apart.")
-@click.option("--gossip-rpc", metavar="HOST:PORT", help="For `serf ... -rpc-addr`; disabled by default.")
+@click.option(
+    "--gossip-rpc", metavar="HOST:PORT", help="The listen address for `serf ... -rpc-addr`; disabled by default."
+)
 @click.option("--gossip-rpc-auth", metavar="FILE", help="The token that clients of --gossip-rpc must send.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
 @click.option("--shutdown-delay", metavar="TIME", help="Fail /readyz but keep serving before shutdown. [0]")
@@ -166,11 +168,19 @@ def program() -> None:
 @click.option("--tls-cert", metavar="FILE", help="This node's certificate, in PEM: HTTPS, and TLS between nodes.")
 @click.option("--tls-key", metavar="FILE", help="The certificate's key.")
 @click.option("--tls-ca", metavar="FILE", help="The CA certificates used to verify other nodes.")
-@click.option("--plain-http", metavar="allow|refuse", help="Plain HTTP on a node that has a certificate. [allow]")
-@click.option("--plain-peers", metavar="allow|refuse", help="Peers without TLS, during a migration. [refuse]")
+@click.option(
+    "--plain-http",
+    metavar="allow|refuse",
+    help="Whether to accept plain HTTP on a node that has a certificate. [allow]",
+)
+@click.option(
+    "--plain-peers", metavar="allow|refuse", help="Whether to accept peers without TLS, during a migration. [refuse]"
+)
 @click.option("--token-file", metavar="FILE", help="The root token, shared by all nodes. Enables authentication.")
 @click.option(
-    "--anonymous", metavar="allow|refuse", help="Requests without a token, while tokens are introduced. [refuse]"
+    "--anonymous",
+    metavar="allow|refuse",
+    help="Whether to accept requests without a token, while tokens are introduced. [refuse]",
 )
 @click.option("--probes", metavar="open|token", help="Whether /livez, /readyz and /metrics need a token. [open]")
 @click.option(
@@ -188,8 +198,8 @@ def program() -> None:
 @click.option("--zone", metavar="NAME", help="This node's host or rack: a group's replicas go to different ones.")
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
 @click.option("--fault-port", metavar="PORT", help="For tests only: a port on 127.0.0.1 that injects faults.")
-@click.option("--link-delay", metavar="TIME", help="For tests only: added to each message from another node.")
-@click.option("--flush-delay", metavar="TIME", help="For tests only: added to each flush of the disk.")
+@click.option("--link-delay", metavar="TIME", help="For tests only: a delay added to each message from another node.")
+@click.option("--flush-delay", metavar="TIME", help="For tests only: a delay added to each flush of the disk.")
 @click.option("--config", metavar="FILE", help="dkv.toml with the same settings; flags and DKV_* override it.")
 def serve(**flags: Any) -> None:
     """Run a node until SIGTERM. SIGHUP reloads its certificate and root token.
@@ -240,7 +250,7 @@ def main() -> None:
         if traceback.extract_tb(error.__traceback__)[-1].name != click.echo.__name__:
             raise
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # Otherwise Python's buffer would fail again at exit.
-        click.echo(f"dkv: this could not be written to standard output: {error.strerror}", err=True)
+        click.echo(f"dkv: cannot write to standard output: {error.strerror}", err=True)
         sys.exit(ClientExit.UNWRITTEN)
 
 

@@ -98,7 +98,13 @@ def _json_at_start(text: str) -> str:
 
 
 @client_command("txn", answers_no=True)
-@click.option("--if", "conditions", multiple=True, metavar="CONDITION", help=f"Repeatable; all must hold. {CONDITIONS}")
+@click.option(
+    "--if",
+    "conditions",
+    multiple=True,
+    metavar="CONDITION",
+    help=f"A condition; repeatable, and all must hold. {CONDITIONS}",
+)
 @click.option("--then", "then", multiple=True, metavar="COMMAND", help=f"Repeatable. {ACTIONS}")
 @click.option(
     "--else", "otherwise", multiple=True, metavar="COMMAND", help="Repeatable: what is done if a condition fails."
@@ -121,7 +127,7 @@ def txn_command(options: Options, conditions: Sequence[str], then: Sequence[str]
         raise click.UsageError("there is nothing to do: give --then, or --else")
     for text, compare in zip(conditions, compares, strict=True):
         if compare.get("op") in ("<", ">") and _NUMBER.fullmatch(compare.get("value", "")):
-            complain(f"warning: {quoted(text)} orders text, in which 9 comes after 10; dkv incr has --min and --max")
+            complain(f"warning: {quoted(text)} compares text, in which 9 comes after 10; dkv incr has --min and --max")
     with options.changing() as client:
         txn = client.txn().then(*branches[0])
         for compare in compares:

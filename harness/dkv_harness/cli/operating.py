@@ -97,7 +97,7 @@ def _parameters(definition: Definition) -> list[click.Argument]:
 
 @defined("kill")
 @click.argument("selector")
-@click.option("-s", "--signal", "signal_name", default="KILL", show_default=True, help="A name or a number.")
+@click.option("-s", "--signal", "signal_name", default="KILL", show_default=True, help="The signal's name or number.")
 def kill(view: View, run_dir: RunDir, selector: str, signal_name: str) -> None:
     number = _signal_number(signal_name)
     _command(view, run_dir, "kill", selector, *([] if number == signal.SIGKILL else [number]))
@@ -110,6 +110,12 @@ def _signal_number(text: str) -> int:
         return int(signal.Signals[f"SIG{text.upper().removeprefix('SIG')}"])
     except (KeyError, ValueError):
         raise UsageError(f"{text!r} is not a signal: write KILL, TERM, STOP, … or a number") from None
+
+
+@defined("roll")
+@click.argument("selector", default="all")
+def roll(view: View, run_dir: RunDir, selector: str) -> None:
+    _command(view, run_dir, "roll", selector)
 
 
 @defined("transfer")
@@ -146,7 +152,9 @@ def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
     "--kind", type=click.Choice([kind.value for kind in DamageKind]), help="The kind of damage. [default: random]"
 )
 @click.option(
-    "--file", metavar="NAME", help="Within the data directory. [default: random, usually a recently written one]"
+    "--file",
+    metavar="NAME",
+    help="The file to damage, within the data directory. [default: random, usually a recently written one]",
 )
 @click.option(
     "--offset",
@@ -181,5 +189,5 @@ def corrupt(
     view.done(sentences, node=name, kind=damage.kind.value, file=damage.file.name, offset=offset, seed=seed)
 
 
-_WITH_OWN_SYNTAX = {command.name: command for command in (kill, transfer, move, corrupt)}
+_WITH_OWN_SYNTAX = {command.name: command for command in (kill, roll, transfer, move, corrupt)}
 VERBS = tuple(_WITH_OWN_SYNTAX.get(each.name) or _plain(each) for each in commands.offered(Interface.COMMAND))

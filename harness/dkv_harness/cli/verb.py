@@ -46,8 +46,8 @@ def _help(name: str, body: Body, example: str) -> str:
     usage = definition.usage if definition else ""
     if "selector" in inspect.signature(body).parameters or "SELECTOR" in " ".join([*paragraphs, usage]):
         paragraphs.append(SELECTOR)
-    if definition and definition.alias:
-        paragraphs.append(f"`{definition.alias}` is the same command.")
+    if definition:
+        paragraphs += [f"`{other}` is the same command." for other in definition.other_names]
     return "\n\n".join([*filter(None, paragraphs), f"\b\nExample:\n  dkv-harness {name} {example}".rstrip()])
 
 
@@ -73,7 +73,7 @@ def verb(name: str, example: str = "", cls: type[click.Command] = click.Command)
                 with in_words():
                     run_dir = rundir.find(given["directory"] if directory is None else directory)
                     if name not in OF_ANY_SYSTEM and (system := _system_in(run_dir)) != DKV:
-                        raise Refused(f"`{name}` is for dkv, and the cluster in {run_dir.path} is one of {system}")
+                        raise Refused(f"`{name}` is for dkv, and the cluster in {run_dir.path} runs {system}")
                     body(view, run_dir, **arguments)
             except HarnessError as error:
                 view.failed(error)

@@ -10,7 +10,7 @@ from dkv_harness.cluster.access import links
 from dkv_harness.interfaces import Link
 from dkv_harness.survey.gossip import Stranger, described, sightings
 from dkv_harness.survey.shards import Replica
-from dkv_harness.survey.status import NodeStatus, Trouble
+from dkv_harness.survey.status import LINK_DOWN, NodeStatus, Peer, Trouble
 from dkv_harness.survey.survey import Health, Member, State, Survey, electing, health, quorum, serves
 from dkv_harness.survey.wording import changes, document, headline, versions
 from msgspec import structs
@@ -109,7 +109,7 @@ def test_a_leader_that_is_cut_off_is_not_shown_as_leading() -> None:
 
 def test_the_headline_of_splinters() -> None:
     told = headline(Survey(FIVE, links.between([["n1"], ["n2"], ["n3"], ["n4", "n5"]])))
-    assert told.endswith("1 of 5 voters must be heard again or come back before it can serve")
+    assert told.endswith("1 of 5 voters must reconnect or come back before it can serve")
 
 
 def troubled(number: int, *troubles: Trouble, role: str = "follower", **status: object) -> Member:
@@ -120,7 +120,9 @@ def troubled(number: int, *troubles: Trouble, role: str = "follower", **status: 
 
 
 def low(name: str) -> Trouble:
-    return Trouble("disk_nearly_full", f"{name}'s disk is nearly full: sets are refused, deletes go on", check="disk")
+    return Trouble(
+        "disk_nearly_full", f"{name}'s disk is nearly full: sets are refused, deletes still work", check="disk"
+    )
 
 
 def full(name: str) -> Trouble:
@@ -140,7 +142,7 @@ LEADS = "leader n1 · term 7 · can lose"
         pytest.param(
             [troubled(1, low("n1"), role="leader"), member(2), member(3)],
             False,
-            f"DEGRADED · {LEADS} 1 more of 3 · n1's disk is nearly full: sets are refused, deletes go on",
+            f"DEGRADED · {LEADS} 1 more of 3 · n1's disk is nearly full: sets are refused, deletes still work",
             id="the leader's disk is nearly full",
         ),
         pytest.param(
@@ -152,7 +154,7 @@ LEADS = "leader n1 · term 7 · can lose"
         pytest.param(
             [member(1, "leader"), troubled(2, low("n2")), member(3)],
             True,
-            f"DEGRADED · {LEADS} 1 more of 3 · n2's disk is nearly full: sets are refused, deletes go on",
+            f"DEGRADED · {LEADS} 1 more of 3 · n2's disk is nearly full: sets are refused, deletes still work",
             id="a follower's is",
         ),
         pytest.param(
@@ -227,7 +229,7 @@ def test_a_node_that_is_no_voter_yet_is_not_counted() -> None:
             WHOLE,
             ELECTING,
             [
-                "n1 died (exit code -9): `dkv-harness logs n1` tells why",
+                "n1 died (exit code -9): `dkv-harness logs n1` shows why",
                 "no leader is known (it was n1)",
                 headline(ELECTING),
             ],
@@ -241,7 +243,7 @@ def test_a_node_that_is_no_voter_yet_is_not_counted() -> None:
         (
             Survey((*WHOLE.members[:2], member(3, state=State.PAUSED))),
             WHOLE,
-            ["n3 goes on (pid 103)"],
+            ["n3 was resumed (pid 103)"],
         ),
         (
             Survey((member(1, "leader"), member(2), troubled(3, low("n3")))),
@@ -329,3 +331,23 @@ def test_only_the_headline_counts_a_voter_that_is_falling_behind_as_lost(survey:
     shown = document(Survey((replace(leader, status=status), *others)))
     assert "can lose 0 more of 3" in shown["headline"]
     assert (shown["can_lose"], shown["health"]) == (can_lose, health(survey))
+
+
+@pytest.mark.parametrize(
+    ("reporter", "peer", "troubles", "spare"),
+    [
+        ("n1", Peer("n3", "up", last_contact_s=0.5), (), 1),
+        ("n1", Peer("n3", "up", last_contact_s=5), (), 0),
+        ("n2", Peer("n3", "dialling"), (), 1),
+        ("n2", Peer("n3", "dialling"), (Trouble(LINK_DOWN, "its link to n3 is down"),), 0),
+    ],
+)
+def test_a_voter_that_others_cannot_reach_is_no_spare(reporter, peer, troubles, spare) -> None:
+    status = structs.replace(WHOLE.statuses[reporter], peers={"n3.1": peer}, troubles=troubles)
+    members = (replace(member, status=status) if member.name == reporter else member for member in WHOLE.members)
+    assert Survey(tuple(members)).can_lose_safely == spare
+
+
+def test_a_removed_node_does_not_degrade_the_cluster() -> None:
+    survey = Survey((*WHOLE.members, Member("n4", "", State.STOPPED)))
+    assert (health(survey), health(replace(survey, removed=("n4",)))) == ("degraded", "healthy")

@@ -56,7 +56,7 @@ def parse_duration(text: str) -> float:
     if math.isnan(seconds):
         raise UsageError(f"{quoted(text)} is not a duration, which is written as {TIMES_WITH_UNIT}")
     if seconds > DELAY_S_MAX:
-        raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: `partition` cuts")
+        raise UsageError(f"{text} is more than {DELAY_S_MAX:g} s: use `partition` to cut a link")
     return seconds
 
 
@@ -113,6 +113,7 @@ def _per_cent(share: float) -> str:
 NAME = Word("NAME", r"n[1-9]\d*")
 _TERM = f"({NAME.pattern}|{'|'.join(ROLES)}|leader:[1-9]\\d*)"
 SELECTOR = Word("SELECTOR", f"{_TERM}(,{_TERM})*")
+NAME_OR_ROLE = Word("NAME", _TERM)
 FROM = Word("FROM", SELECTOR.pattern)
 TO = Word("TO", SELECTOR.pattern)
 SIDES = Word("SIDE[/SIDE...]", f"{_TERM}([,/]{_TERM})*")

@@ -12,6 +12,7 @@ from typing import Any
 
 from dkv_harness.cluster.access.exchange import Credentials, Unanswered, exchange
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.selectors import ROLES
 from dkv_harness.errors import Refused, Undecided
 from dkv_harness.survey import shards
 from dkv_harness.survey.catch_up_deadline import CatchUpDeadline
@@ -52,14 +53,15 @@ def move_leader(cluster: Cluster, group: int, name: str | None) -> list[str]:
     ]
     if name is None and not able:
         raise Refused(f"group {group} has no other voter that could lead")
-    target = survey.member(name or max(able)[1]).name
+    among = its if name in ROLES else survey  # A role is one within the group.
+    target = cluster.choose_one(name or max(able)[1], among, avoids_leader=True).name
     return _move(cluster, survey, {"group": group, "leader": target}, f"the leadership of group {group} to {target}")
 
 
 def _require_sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
     survey = cluster.survey_for("leader")
     if survey.leader is None:
-        raise Refused("there is no leader of group 1, which decides on moves; `dkv-harness status` tells why")
+        raise Refused("there is no leader of group 1, which decides on moves; `dkv-harness status` shows why")
     if survey.table is None or not survey.groups:
         raise Refused("this cluster has one group, so nothing can move: `down` and then `up --groups 6` shard it")
     if group not in survey.groups:
@@ -74,7 +76,7 @@ def _move(cluster: Cluster, survey: Survey, request: Mapping[str, Any], what: st
     table = command(survey.leader.rest, "POST", MOVES, request, MOVE_S, cluster.credentials)
     sentences = [f"moved {what} in {time.monotonic() - began:.2f} s"]
     if table.balance and not table.settled:
-        sentences.append("balancing is on, so the cluster now evens out by moving something else")
+        sentences.append("balancing is on, so the cluster may now move something else to rebalance")
     return sentences
 
 
