@@ -91,7 +91,7 @@ def test_given_keys_are_preloaded_if_they_fit(testbed):
 
     _, out, _ = load(testbed, "too-many", *reading, "--dkv-keys", "160000")
     assert "WARNING: the store held 120,000 keys at the start" in out
-    assert "records first" not in out
+    assert "preloading" not in out
 
 
 def test_outage_after_the_log_was_folded_misses_the_requirement(testbed):
@@ -115,7 +115,7 @@ def test_forgotten_faults_are_named_and_compared(testbed, tmp_path):
     faults = faulty.results[0].profile.faults
     assert [fault.slows for fault in faults] == ["network", "disk", None], faults
     for fault in faults:
-        start, _, summary = out.partition("records first")
+        start, _, summary = out.partition("preloading")
         assert (start.count(fault.sentence), summary.count(fault.sentence)) == (1, 1), out
     _, compared = run(tmp_path, sys.executable, "-m", "dkv_harness", "compare", "clean", "faulty")
     assert f"Different faults at the start: none → {faults[0].sentence}" in compared

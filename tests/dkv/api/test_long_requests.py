@@ -77,7 +77,7 @@ async def test_the_leader_decides_about_a_forwarded_waiter_that_hangs_up_at_once
         with closing(writer):
             writer.write(request("PUT", WAIT))
             writer.write_eof()
-            assert (b" 200 " if is_free else b"passes this client by") in await reader.read()
+            assert (b" 200 " if is_free else b"was not granted to this client") in await reader.read()
         assert (await follower.ask("DELETE", path("ann", forward=1))).status == 200
         await until(lambda: holder(leader) == ("bob" if is_free else None))
 

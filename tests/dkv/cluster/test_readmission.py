@@ -41,7 +41,7 @@ def group(replicas, adding="", removing="", keys=0):
         (nodes(away="13"), [group("234", keys=None)], Step.JOIN, ""),
         (nodes(away="13"), [group("235", adding="5", removing="1", keys=None)], Step.WAIT, "group 2"),
         (nodes(), [group("123", adding="1")], Step.JOIN, ""),
-        (nodes("234"), [], Step.STOP, "no member"),
+        (nodes("234"), [], Step.STOP, "no longer a member"),
         (nodes("234", teller="3"), [], Step.WAIT, "no leader"),
         (nodes("2", cluster=recovering("n2", CLUSTER, 0).cluster), [], Step.WAIT, "--join and an empty --data-dir"),
     ],
