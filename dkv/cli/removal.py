@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable
 from concurrent.futures import Future, wait
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any, Final
 
@@ -18,12 +19,13 @@ import msgspec
 from dkv.cli.commands import Options, rows_of, visible
 from dkv.cli.views import ask_statuses
 from dkv.client.requests.calls import CHANGE_TIMEOUT_S
-from dkv.errors import DkvError, Outcome, Timeout, UnknownOutcome
+from dkv.client.sync import Client
+from dkv.errors import DkvError, MembershipRefused, Outcome
 from dkv.protocol.backlogs import Backlog, ProgressDeadline
 from dkv.runtime.daemon_thread import in_thread
 
 POLL_S: Final = 1.0
-"""How often the nodes are asked for the progress. It is also the shortest time that is worth another request."""
+"""How often the nodes are asked for the progress. It is also the pause before a retry."""
 
 TIMEOUT_HELP: Final = (
     "The timeout of the whole command, such as 10m. Without it, the command waits while the node's data is being "
@@ -47,20 +49,33 @@ class Removal:
         Return ``success`` if an attempt removed the node just as it timed out.
         """
         timeout_s = self._deadline.timeout_s
-        is_retry = False
+        began_at = time.monotonic()
         while True:
-            began_at = time.monotonic()
             try:
                 return self._attempt(request, timeout_s)
             except DkvError as error:
-                if is_retry and self._is_removed():
+                has_progress = self._deadline.progress_at > began_at
+                if has_progress and self._is_removed():
                     return success
-                timeout_s = self._deadline.ends_at - time.monotonic()
-                has_progress = self._deadline.progress_at > began_at and timeout_s >= POLL_S
-                if not has_progress or not isinstance(error, Timeout | UnknownOutcome):
+                has_time = self._deadline.ends_at - time.monotonic() >= 2 * POLL_S
+                if not (has_progress and has_time and self._prepare_retry(error)):
                     self._explain(error)
                     raise
-            is_retry = True
+            time.sleep(POLL_S)
+            timeout_s = max(self._deadline.ends_at - time.monotonic(), POLL_S)
+
+    def _prepare_retry(self, error: DkvError) -> bool:
+        """Return whether another request can succeed. A node that has won an election meanwhile must hand over."""
+        if not isinstance(error, MembershipRefused):
+            return error.outcome is Outcome.UNKNOWN or error.retryable
+        with suppress(DkvError), self._client() as client:
+            if client.leader()["id"] == self._name:
+                client.transfer()
+                return True
+        return False
+
+    def _client(self) -> Client:
+        return replace(self._options, nodes=self._addresses, timeout=None).client()
 
     def _attempt(self, request: Callable[[float], Any], timeout_s: float) -> Any:
         reply = in_thread(lambda: request(timeout_s))
@@ -96,7 +111,7 @@ class Removal:
     def _members(self) -> list[Any]:
         """Return the members as any node sees them, or none if no node answers."""
         try:
-            with replace(self._options, nodes=self._addresses).client() as client:
+            with self._client() as client:
                 return list(rows_of(client.nodes()))
         except DkvError:
             return []

@@ -17,7 +17,7 @@ from dkv_harness.cluster.verbs import membership
 from dkv_harness.errors import Undecided
 
 from dkv.cli import commands
-from dkv.cli.cluster import _leave
+from dkv.cli.cluster import _leave, _remove
 from dkv.client import Client
 from tests.system.processes import eventually
 from tests.system.test_slow_links import SMALL_FILE, dkv
@@ -108,3 +108,27 @@ def test_leave_waits_for_a_moving_replica_which_blocks_no_read(testbed, monkeypa
         assert time.monotonic() - began > SHORT_S + 2
         eventually(lambda: name in reader.nodes()["voters"], False)
         assert reader.count("data/") == 120
+
+
+def remove_by_dkv(testbed, name):
+    result = CliRunner().invoke(_remove, [name, "--nodes", ",".join(testbed.addresses)])
+    assert result.exit_code == 0, result.output
+
+
+@pytest.mark.parametrize("remove", [lambda testbed, name: membership.remove(testbed.cluster, name), remove_by_dkv])
+def test_a_removal_survives_a_change_of_leader(testbed, remove):
+    testbed.verb("up", "4", "-d", "--groups", "2", "--replicas", "2")
+    with filled(testbed, 8) as client, ThreadPoolExecutor() as threads:
+        client.set_shards(balance=False)
+        group = client.shards()["groups"][1]
+        (name,) = set(group["replicas"]) - {group["leader"]["id"]}
+        client.transfer(group["leader"]["id"])
+        testbed.verb("bandwidth", "all", "500kB/s")
+        removing = threads.submit(remove, testbed, name)
+        eventually(lambda: any(each.backlogs for each in testbed.survey().statuses.values()), True)
+        time.sleep(3)  # The command has seen the progress by then.
+        (target,) = client.shards()["groups"][1]["adding"]
+        (idle,) = set(testbed.survey().names) - {*group["replicas"], target}
+        client.transfer(idle)
+        removing.result()
+        eventually(lambda: name in client.nodes()["voters"], False)

@@ -33,6 +33,9 @@ ANSWER_S = 2.0
 """How much longer than the node's own timeout we wait, so that the node itself says what it was waiting for."""
 
 
+LEADER_CHANGED = (307, 503)
+"""The HTTP statuses with which a leader answers a request if it has been deposed meanwhile."""
+
 NO_MEMBER = 404
 """The HTTP status of a removal if the node is no longer a member, perhaps because the leader's autopilot removed it.
 
@@ -129,21 +132,43 @@ def _deadline(timeout_s: float | None, *nodes: str) -> CatchUpDeadline:
 def _request_removal(
     cluster: Cluster, name: str, asked: Member, method: str, path: str, deadline: CatchUpDeadline
 ) -> Reply | None:
-    """Like ``_call``, but repeat a request that timed out while the replicas of ``name`` keep moving to other nodes."""
+    """Like ``_call``, but ask again after a timeout or a change of leader, while the replicas of ``name`` keep moving.
+
+    A node that leaves is asked itself, and finds the leader on its own.
+    """
     what = f"the replicas of {name} to move"
+
+    def may_retry() -> bool:
+        return deadline.has_progressed and deadline.remaining_s > ANSWER_S and not cluster.cancelled.is_set()
+
     while True:
-        timeout_s = min(deadline.remaining_s, CHANGE_S)
-        reply = in_thread(partial(_call, cluster, asked, method, path, timeout_s=timeout_s))
-        while wait([reply], PROGRESS_S).not_done:
+        timeout_s = min(max(deadline.remaining_s, PROGRESS_S), CHANGE_S)
+        request = in_thread(partial(_call, cluster, asked, method, path, timeout_s=timeout_s))
+        while wait([request], PROGRESS_S).not_done:
             cluster.follow_progress(deadline, cluster.survey(), what)
         try:
-            return reply.result()
+            reply = request.result()
+            has_lost_leader = asked.name != name and (reply is None or reply.status in LEADER_CHANGED)
+            if not has_lost_leader or not may_retry():
+                return reply
         except Undecided:
-            survey = cluster.survey()
-            if survey.leader is not None and name not in survey.voters and survey.member(name).pid is None:
-                return None  # It was removed just as the request timed out.
-            if not deadline.has_progressed or deadline.remaining_s < ANSWER_S or cluster.cancelled.is_set():
+            if not may_retry():
                 raise
+        cluster.cancelled.wait(PROGRESS_S)
+        survey = cluster.survey_for("leader")
+        if survey.leader is not None and name not in survey.voters and survey.member(name).pid is None:
+            return None  # It was removed just as the request ended.
+        if asked.name != name:
+            asked = _leader_other_than(cluster, name)
+
+
+def _leader_other_than(cluster: Cluster, name: str) -> Member:
+    """Wait for a leader. A node that is being removed may win the election, but cannot remove itself."""
+    survey = cluster.wait(lambda now: now.leader is not None, CHANGE_S, f"a leader to finish the removal of {name}")
+    if _leader(survey).name == name:
+        transfer(cluster, None)
+        survey = cluster.survey_for("leader")
+    return _leader(survey)
 
 
 def _votes(survey: Survey, name: str) -> bool:
