@@ -25,6 +25,7 @@ from dkv.net.options import Options
 from dkv.runtime import linux
 from dkv.runtime.clock import Clock
 from dkv.runtime.connection_errors import end_connection
+from dkv.runtime.tls import TlsLayer
 
 OnFrame = Callable[[str, int, bytes], None]
 
@@ -35,6 +36,12 @@ last sample.
 
 RTT_SAMPLES = 3
 """How many recent round-trip times are kept. The shortest of three has rarely been delayed by a queue."""
+
+FIRST_RECORD_BYTES = 1024
+LONG_WRITE_BYTES = 8 * FIRST_RECORD_BYTES
+"""With TLS, a long write begins with a short record, so that the receiver soon knows what is arriving. A full record
+takes half a second if four followers share 1 Mbit/s, and they would start an election meanwhile.
+"""
 
 ACK = struct.Struct(">Q")
 PING = encode([(LINK_GROUP, b"")])
@@ -107,7 +114,7 @@ class Link(asyncio.Protocol):
         """Return the function that writes to the transport. Links with injected faults override this."""
         return self._write_if_open
 
-    def _write_if_open(self, data: bytes) -> None:
+    def _write_if_open(self, data: bytes | memoryview) -> None:
         """Write, and never raise: the callers are Raft's turn and the timer that pings all links."""
         try:
             if not self._transport.is_closing():
@@ -226,7 +233,11 @@ class Outbound(Link):
         if self._transport.get_write_buffer_size() + len(data) > self._options.send_queue_bytes_max:
             self.abort(f"its send queue exceeded {self._options.send_queue_bytes_max} bytes")
             return False
-        self._write_if_open(data)
+        if len(data) > LONG_WRITE_BYTES and self.tls is not None:
+            self._write_if_open(data[:FIRST_RECORD_BYTES])
+            self._write_if_open(memoryview(data)[FIRST_RECORD_BYTES:])
+        else:
+            self._write_if_open(data)
         self.sent_bytes += len(data)
         self.sent_frames += len(frames)
         return True
@@ -297,6 +308,12 @@ class Inbound(Link):
         self._now = asyncio.get_running_loop().time
         self._acked_at = self._now()
 
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        super().connection_made(transport)
+        layer: object = transport
+        if isinstance(layer, TlsLayer):
+            layer.on_partial_record = self._report_unfinished
+
     @property
     def wanted(self) -> str:
         """A sentence for the log: why a node of another cluster dials this one, and how to make it stop."""
@@ -315,6 +332,9 @@ class Inbound(Link):
             self.abort(str(error))
             return
         self.take(frames)
+        self._report_unfinished()
+
+    def _report_unfinished(self) -> None:
         head = self._decoder.unfinished()
         if head is not None:
             self.take_part(head)

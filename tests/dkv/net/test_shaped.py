@@ -424,7 +424,7 @@ async def test_the_first_bytes_of_a_frame_are_acknowledged(net, delay_s) -> None
     faults = None if delay_s is None else LinkFaults(random.Random(1), base_delay_s=delay_s)
     node = await net.node(N1, options=Options(ping_interval_s=0.02), faults=faults)
     heads = []
-    node.peers.on_arriving = lambda *head: heads.append(head)
+    node.peers.on_arriving = lambda *head: (heads.append(head), net.changed.set())
     caller = await Caller.connect(node)
     await caller.shake_hands(N2, node)
     await asyncio.sleep(0.05)

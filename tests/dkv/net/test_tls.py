@@ -1,6 +1,7 @@
 """Mutual TLS under the links between nodes."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 
@@ -97,3 +98,21 @@ async def test_a_founder_without_data_hears_and_proves_its_callers(net, pki):
     await prove(member.peers.address, "c1", b"secret", N1, N2, tls=tls)
     with pytest.raises(OSError, match="expired"):
         await prove(member.peers.address, "c1", b"secret", N1, N2, tls=pki.spoiled("n1", "expired"))
+
+
+@pytest.mark.plain
+async def test_a_long_frame_is_reported_before_a_full_record_has_arrived(net, pki, monkeypatch):
+    one, other = await net.node(N1, tls=pki.of("n1")), await net.node(N2, tls=pki.of("n2"))
+    heads = []
+    other.peers.on_arriving = lambda *head: (heads.append(head), net.changed.set())
+    net.introduce(one, other)
+    await net.all_up(one, other)
+    layer = one.peers._senders[N2].link._transport
+    raw, records = layer._raw, bytearray()
+    held = Mock(wraps=raw, write=records.extend)
+    monkeypatch.setattr(layer, "_raw", held)
+    one.peers.send(N2, [(7, b"ab" * 50_000)])
+    for count in (1, 2, 3):
+        raw.write(records[1400 * (count - 1) : 1400 * count])
+        await net.until(lambda count=count: heads == [(N1, 7, b"ab")] * count)
+    monkeypatch.undo()
