@@ -17,7 +17,7 @@ from dkv.raft.guard import Guard
 from dkv.raft.library import Library
 from dkv.raft.log import Log
 from dkv.raft.membership_change import Learners
-from dkv.raft.messages import AppendEntries, AppendReply, SnapshotNotice
+from dkv.raft.messages import RECEIPT, AppendEntries, AppendReply, ReadProbe, SnapshotNotice
 from dkv.raft.options import Options
 from dkv.raft.outbox import Outbox
 from dkv.raft.pysyncobj_engine import FAIL_REASON
@@ -174,6 +174,8 @@ class Leader:
             # The peer's window is full. Reporting it as disconnected makes the library stop sending.
             self._library.disconnected(node)  # Never as a learner, whose progress the library would forget.
             self._library.continue_after(node, self._outbox.sent_index(node))
+            if self._fills_link(node):
+                self._outbox.put(node, ReadProbe(message.term, RECEIPT + self._outbox.sent_index(node)))
 
     def on_append_reply(self, sender: NodeId, reply: AppendReply) -> None:
         """Record a reply and pass it to the library, if it is of this term and from a connected voter or learner."""
@@ -200,11 +202,24 @@ class Leader:
     def _continue_sending(self, node: NodeId, acknowledged_index: int) -> None:
         index = max(acknowledged_index, self._outbox.sent_index(node))
         self._library.continue_after(node, index)
-        if self._outbox.is_waiting(node) and index < self._log.last_index and not self._has_full_window(node):
+        if index < self._log.last_index and self._has_room_again(node):
             self._library.replicate_to(node)
 
-    def _has_full_window(self, node: NodeId) -> bool:
-        return self._outbox.window(node).is_full(self._library.commit_index)
+    def on_receipt(self, sender: NodeId, index: int) -> None:
+        """Note that the entries up to ``index`` have reached a peer. That is no contact, since its disk may hang."""
+        if sender not in self._up:
+            return
+        self._outbox.window(sender).received(index, self._clock.now())
+        if self._has_room_again(sender):
+            if self._outbox.replied(sender, lost=False):
+                self._library.connected(sender)
+            self._library.replicate_to(sender)
+
+    def _has_room_again(self, node: NodeId) -> bool:
+        return self._outbox.is_waiting(node) and not self._outbox.window(node).is_full(self._library.commit_index)
+
+    def _fills_link(self, node: NodeId) -> bool:
+        return self._outbox.window(node).fills_link(self._library.commit_index)
 
     def on_receiving(self, sender: NodeId) -> None:
         """Note that a peer still follows this leader, although a large message to it delays its replies."""
@@ -213,9 +228,9 @@ class Leader:
             self._library.heard(sender)
 
     def is_filling_link(self) -> bool:
-        """Whether a follower that answers has a full window."""
+        """Whether a follower that answers gets entries as fast as its link takes them."""
         since = self._clock.now() - CAUGHT_UP_CONTACT_S
-        return any(replied_at > since and self._has_full_window(node) for node, replied_at in self._replied_at.items())
+        return any(replied_at > since and self._fills_link(node) for node, replied_at in self._replied_at.items())
 
     def needs_no_tick(self, sender: NodeId, reply: AppendReply) -> bool:
         """Whether all that a tick could do for ``reply`` is to commit (``Library.may_commit``)."""

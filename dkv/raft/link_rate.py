@@ -1,4 +1,4 @@
-"""Measures a link by its acknowledged appends, and decides how many bytes of a catch-up may be in flight on it.
+"""Measures a link by the appends that it delivers, and decides how many bytes of a catch-up may be on it.
 
 All Raft groups and forwarded requests share one connection to a peer, so whatever a catch-up queues there delays them.
 The limit is the measured rate times the time that an append may take. At 2.5 MB/s, with 10 ms for the fastest append,
@@ -34,7 +34,7 @@ IDLE_S: Final = 2.0
 def target_s(took_s: float, size_bytes: int) -> float:
     """Return how long appends may take, if one of ``size_bytes`` that met no queue took ``took_s``.
 
-    Even on an empty link, an append may wait for an earlier flush at each end. So it gets twice its latency on top. Of
+    Even on an empty link, an append may wait for a running turn at each end. So it gets twice its latency on top. Of
     a large append's time only a part counts as latency, because the rest may be its transmission.
     """
     latency_s = took_s * min(1.0, FIRST_LIMIT_BYTES / size_bytes)
@@ -60,7 +60,7 @@ class LinkRate:
             self._expires_at = NEVER
 
     def record(self, size_bytes: int, ahead_bytes: int, took_s: float, bytes_max: int, now: float) -> None:
-        """Learn from an append of ``size_bytes`` that was sent behind ``ahead_bytes``, and acknowledged ``took_s``
+        """Learn from an append of ``size_bytes`` that was sent behind ``ahead_bytes``, and confirmed ``took_s``
         later. The limit does not grow beyond ``bytes_max``.
         """
         took_s = max(took_s, 1e-6)

@@ -171,6 +171,11 @@ RECEIVING: Final = 0
 A leader of version 0.14 or older ignores it, whereas any ``AppendReply`` would make it send another window.
 """
 
+RECEIPT: Final = 2**62
+"""A ``ReadProbe`` of round ``RECEIPT + index`` follows the append that ends at ``index``. Its reply is a *receipt*: it
+confirms no read, but says that the append has left the link. Followers send it without waiting for a flush.
+"""
+
 OF_READS = (ReadProbe, ReadProbeReply, ReadIndexRequest, ReadIndexReply)
 """The messages of ReadIndex. Handling them changes neither log nor term, so they can be handled while the log is being
 flushed to disk.

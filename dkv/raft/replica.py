@@ -109,6 +109,8 @@ class Dispatch:
             return
         if reply.round == m.RECEIVING:
             self._leading.on_receiving(sender)
+        elif reply.round >= m.RECEIPT:
+            self._leading.on_receipt(sender, reply.round - m.RECEIPT)
         else:
             self._readers.confirmed(sender, reply.round)
 
@@ -122,6 +124,13 @@ largest entry take about that long at 1 Mbit/s.
 
 _REGULAR: Final = bytes([m.REGULAR])
 _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
+
+
+def _is_of_read(message: m.Message) -> bool:
+    """A receipt is not: it may cause appends, which only a turn sends."""
+    if isinstance(message, m.ReadProbeReply):
+        return message.round < m.RECEIPT
+    return isinstance(message, m.OF_READS)
 
 
 class Replica(Generic[M]):
@@ -313,7 +322,7 @@ class Replica(Generic[M]):
         """
         if isinstance(message, m.AppendReply):
             return self._leading.needs_no_tick(sender, message) and not self._is_reconfiguring
-        return isinstance(message, m.OF_READS) and message.term == self._durable_term == self._library.term
+        return _is_of_read(message) and message.term == self._durable_term == self._library.term
 
     def needs_no_flush(self, sender: NodeId, message: m.Message) -> bool:
         """Whether ``message`` may be received while the turn's commit is written.
@@ -325,7 +334,7 @@ class Replica(Generic[M]):
             return False
         if isinstance(message, m.AppendReply):
             return message.next_index <= self._durable_index + 1 and self.needs_no_turn(sender, message)
-        return isinstance(message, m.OF_READS)
+        return _is_of_read(message)
 
     def needs_turn(self) -> bool:
         """Whether what was received between two turns lets a tick commit, apply what a read waits for, or send news."""
@@ -807,6 +816,8 @@ class Replica(Generic[M]):
         """At a leader, return what is left to send to each peer that answers, and is a learner or far behind."""
         found = []
         for node, peer in self._leading.progress().items():
+            if node not in self._up:
+                continue
             snapshot = self._state.catch_up.backlog(node)
             if snapshot is not None:
                 unsent_bytes, index = snapshot

@@ -1,7 +1,11 @@
 """Flow control: counts the bytes that a leader has sent to one follower, until the follower acknowledges them.
 
 Invariant: entries are sent only while fewer than ``bytes_max`` are in flight, and only an acknowledgement lowers that
-count. An entry cannot be split, so the last append may overshoot the limit. This module does no I/O.
+count. An entry cannot be split, so the last append may overshoot the limit.
+
+Bytes in flight are first on the link, and then wait for the follower's disk. A catch-up keeps few on the link, where
+they delay other traffic. A slow disk needs many, because one flush takes all that have arrived. So the two are counted
+apart, by *receipts* (``messages.RECEIPT``). This module does no I/O.
 """
 
 from __future__ import annotations
@@ -12,7 +16,7 @@ from dkv.raft.link_rate import LinkRate
 
 
 class _Append:
-    """An append in flight, which was sent behind ``ahead_bytes`` of others."""
+    """An append in flight, which was sent behind ``ahead_bytes`` of others on the link."""
 
     __slots__ = ("ahead_bytes", "last_index", "sent_at", "size_bytes")
 
@@ -31,18 +35,22 @@ class Window:
         self.in_flight_bytes = 0
         self._bytes_max = bytes_max
         self._appends: deque[_Append] = deque()
+        self._on_link: deque[_Append] = deque()
+        self._on_link_bytes = 0
         self._refused_bytes = 0
         self._acknowledged_index = 0
 
     def is_full(self, commit_index: int) -> bool:
-        """Whether further entries must wait.
+        """Whether further entries must wait."""
+        return self.in_flight_bytes >= self._bytes_max or self.fills_link(commit_index)
 
-        A follower that lacks committed entries is catching up, and is limited by the link's rate. The others are the
-        majority that writes wait for, and get the whole window.
+    def fills_link(self, commit_index: int) -> bool:
+        """Whether a follower that lacks committed entries has all that its link's rate allows.
+
+        The other followers are the majority that writes wait for, and get the whole window.
         """
-        if self._acknowledged_index < commit_index and self.in_flight_bytes >= self.rate.limit_bytes:
-            return True
-        return self.in_flight_bytes >= self._bytes_max
+        is_catching_up = self._acknowledged_index < commit_index
+        return is_catching_up and self._on_link_bytes + self._refused_bytes >= self.rate.limit_bytes
 
     def sent(self, last_index: int, size_bytes: int, now: float) -> None:
         """Count an append whose entries end at ``last_index``."""
@@ -50,7 +58,10 @@ class Window:
             f"entry {last_index} was sent with {self.in_flight_bytes} bytes in flight, in a window of {self._bytes_max}"
         )
         self.rate.expire(now)
-        self._appends.append(_Append(last_index, size_bytes, self.in_flight_bytes, now))
+        append = _Append(last_index, size_bytes, self._on_link_bytes + self._refused_bytes, now)
+        self._on_link.append(append)
+        self._on_link_bytes += size_bytes
+        self._appends.append(append)
         self.in_flight_bytes += size_bytes
 
     def refused(self) -> None:
@@ -61,16 +72,24 @@ class Window:
         """
         self._refused_bytes = self.in_flight_bytes
         self._appends.clear()
+        self._on_link.clear()
+        self._on_link_bytes = 0
+
+    def received(self, index: int, now: float) -> None:
+        """Note that the appends up to ``index`` have left the link, and measure it by the last of them."""
+        last: _Append | None = None
+        while self._on_link and self._on_link[0].last_index <= index:
+            last = self._on_link.popleft()
+            self._on_link_bytes -= last.size_bytes
+        if last is not None:
+            self.rate.record(last.size_bytes, last.ahead_bytes, now - last.sent_at, self._bytes_max, now)
 
     def acknowledged(self, index: int, now: float) -> None:
-        """Free the appends up to ``index``, and measure the link by the last of them."""
+        """Free the appends up to ``index``, which are on the follower's disk."""
+        self.received(index, now)
         self._acknowledged_index = index
         self.in_flight_bytes -= self._refused_bytes
         self._refused_bytes = 0
-        last: _Append | None = None
         while self._appends and self._appends[0].last_index <= index:
-            last = self._appends.popleft()
-            self.in_flight_bytes -= last.size_bytes
+            self.in_flight_bytes -= self._appends.popleft().size_bytes
         assert self._appends or not self.in_flight_bytes, f"{self.in_flight_bytes} bytes in flight belong to no append"
-        if last is not None:
-            self.rate.record(last.size_bytes, last.ahead_bytes, now - last.sent_at, self._bytes_max, now)

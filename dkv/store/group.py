@@ -74,8 +74,11 @@ WRITE_BYTES_MAX = 64 * 1024 * 1024
 log.
 """
 
-SMALL_WRITE_BYTES_MAX: Final = 8 * 1024
-"""Writes are large beyond this mean size. Two copies then take over 10 ms at 10 Mbit/s, as on a slow link."""
+SMALL_WRITE_BYTES_MAX: Final = 32 * 1024
+"""Writes are large beyond this mean size. Two copies take 50 ms at 10 Mbit/s, which any leader would need.
+
+Smaller ones can fill a link too. That costs one handover, after which the next leader stays (``slowness.FOLLOWED_S``).
+"""
 
 RETRY_AFTER_S: Final = 1.0
 """The retry delay that is suggested when a queue is full. Draining it takes about this long."""

@@ -112,8 +112,8 @@ def _served_at_once(self: ReadRounds[Any], *_: Any) -> Any:
 
 
 def _any_reply_frees_all(self: Window, index: int, now: float) -> None:
-    self._appends.clear()
-    self.in_flight_bytes = 0
+    self.refused()
+    self.in_flight_bytes = self._refused_bytes = 0
 
 
 _HOLD = Tenure._hold

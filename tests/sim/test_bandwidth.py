@@ -1,6 +1,6 @@
 """Replicas with the default options, on links of limited bandwidth, in virtual time."""
 
-from collections import Counter
+from collections import Counter, deque
 from dataclasses import replace
 
 import pytest
@@ -100,6 +100,20 @@ def test_a_returning_follower_gets_each_entry_once_through_a_short_queue():
     assert stage.longest_queue_bytes < 800_000
     assert not stage[A].backlogs()
     assert not stage[A].is_filling_link()
+
+
+def test_a_follower_gets_a_whole_window_during_one_slow_flush():
+    stage = LimitedStage()
+    stage.crash(C)
+    stage.fill(100, 100_000)
+    stage.enter(C)
+    for _ in range(40):
+        stage.run(STEP_S, A, B)
+        stage.deliver(A, C)
+        stage.wires[C, A] = deque(reply for reply in stage.wires[C, A] if name_of(reply) != "AppendReply")
+        stage.deliver(C, A)
+    assert stage.bytes_sent[A, C] == pytest.approx(OPTIONS.window_bytes, abs=110_000)
+    assert stage[A].status().peers[C].last_contact_s > 1
 
 
 def test_a_learner_that_lacks_a_few_large_entries_gets_no_vote_yet():

@@ -47,6 +47,15 @@ def test_only_a_follower_that_lacks_committed_entries_is_paced():
     assert window.is_full(6)
 
 
+def test_a_receipt_frees_the_link_but_not_the_window():
+    window = window_with(FIRST_LIMIT_BYTES, bytes_max=FIRST_LIMIT_BYTES + 1)
+    window.received(10, 1.0)
+    assert not window.is_full(FAR_AHEAD)
+    window.sent(20, 1, 1.0)
+    window.received(20, 2.0)
+    assert window.is_full(FAR_AHEAD)
+
+
 def catch_up(rate, bytes_per_s, latency_s, *, groups=1, append_bytes=LIMIT_BYTES_MIN, began=0.0, seconds=20):
     """Return the share of the link that endless catch-ups use, and their longest queue in the second half."""
     windows = [Window(BYTES_MAX, rate) for _ in range(groups)]
