@@ -231,7 +231,7 @@ class Changes:
                 del self._joiners[node]
                 self._change = _Change("add", node, joiner.ticket)
             elif now - joiner.progress_at > self._options.learner_patience_s:
-                self._give_up(node, f"{node} did not catch up: it stopped responding. It has no vote.")
+                self._give_up(node, f"{node} did not catch up: it stopped making progress. It has no vote.")
                 self._learners.detach(node)
 
     def _has_caught_up(self, joiner: _Joiner, peer: PeerProgress, now: float) -> bool:

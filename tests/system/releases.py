@@ -24,6 +24,7 @@ COMMITS = {
     "0.11.0.dev0": "d82571cca29a52a3c297a11d58f4d7e657599201",
     "0.12.0": "5ef83d1a80146cc1f9fcdd83b5c8027cda1bb703",
     "0.13.0": "899dfe1ae8519713fc99972ac3803cd996090b4c",
+    "0.14.0": "a8cdea72ca28e3a1265f7b8365e768572fa0cc4f",
 }
 """Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
 _UNPACKED: dict[str, Path] = {}
