@@ -23,7 +23,7 @@ delay the heartbeats until the leader is deposed.
 """
 COMMAND_BYTES = 50
 """The size of a set in a request, besides its value."""
-RECORD_OVERHEAD_BYTES = 190
+RECORD_OVERHEAD_BYTES = 175
 """What a node counts against its quota for a record, besides the value: the key, its revision, and Python's objects."""
 SAMPLED_KEYS = 32
 """How many records are read, to estimate how much of the store a preload merely replaces."""
