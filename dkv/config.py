@@ -50,7 +50,7 @@ from dkv.protocol.addresses import (
     parse_network,
     parse_origin,
 )
-from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
+from dkv.raft.options import Options
 from dkv.runtime.memory import format_size, parse_size, share_of_memory
 from dkv.runtime.user_files import expand_home
 
@@ -76,8 +76,6 @@ BASE_DELAY_S_MAX: Final = 1
 COUNT_MAX = 2**63 - 1
 """The largest count of entries or bytes in a setting: that of a signed 64-bit integer."""
 
-APPEND_BYTES_MIN = PROPOSAL_BYTES_MAX + 1024
-"""The least ``append_bytes``: the largest proposal must fit."""
 APPEND_BYTES_MAX = 5 * 1024 * 1024
 """The greatest ``append_bytes``: an overshooting append must fit a 9 MiB frame."""
 
@@ -311,7 +309,7 @@ def _raft_options(where: str, value: Any) -> Options:
         options = replace(options, checkpoint_scaling=0.0)
     if "catch_up_bytes" in value and "catch_up_bytes_min" not in value:
         options = replace(options, catch_up_bytes_min=options.catch_up_bytes)
-    append_bytes = min(max(options.append_bytes, APPEND_BYTES_MIN), APPEND_BYTES_MAX)
+    append_bytes = min(max(options.append_bytes, 1), APPEND_BYTES_MAX)
     return replace(
         options,
         append_bytes=append_bytes,

@@ -22,9 +22,10 @@ from dkv.cluster import identity as identities
 from dkv.cluster.identity import Identity
 from dkv.errors import StartupError
 from dkv.raft.contracts import GroupId, NodeId
+from dkv.raft.options import JOURNAL_BYTES
 from dkv.raft.storage import database_wal, file_remains, journal, log_database, segments
 from dkv.raft.storage.database_remains import read_database
-from dkv.raft.storage.journal import JOURNAL_BYTES, Record
+from dkv.raft.storage.journal import Record
 from dkv.raft.storage.log_creation import NEW_JOURNAL
 from dkv.raft.storage.log_database import DATABASE, WAL
 from dkv.raft.storage.log_files import JOURNAL, SEGMENT, read_blocks

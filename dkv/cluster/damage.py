@@ -21,6 +21,7 @@ import msgspec
 from dkv.cluster import identity as identities
 from dkv.faults.state import Faults
 from dkv.raft.contracts import CheckpointCorrupt, Damaged, GroupId, LoggedState
+from dkv.raft.options import Options
 from dkv.raft.storage.checkpoint import FileCheckpoints
 from dkv.raft.storage.directory_lock import DirectoryLock
 from dkv.raft.storage.log_database import DATABASE
@@ -48,7 +49,9 @@ def record(directory: Path, damage: Damaged, files: Files) -> None:
     replace_file(files, directory / VERDICT, msgspec.json.encode(_Verdict(damage.what)))
 
 
-def open_storage(directory: Path, faults: Faults | None, lock: DirectoryLock | None = None) -> Storage:
+def open_storage(
+    directory: Path, faults: Faults | None, lock: DirectoryLock | None = None, options: Options | None = None
+) -> Storage:
     """Open the node's log, sharing the directory ``lock``.
 
     Raises ``Damaged`` if damage was recorded or the log is missing, empty or corrupt, or another ``StartupError``.
@@ -64,6 +67,7 @@ def open_storage(directory: Path, faults: Faults | None, lock: DirectoryLock | N
         faults=faults,
         lock=lock and lock.share(),
         cluster_of=lambda stored: identities.read(stored, directory).cluster,
+        options=options,
     )
     if trace is not None and (storage.identity is None or HOME not in storage.groups):
         storage.close()

@@ -11,6 +11,7 @@ import math
 import os
 import socket
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from datetime import datetime
@@ -266,6 +267,7 @@ class NodeOperations:
             "learners": [name_in(learner) for learner in status.learners],
             "peers": self._peers(components, status),
             "backlogs": to_builtins(_backlogs(components)),
+            "catch_up": _catch_up(components),
             "turns": components.host.turns,
             "writes_pending": components.store.pending,
             "refused_frames": components.host.refused_frames,
@@ -559,6 +561,14 @@ def _backlogs(components: Components) -> list[Backlog]:
         for replica in components.host.leaders()
         for peer in replica.backlogs()
     ]
+
+
+def _catch_up(components: Components) -> dict[str, int]:
+    """Return the sums of the ``CatchUpCounts`` of this node's replicas."""
+    total = Counter[str]()
+    for local in components.sharding.groups():
+        total.update(to_builtins(local.replica.catch_up_counts()))
+    return dict(total)
 
 
 def _resources(components: Components) -> dict[str, Any]:

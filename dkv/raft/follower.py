@@ -76,6 +76,7 @@ class Follower(Generic[M]):
         self._applied_at = float("-inf")
         self.deferred_index = 0
         """The commit index at the last tick that left entries unapplied. A read has to wait for this index."""
+        self.short_appends = 0
         self.owes_tick = False
         self.ticked_index = log.last_index
         """The log's last index at the last tick."""
@@ -136,6 +137,8 @@ class Follower(Generic[M]):
         self._guard.check_memory(message, self._log, self._library.term)
         self._heard_append(message)
         judged = self._guard.judge_append(message, self._log, self._library.commit_index)
+        if message.entries and not judged.mismatch and judged.proven_index < message.commit_index:
+            self.short_appends += 1
         self._answering = judged  # The library replies from within deliver(), so judge() can see what it answers.
         self._library.deliver(sender, judged.message)
         self._answering = None

@@ -15,7 +15,7 @@ from dkv.raft.contracts import CheckpointHeader, NodeId
 from dkv.raft.log import Log
 from dkv.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotNotice, TimeoutNow, Vote
 from dkv.raft.options import Options
-from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, Peer, assemble
+from dkv.raft.pysyncobj_engine import FAIL_REASON, FRAGMENT_BYTES, LEADER, Peer, assemble
 from dkv.runtime.clock import NEVER, Clock
 
 IDLE_TICK_S: Final = 0.02
@@ -120,7 +120,6 @@ class Library:
         self._ticked_at = clock.now()
         self._has_new_input = True
         """Whether, since its last tick, the library has received any input that it acts on only in a tick."""
-        self._append_bytes = options.append_bytes
         self._engine: Any = assemble(self, me, log, options, clock)
         self._seam = self._engine.seam
         self._log = log
@@ -247,7 +246,7 @@ class Library:
 
     def propose(self, command: bytes, done: Callable[[Any, int], None]) -> None:
         """Append ``command`` in the next tick. ``done(result, FAIL_REASON)`` follows once it is applied or fails."""
-        assert len(command) < self._append_bytes, f"a command of {len(command)} bytes would be fragmented"
+        assert len(command) < FRAGMENT_BYTES, f"a command of {len(command)} bytes would be fragmented"
         self._has_new_input = True
         self._engine._applyCommand(command, done, None)
 

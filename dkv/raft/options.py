@@ -5,10 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 PROPOSAL_BYTES_MAX = 3 * 1024 * 1024
-"""The limit of an entry's payload: a batch of at most 2 MiB or one command of about 1 MiB, well below
-``append_bytes``.
-"""
+"""The limit of an entry's payload: a batch of at most 2 MiB or one command of about 1 MiB."""
 
+JOURNAL_BYTES = 2 * 1024 * 1024
+"""The journal's default and largest size: room for 256 small commits, so that less than one commit in a hundred has to
+write a segment.
+"""
+JOURNAL_STEP_BYTES = 32 * 1024
+"""The journal's size is a multiple of this, which is four blocks in each of its halves."""
+
+SEGMENT_BYTES_MIN = 128 * 1024
+"""The default of ``segment_bytes_min``. Without merging, a single writer would leave a small file every 256 entries."""
 
 LOG_SHARE = 0.5
 """The log of a large state grows to this share of the state's size before a checkpoint, unless memory is short."""
@@ -33,9 +40,7 @@ class Options:
     leader_lost_jitter_s: float = 0.05
     """When the leader's process closes its links, followers wait a random time up to this, to avoid a split vote."""
     append_bytes: int = 4 * 1024 * 1024
-    """The size limit of the entries in one message. pysyncobj cuts a single entry of this size or more into fragments
-    and reassembles them wrongly, so every proposal stays below it.
-    """
+    """The size limit of the entries in one message. An entry is never split, so the last one may exceed it."""
     window_bytes: int = 8 * 1024 * 1024
     """Sending to a peer pauses while this many bytes of entries are unacknowledged: two full appends. A catch-up over a
     slow link uses less (``link_rate``).
@@ -93,6 +98,10 @@ class Options:
     """
     farewell_s: float = 5.0
     """A removed voter still gets the log for this long, so that it learns of its removal."""
+    journal_bytes: int = JOURNAL_BYTES
+    """The size of the journal that a new data directory gets. An existing one keeps its size."""
+    segment_bytes_min: int = SEGMENT_BYTES_MIN
+    """A segment with fewer live (untrimmed) bytes than this is merged into the next new one."""
 
     def __post_init__(self) -> None:
         assert self.heartbeat_s * 3 < self.election_timeout_min_s < self.election_timeout_max_s, (
@@ -101,6 +110,9 @@ class Options:
             f"({self.election_timeout_max_s:g})"
         )
         assert self.window_bytes >= self.append_bytes, "window_bytes must not be less than append_bytes"
+        assert self.journal_bytes in range(JOURNAL_STEP_BYTES, JOURNAL_BYTES + 1, JOURNAL_STEP_BYTES), (
+            f"journal_bytes must be a multiple of {JOURNAL_STEP_BYTES}, from {JOURNAL_STEP_BYTES} to {JOURNAL_BYTES}"
+        )
         assert self.check_quorum_s >= self.election_timeout_min_s, (
             f"check_quorum_s ({self.check_quorum_s:g}) must not be less than election_timeout_min_s "
             f"({self.election_timeout_min_s:g})"

@@ -113,6 +113,7 @@ class Outbox:
         """The last index that each peer has acknowledged since this replica became the leader. It survives a lost
         link.
         """
+        self.full_windows = 0
 
     def put(self, node: NodeId, message: Message) -> None:
         """Queue a message that is not an append. Later appends are not merged past it, so the order is kept."""
@@ -135,7 +136,10 @@ class Outbox:
         previous = self._messages[position][1] if position is not None else None
         flow = self._flow(node)
         is_first = flow.term != message.term
+        was_waiting = flow.is_waiting
         message = flow.admit(message, now)
+        if flow.is_waiting and not was_waiting:
+            self.full_windows += 1
         if is_first and node in self._acknowledged:
             message = replace(message, acknowledged_index=self._acknowledged[node])
             previous = None

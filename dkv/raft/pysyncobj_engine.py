@@ -30,7 +30,7 @@ from dkv.errors import FatalError
 from dkv.raft.contracts import CheckpointHeader, Entry, NodeId
 from dkv.raft.link_rate import LIMIT_BYTES_MIN
 from dkv.raft.log import Log
-from dkv.raft.options import Options
+from dkv.raft.options import PROPOSAL_BYTES_MAX, Options
 from dkv.runtime.clock import Clock
 from dkv.runtime.linux import restore_inet_ntop
 
@@ -41,6 +41,9 @@ restore_inet_ntop()
 
 NEVER_S = 1e8
 """The library's own election and compaction timers are switched off by setting them to three years."""
+
+FRAGMENT_BYTES = PROPOSAL_BYTES_MAX + 1024
+"""The library cuts an entry of this size or more into fragments, and reassembles them wrongly. No entry is so large."""
 
 LEADER = 2
 _PINNED_VERSION = "0.3.17"
@@ -199,8 +202,9 @@ class _Transport(Transport):
 class _Engine(SyncObj):
     """``SyncObj``, changed to apply entries through ``Library``, to send small appends, and never to compact."""
 
-    def __init__(self, library: Library, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, library: Library, append_bytes: int, *args: Any, **kwargs: Any) -> None:
         self._library = library
+        self._append_bytes = min(append_bytes, LIMIT_BYTES_MIN)
         super().__init__(*args, **kwargs)
 
     def _SyncObj__tryLogCompaction(self) -> None:
@@ -211,7 +215,7 @@ class _Engine(SyncObj):
         # also makes it fragment entries. ``Outbox`` merges them again on a fast link.
         if bytes_max is None:
             return super()._SyncObj__getEntries(index, count)
-        return self.journal.log.entries_from(index, min(bytes_max, LIMIT_BYTES_MIN))
+        return self.journal.log.entries_from(index, self._append_bytes)
 
     def _checkCommandsToApply(self) -> None:
         # Test the queue first, because the library detects an empty queue by an exception, which would cost time in
@@ -257,7 +261,7 @@ def assemble(library: Library, me: NodeId, log: Log, options: Options, clock: Cl
     dumps = _NoDumps(journal, me)
     conf = _configuration(options, journal, dumps, library.state_changed)
     others = [Peer(node) for node in log.voters if node != me]
-    made = _Engine(library, Peer(me), others, conf, nodeClass=Peer, transport=seam)
+    made = _Engine(library, options.append_bytes, Peer(me), others, conf, nodeClass=Peer, transport=seam)
     assert made._SyncObj__raftLog is journal, "the journal was not injected"
     made._poller = _NoSockets()
     made.journal = journal
@@ -277,7 +281,7 @@ def _configuration(
         pollerType="select",
         appendEntriesUseBatch=True,  # a tick sends only heartbeats; other appends are sent by ``replicate``
         appendEntriesPeriod=options.heartbeat_s,
-        appendEntriesBatchSizeBytes=options.append_bytes,
+        appendEntriesBatchSizeBytes=FRAGMENT_BYTES,
         leaderFallbackTimeout=options.check_quorum_s,
         raftMinTimeout=NEVER_S,
         raftMaxTimeout=2 * NEVER_S,

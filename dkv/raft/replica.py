@@ -33,7 +33,7 @@ from dkv.raft.pysyncobj_engine import LEADER
 from dkv.raft.read_index import TICKET_BITS, Readers, no_leader
 from dkv.raft.snapshots import Background
 from dkv.raft.state import State
-from dkv.raft.status import CAUGHT_UP_LAG_S, PeerBacklog, ReplicaStatus, Role
+from dkv.raft.status import CAUGHT_UP_LAG_S, CatchUpCounts, PeerBacklog, ReplicaStatus, Role
 from dkv.raft.storage.recovery import recovery_point
 from dkv.raft.stragglers import SILENT_S, Stragglers
 from dkv.runtime.clock import NEVER, Clock
@@ -555,6 +555,9 @@ class Replica(Generic[M]):
     def repairs(self) -> int:
         """How many damaged checkpoints this replica has found."""
         return self._state.repairs
+
+    def catch_up_counts(self) -> CatchUpCounts:
+        return CatchUpCounts(self._following.short_appends, self._outbox.full_windows, self._state.retried_snapshots)
 
     def open_checkpoint(self) -> CheckpointFile:
         """Open the newest durable checkpoint. The caller closes it."""

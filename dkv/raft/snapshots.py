@@ -100,6 +100,7 @@ class _Transfer:
     heard_at: float
     unanswered_s: float = 0.0
     retries: int = 0
+    was_interrupted: bool = False
     index: int = 0
     offset: int = 0
     size_bytes: int = 0
@@ -137,6 +138,7 @@ class SnapshotReceiver(Generic[M]):
         self._options = options
         self._transfer: _Transfer | None = None
         self._ready: ReadySnapshot[M] | None = None
+        self.retried_snapshots = 0
 
     def needed(self, leader: NodeId, term: int, now: float) -> SnapshotPull | None:
         """Handle a notice of ``leader``. Return the first pull of a new transfer, or the retry of a lost pull."""
@@ -147,6 +149,7 @@ class SnapshotReceiver(Generic[M]):
                 return None
             if self._transfer.leader == leader:
                 return self._retry(self._transfer, term, now)
+            self._count_interruption(self._transfer)
             self.abort()
         self._transfer = _Transfer(leader, now)
         return SnapshotPull(term, 0, 0)
@@ -191,7 +194,14 @@ class SnapshotReceiver(Generic[M]):
             return None
         transfer.unanswered_s = 0.0
         transfer.retries += 1
+        self._count_interruption(transfer)
         return SnapshotPull(term, transfer.index, transfer.offset)
+
+    def _count_interruption(self, transfer: _Transfer) -> None:
+        """Count a transfer once, and only if a part of it has arrived."""
+        if transfer.offset and not transfer.was_interrupted:
+            transfer.was_interrupted = True
+            self.retried_snapshots += 1
 
     def take_ready(self) -> ReadySnapshot[M] | None:
         """Remove and return the snapshot that is ready to install, if any."""

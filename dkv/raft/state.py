@@ -513,6 +513,10 @@ class State(Generic[M]):
     def snapshot_progress_bytes(self) -> tuple[int, int]:
         return self._receiver.progress_bytes
 
+    @property
+    def retried_snapshots(self) -> int:
+        return self._receiver.retried_snapshots
+
     def close(self) -> Iterator[None]:
         """Abort unfinished files, close open ones, and return an iterator that frees the state machine in steps."""
         self.make_room()

@@ -59,6 +59,18 @@ class PeerBacklog:
 
 
 @dataclass(frozen=True, slots=True)
+class CatchUpCounts:
+    """How often an open replica has taken the paths of a catch-up, which a healthy cluster seldom needs."""
+
+    short_appends: int
+    """Accepted appends whose entries ended before the leader's commit index."""
+    full_windows: int
+    """Times that sending to a follower had to wait for its window."""
+    retried_snapshots: int
+    """Snapshots that stopped arriving partway, and were asked for again."""
+
+
+@dataclass(frozen=True, slots=True)
 class ReplicaStatus:
     """A replica's state at one moment, for status pages, metrics and membership decisions.
 

@@ -291,10 +291,8 @@ def test_failed_nodes_may_stay_for_ever(tmp_path: Path) -> None:
     assert config.autopilot.remove_failed_after_s == SECONDS_MAX
 
 
-@pytest.mark.parametrize(("given", "append_bytes"), [(1, 3 * 2**20 + 1024), (2**22, 2**22), (2**30, 5 * 2**20)])
-def test_an_append_holds_the_largest_proposal_and_fits_into_a_frame(
-    tmp_path: Path, given: int, append_bytes: int
-) -> None:
+@pytest.mark.parametrize(("given", "append_bytes"), [(0, 1), (256, 256), (2**22, 2**22), (2**30, 5 * 2**20)])
+def test_an_append_may_be_small_and_fits_into_a_frame(tmp_path: Path, given: int, append_bytes: int) -> None:
     (tmp_path / "dkv.toml").write_text(f"[raft_options]\nappend_bytes = {given}\nwindow_bytes = {given}\n")
     options = load({**LEAST, "config": str(tmp_path / "dkv.toml")}, {}).raft_options
     assert (options.append_bytes, options.window_bytes) == (append_bytes, max(given, append_bytes))
@@ -443,3 +441,10 @@ def test_times_take_units_and_other_numbers_do_not() -> None:
 def test_a_refusal_shows_the_beginning_of_its_value(name: str) -> None:
     with pytest.raises(StartupError, match=r"'a\\nb{62}'…"):
         load({**LEAST, name: "a\n" + "b" * 5000}, {})
+
+
+@pytest.mark.parametrize("size_bytes", [0, 40_000, 4 * 2**20])
+def test_a_journal_of_an_unusable_size_is_refused(tmp_path: Path, size_bytes: int) -> None:
+    (tmp_path / "dkv.toml").write_text(f"[raft_options]\njournal_bytes = {size_bytes}\n")
+    with pytest.raises(StartupError, match="journal_bytes must be a multiple of 32768, from 32768 to 2097152"):
+        load({**LEAST, "config": str(tmp_path / "dkv.toml")}, {})

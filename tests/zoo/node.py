@@ -61,12 +61,8 @@ def main() -> None:
     elif arguments[:1] == ["--watch"]:
         watching(MUTANTS.values()).apply()
         arguments = arguments[1:]
-    from dkv import config
     from dkv.cli.main import program
 
-    # A real node raises ``append_bytes`` to what the largest entry needs. The zoo's entries are small, and some mutants
-    # show only where a log takes several messages.
-    config.APPEND_BYTES_MIN = 1
     program(args=arguments, prog_name="dkv")
 
 

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from dkv.raft.contracts import Damaged, NodeId
-from dkv.raft.storage.segments import SMALL_BYTES
+from dkv.raft.options import SEGMENT_BYTES_MIN
 from tests.sim.files import DIRECTORY, Crash, MemoryFiles
 from tests.sim.stage import OPTIONS, STEP_S, A, Ask, B, C, D, E, Stage, with_checkpoints
 from tests.sim.truth import Violation
@@ -224,11 +224,11 @@ def torn_write_taken_for_damage() -> bool:
 
 def shortened_segment_deleted() -> bool:
     """One segment of A has two large writes, which B commits, and a small one, which B overwrites. C dies later."""
-    options = replace(OPTIONS, append_bytes=3 * SMALL_BYTES // 2, window_bytes=8 * SMALL_BYTES)
+    options = replace(OPTIONS, append_bytes=3 * SEGMENT_BYTES_MIN // 2, window_bytes=8 * SEGMENT_BYTES_MIN)
     stage = led_by_a(B, C, new_disk=UncheckedDisk, options=options)
     stage.isolate(A)
-    stage.write(A, "first", padding=SMALL_BYTES)
-    stage.write(A, "second", padding=SMALL_BYTES)
+    stage.write(A, "first", padding=SEGMENT_BYTES_MIN)
+    stage.write(A, "second", padding=SEGMENT_BYTES_MIN)
     propose_keys(stage, A, 1)
     stage.deliver(A, B, 2)
     stage.elect(B, C)

@@ -24,17 +24,12 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from dkv.raft.options import JOURNAL_BYTES
 from dkv.raft.storage.data_directory import UNREADABLE, PartFile, disk_error, disk_errors
 from dkv.runtime.files import Files, Overwritable
 
 BLOCK_BYTES: Final = 4096
 """The size of a block, the unit that a disk writes or loses."""
-
-JOURNAL_BYTES: Final = 2 * 1024 * 1024
-"""The journal's size: room for 256 small commits, so that less than one commit in a hundred has to write a segment. The
-file is written in full when it is created, because a flush that neither grows a file nor allocates blocks takes half
-the time of one that does.
-"""
 
 _CHECKSUM: Final = struct.Struct("<Q")
 _PLACE: Final = struct.Struct("<QIII")
@@ -152,6 +147,16 @@ def doubt_about_end(
     return ""
 
 
+def ends_torn(data: bytes, last: Record) -> bool:
+    """Whether the journal ``data`` ends with an incomplete write: ``last``, the newest record of its ``scan``, has only
+    one copy, or the head of a further record follows it. A write that stopped within that head is not recognised.
+    """
+    half_bytes = len(data) // 2
+    places = () if last.end == half_bytes else (last.end, half_bytes + last.end)
+    keys = [_PLACE.unpack_from(data, at + _CHECKSUM.size)[:2] for at in places]
+    return last.copies < 2 or (last.generation, last.serial + 1) in keys
+
+
 def _first_offset(last_at: int, last_end: int) -> int:
     """Return the offset of a new generation's first record, chosen so as not to overwrite the previous record."""
     return 0 if last_at else last_end
@@ -165,7 +170,8 @@ def create(files: Files, path: Path, salt: int, generation: int, size_bytes: int
     """Atomically create a journal at ``path`` with only the first record of ``generation``. Return that record.
 
     Every other block gets a *filler*, a record of generation 0. An intact filler shows that nothing has been written to
-    its block since.
+    its block since. The file is written in full, because a flush that neither grows a file nor allocates blocks takes
+    half the time of one that does.
     """
     assert size_bytes % (2 * BLOCK_BYTES) == 0, f"a journal of {size_bytes} bytes has no two halves of whole blocks"
     assert size_bytes >= 4 * BLOCK_BYTES, f"a journal of {size_bytes} bytes has no room beside its last record"

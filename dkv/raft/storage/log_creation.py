@@ -25,11 +25,11 @@ from typing import Final
 
 from dkv.errors import StartupError
 from dkv.raft.contracts import Change, Damaged, DiskFull
+from dkv.raft.options import JOURNAL_BYTES
 from dkv.raft.storage import database_wal, log_database
 from dkv.raft.storage.data_directory import disk_errors, disk_full
 from dkv.raft.storage.database_remains import is_blank, read_database
 from dkv.raft.storage.database_wal import Merged
-from dkv.raft.storage.journal import JOURNAL_BYTES
 from dkv.raft.storage.log_database import DATABASE, WAL
 from dkv.raft.storage.log_files import JOURNAL, SEGMENT, create_log, manifests_in, mixed_logs, read_blocks
 from dkv.raft.storage.segments import FIRST_FORMAT
@@ -70,17 +70,19 @@ def prepare(directory: Path, files: Files) -> bool:
         if files.free_bytes(directory) < JOURNAL_BYTES:  # Otherwise the node would fail only after it has joined.
             raise disk_full(directory / JOURNAL)
         return False
-    _create(directory, files, identity, logs, FIRST_FORMAT, merged.database if wal else None)
+    _create(directory, files, identity, logs, FIRST_FORMAT, JOURNAL_BYTES, merged.database if wal else None)
     log.info("%s is converted to a journal, which versions before 0.6 refuse", directory / DATABASE)
     return True
 
 
-def create(directory: Path, files: Files, identity: bytes, logs: Sequence[Change], file_format: int) -> None:
+def create(
+    directory: Path, files: Files, identity: bytes, logs: Sequence[Change], file_format: int, journal_bytes: int
+) -> None:
     """Create the log, with one ``Change`` for each group, where ``prepare`` has found none.
 
     Raises ``DiskFull`` or ``FatalError``.
     """
-    _create(directory, files, identity, logs, max(file_format, FIRST_FORMAT), None)
+    _create(directory, files, identity, logs, max(file_format, FIRST_FORMAT), journal_bytes, None)
 
 
 def delete_wal(directory: Path, files: Files) -> None:
@@ -89,13 +91,19 @@ def delete_wal(directory: Path, files: Files) -> None:
 
 
 def _create(
-    directory: Path, files: Files, identity: bytes, logs: Sequence[Change], file_format: int, merged: bytes | None
+    directory: Path,
+    files: Files,
+    identity: bytes,
+    logs: Sequence[Change],
+    file_format: int,
+    journal_bytes: int,
+    merged: bytes | None,
 ) -> None:
     try:
         _write(directory / NEW_MARKER, files, log_database.marker(identity))
         with disk_errors(directory):
             files.fsync_directory(directory)
-        create_log(directory / NEW_JOURNAL, files, identity, logs, secrets.randbits(64), JOURNAL_BYTES, file_format)
+        create_log(directory / NEW_JOURNAL, files, identity, logs, secrets.randbits(64), journal_bytes, file_format)
         if merged is not None:
             _write(directory / _MERGED, files, merged)
     except DiskFull:

@@ -21,6 +21,7 @@ from typing import Final
 from dkv.errors import StartupError
 from dkv.faults.points import Hit, pass_by
 from dkv.faults.state import Faults, files_of
+from dkv.notation import counted
 from dkv.raft.contracts import (
     GENESIS,
     Change,
@@ -32,6 +33,7 @@ from dkv.raft.contracts import (
     LoggedState,
     NodeId,
 )
+from dkv.raft.options import Options
 from dkv.raft.storage import log_creation, log_database
 from dkv.raft.storage.checkpoint import FileCheckpoints
 from dkv.raft.storage.closed_replicas import ClosedReplicas
@@ -88,16 +90,18 @@ class Storage:
         faults: Faults | None = None,
         lock: DirectoryLock | None = None,
         cluster_of: Callable[[bytes], str] | None = None,
+        options: Options | None = None,
     ) -> None:
         """Lock the directory and open its log.
 
         ``faults`` injects disk faults and crashes into a node under test. ``lock`` is the directory's lock, if the
         caller already holds it. ``cluster_of`` extracts the cluster's id from an encoded identity. Without it the
-        checkpoints cannot be read here, so they cannot make up for lost entries.
+        checkpoints cannot be read here, so they cannot make up for lost entries. ``options`` has the files' sizes.
         """
         self._directory = directory
         self._faults = faults
         self._cluster_of = cluster_of
+        self._options = options or Options()
         self._hit: Hit = pass_by if faults is None else faults.points.hit
         self._lock = lock or open_directory(directory, files_of(faults))
         self._files = self._lock.guard(files_of(faults))
@@ -112,6 +116,7 @@ class Storage:
             self.closed_replicas = ClosedReplicas(directory, self._files)
             if log_creation.prepare(directory, self._files):
                 self._open()
+                self._log_opening()
         except DiskFull as error:
             self._lock.release()
             raise StartupError(f"{error} with the next start") from error
@@ -291,7 +296,7 @@ class Storage:
     # ---- opening
 
     def _create(self, identity: bytes, logs: Sequence[Change], file_format: int) -> None:
-        log_creation.create(self._directory, self._files, identity, logs, file_format)
+        log_creation.create(self._directory, self._files, identity, logs, file_format, self._options.journal_bytes)
         self._open()
 
     def _open(self) -> None:
@@ -301,9 +306,16 @@ class Storage:
         if log_database.is_log(_database_head(directory, files)):
             raise mixed_logs(directory, f"found two Raft logs: {DATABASE} (old format) and {JOURNAL}")
         self._opened = open_log(directory, files, self._repair)
+        self._opened.segment_bytes_min = self._options.segment_bytes_min
         self._logs = {group: self._buffer(group, state) for group, state in self._store.states.items()}
         self._count_repairs()
         self._mend_marker()
+
+    def _log_opening(self) -> None:
+        """The testbed counts these lines."""
+        log.info("read the log from the journal and %s", counted(self._store.segment_count, "segment"))
+        if self._store.was_torn:
+            log.info("the journal ends with a torn record, as after a power loss; no acknowledged write is lost")
 
     def _repair(self, identity: bytes, group: GroupId, logged: LoggedState) -> LoggedState | None:
         """Return the log without its lost entries, or None if they are needed; a ``log_files.Repair``.

@@ -7,6 +7,7 @@ import pytest
 from dkv.raft.catch_up import CatchUp
 from dkv.raft.messages import SnapshotChunk, decode
 from dkv.raft.options import Options
+from dkv.raft.status import CatchUpCounts
 from tests.sim.stage import OPTIONS, STEP_S, A, Ask, B, C, D, Stage, with_checkpoints
 
 
@@ -194,3 +195,29 @@ def test_a_leader_names_a_follower_whose_snapshot_does_not_arrive_until_it_does(
     del stage[A]._state._sender.answer
     stage.run(10)
     assert stage[A].status().stragglers == ()
+
+
+def test_the_counts_stay_zero_until_a_follower_needs_several_small_appends():
+    stage = Stage(A, B, C, options=replace(OPTIONS, append_bytes=1, window_bytes=800))
+    stage.elect(A, B, C)
+    stage.write(A, "larger than an append", padding=500)
+    stage.run(0.5)
+    assert {stage[me].catch_up_counts() for me in (A, B, C)} == {CatchUpCounts(0, 0, 0)}
+    stage.crash(C)
+    flood(stage, 10)
+    stage.enter(C)
+    stage.run(1.0)
+    assert stage[C].catch_up_counts().short_appends >= 3
+    assert stage[A].catch_up_counts().full_windows >= 1
+    stage.reckon()
+
+
+def test_a_snapshot_that_stops_arriving_is_counted_once():
+    stage = returning()
+    assert stage[C].catch_up_counts().retried_snapshots == 0
+    for _ in range(2):
+        stage.relink(A, C)
+        stage.relink(C, A)
+        stage.run(1.3)
+    stage.reckon()
+    assert stage[C].catch_up_counts().retried_snapshots == 1

@@ -10,7 +10,7 @@ from dkv.raft import pysyncobj_engine as room
 from dkv.raft.contracts import GENESIS, NO_OP, Entry
 from dkv.raft.library import IDLE_TICK_S
 from dkv.raft.messages import AppendEntries, AppendReply, RequestVote, SnapshotNotice, Vote
-from dkv.raft.pysyncobj_engine import FAIL_REASON, LEADER, check_pin
+from dkv.raft.pysyncobj_engine import FAIL_REASON, FRAGMENT_BYTES, LEADER, check_pin
 from tests.dkv.raft.doubles import A, B, C, D, entries_of
 from tests.dkv.raft.library_member import OPTIONS, Member, established, leader
 from tests.sim.disk import Disk
@@ -215,7 +215,7 @@ def test_an_exception_in_apply_ends_the_process():
 
 def test_a_command_that_would_be_cut_into_pieces_is_refused():
     with pytest.raises(AssertionError, match="would be fragmented"):
-        leader().library.propose(b"\x00" * OPTIONS.append_bytes, lambda result, reason: None)
+        leader().library.propose(b"\x00" * FRAGMENT_BYTES, lambda result, reason: None)
 
 
 def test_a_peer_that_disconnects_within_send_leaves_the_loop_and_goes_on_at_the_first_unsent_entry():

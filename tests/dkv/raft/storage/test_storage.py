@@ -5,6 +5,7 @@ Crashes and full disks with real processes: ``test_storage_crashes``.
 
 from __future__ import annotations
 
+import logging
 import shutil
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -16,6 +17,7 @@ from hypothesis import strategies as st
 from dkv.errors import StartupError
 from dkv.kv.features import JOURNAL, LATEST
 from dkv.raft.contracts import GENESIS, LoggedState
+from dkv.raft.options import Options
 from dkv.raft.storage import segments
 from dkv.raft.storage.data_directory import RESERVE_BYTES_MAX
 from dkv.raft.storage.storage import Storage
@@ -268,3 +270,38 @@ def test_a_version_that_knows_an_older_format_refuses_the_journal(levels, tmp_pa
     monkeypatch.setattr(segments, "FORMAT", JOURNAL)
     with pytest.raises(StartupError, match=f"written by a newer dkv .format {LATEST}"):
         Storage(tmp_path)
+
+
+SMALL = Options(journal_bytes=32 * 1024, segment_bytes_min=0)
+
+
+def write_entries(storage, make_entry, count, size_bytes=0):
+    storage.found_group(1, (A,))
+    for index in range(2, 2 + count):
+        storage.group(1).append(make_entry(index, size_bytes=size_bytes))
+        storage.commit()
+
+
+def test_small_limits_make_many_segments_which_open_with_the_default_limits(tmp_path, open_storage, make_entry, caplog):
+    with open_storage(tmp_path, options=SMALL) as storage:
+        write_entries(storage, make_entry, 20, 500)
+    count = len([*tmp_path.glob("segment-*")])
+    with caplog.at_level(logging.INFO), open_storage(tmp_path) as storage:
+        assert storage.entries(1)[2:] == [make_entry(index, size_bytes=500) for index in range(2, 22)]
+    assert count >= 4
+    assert (tmp_path / "journal").stat().st_size == SMALL.journal_bytes
+    assert caplog.messages == [f"read the log from the journal and {count} segments"]
+
+
+@pytest.mark.parametrize(("torn_halves", "last_index"), [((), 2), ((1,), 2), ((0, 1), 1)])
+def test_a_start_reports_a_torn_record(tmp_path, open_storage, make_entry, caplog, torn_halves, last_index):
+    with open_storage(tmp_path, options=SMALL) as storage:
+        write_entries(storage, make_entry, 1)
+    data = bytearray((tmp_path / "journal").read_bytes())
+    at = data.index(make_entry(2).command)
+    for half in torn_halves:
+        data[at + half * len(data) // 2 + 1] = 0
+    (tmp_path / "journal").write_bytes(data)
+    with caplog.at_level(logging.INFO), open_storage(tmp_path) as storage:
+        assert storage.entries(1)[-1].index == last_index
+    assert ("torn record" in caplog.text) == bool(torn_halves)
