@@ -327,3 +327,45 @@ def test_the_state_of_a_leader_ages_once_another_may_be_elected() -> None:
         stage.run(STEP_S)
         assert stage[A].state_age_s >= stage.time - rival_at
     assert not stage[A].is_leader
+
+
+def reconnect_and_return_to_a(stage: Stage, leader: str) -> None:
+    for link in sorted(stage.stalled & stage.links):
+        stage.relink(*link)
+    stage.heal()
+    stage.run(2.0)
+    stage[leader].transfer(A, Ask())
+    stage.run(0.5)
+    assert stage[A].is_leader
+
+
+def test_a_leader_that_is_elected_again_does_not_count_the_copies_of_its_former_term() -> None:
+    """A and B have a tail that C overwrites. B's old match index would make a majority of A, B and D."""
+    stage = led_by_a(B, C, D, E)
+    stage.isolate(A, B)
+    for number in range(10):
+        stage.write(A, f"k{number}")
+    stage.turn(A)
+    stage.talk(A, B)
+    stage.elect(C, D, E)
+    reconnect_and_return_to_a(stage, C)
+    stage.isolate(A, D)
+    write = stage.write(A, "x")
+    stage.run(0.2)
+    assert stage[D].status().last_index == stage[A].status().last_index
+    assert not write.succeeded
+
+
+def test_a_transfer_ends_with_its_leadership_and_holds_back_no_write_of_the_next() -> None:
+    stage = led_by_a(B, C)
+    stage.isolate(A)
+    stage.write(A, "uncommitted")
+    stage.turn(A)
+    stage[A].transfer(C, transfer := Ask())
+    stage.turn(A)
+    stage.elect(B, C)
+    reconnect_and_return_to_a(stage, B)
+    write = stage.write(A, "x")
+    stage.run(0.2)
+    assert transfer.ended
+    assert write.succeeded
