@@ -5,15 +5,18 @@ import sys
 
 import pytest
 from dkv_harness.chaos.coverage import covered_by
-from dkv_harness.chaos.episodes.settings import episode_settings
+from dkv_harness.chaos.episodes.settings import episode_settings, small_limits
 from dkv_harness.chaos.execution import Setting, execute
 from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.experiment.node_settings import accepts_small_limits
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.plan import plan
 from dkv_harness.faults.plan.drawing import draw
 from dkv_harness.faults.plan.step_drawing import usable
 from dkv_harness.faults.plan.steps import Activity, Episodes, NodeFault, Obstacle, Step
 from dkv_harness.report.summary import steps as told_steps
+
+from tests.system.releases import unpacked
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +31,8 @@ def verdict_of(path, steps, node_command=None):
     cluster = ClusterSpec(node_command=node_command)
     options = {"seed": 1, "duration_s": 3, "nodes": 3, "kinds": (), "workload": "register", "clients": 1, "rate": 1}
     drawn, operations = plan.with_clients(draw(settings=episode_settings(1, cluster), **options), ())
-    episodes = Episodes(kinds=usable(KINDS, is_dkv=True), steps=steps, is_timed=False)
+    limits = small_limits(1, cluster, (), has_load=False)
+    episodes = Episodes(kinds=usable(KINDS, is_dkv=True), steps=steps, is_timed=False, limits=limits)
     setting = Setting(kernel=None, network="hook", as_json=True, cluster=cluster)
     return execute((plan.with_episodes(drawn, episodes), operations), path, setting)
 
@@ -42,7 +46,7 @@ def test_sound_nodes_serve_after_a_missed_replacement_and_an_interrupted_electio
     verdict = verdict_of(tmp_path, steps)
     assert verdict.validity == "valid", verdict.sentence
     assert covered_by(verdict).episodes["steps"] == 3
-    assert "n4 joins" in (tmp_path / "episodes.txt").read_text()
+    assert "started n4 to join" in (tmp_path / "episodes.txt").read_text()
 
 
 @pytest.mark.plain
@@ -50,7 +54,7 @@ def test_a_removal_that_costs_the_majority_is_a_violation(tmp_path):
     mutant = node_with("removal-counts-dead-voters")
     verdict = verdict_of(tmp_path, (ISOLATE_A_FOLLOWER, Step(number=2, episode=1, activity=Activity.REMOVAL)), mutant)
     assert verdict.sentence.startswith("changes keep a majority: "), verdict.sentence
-    assert any("step 2" in line and "is asked to remove" in line for line in told_steps(verdict))
+    assert any("step 2" in line and "to remove" in line for line in told_steps(verdict))
 
 
 @pytest.mark.plain
@@ -59,3 +63,25 @@ def test_wrong_voters_after_a_snapshot_are_a_violation(tmp_path):
     verdict = verdict_of(tmp_path, steps, node_with("snapshot-keeps-old-voters"))
     assert verdict.validity == "invalid"
     assert "names the voters" in verdict.sentence
+
+
+def test_small_limits_take_real_nodes_through_a_catch_up_in_several_appends(tmp_path):
+    steps = (
+        Step(number=1, episode=1, keeps_leader=False, requests=12),
+        Step(number=2, episode=1, activity=Activity.REQUESTS, obstacle=Obstacle.CUT, requests=12),
+        Step(number=3, episode=2, activity=Activity.SNAPSHOT, obstacle=Obstacle.CUT),
+    )
+    verdict = verdict_of(tmp_path, steps)
+    assert verdict.validity == "valid", verdict.sentence
+    states = covered_by(verdict).states
+    assert states["append short of the commit index"]
+    assert states["full replication window"]
+
+
+def test_nodes_of_0_14_get_no_setting_that_they_would_refuse(tmp_path, capsys):
+    folder = unpacked("0.14.0", tmp_path)
+    command = shlex.join(["env", f"PYTHONPATH={folder}", sys.executable, "-P", "-m", "dkv", "serve"])
+    verdict = verdict_of(tmp_path / "run", (ISOLATE_A_FOLLOWER,), command)
+    assert verdict.validity == "valid", verdict.sentence
+    assert "episodes run without small limits" in capsys.readouterr().err
+    assert accepts_small_limits(shlex.join([sys.executable, "-m", "dkv", "serve"]))

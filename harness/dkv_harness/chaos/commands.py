@@ -18,13 +18,15 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from dkv.errors import NodeExit
 from dkv.notation import counted
 from dkv_harness.chaos import budget, offers, origin, seeds
 from dkv_harness.chaos.backups import backups_for
 from dkv_harness.chaos.coverage import Coverage, Scope
 from dkv_harness.chaos.episodes.runner import LAST_STEP
-from dkv_harness.chaos.episodes.settings import episode_settings
+from dkv_harness.chaos.episodes.settings import episode_settings, small_limits
 from dkv_harness.chaos.execution import REFUSED_SETTING, Setting, Trials, execute, recorded, run_or_keep
 from dkv_harness.chaos.replay import until_violation
 from dkv_harness.chaos.seeds import Attempt
@@ -313,7 +315,12 @@ def _draw_episodes(
     plan, operations = pair if rate else with_clients(pair, ())
     if workload != REGISTER.name:  # Its checks of leases and expiry times rely on the clocks.
         kinds = [kind for kind in kinds if not clocks_of([kind])]
-    return with_episodes(plan, draw_episodes(seed, kinds, duration_s)), operations
+    episodes = draw_episodes(seed, kinds, duration_s)
+    if options["system"] == "dkv":
+        has_load = bool(rate or options.get("flood"))
+        limits = small_limits(seed, conditions, _settings(options["settings"], "dkv"), has_load=has_load)
+        episodes = msgspec.structs.replace(episodes, limits=limits)
+    return with_episodes(plan, episodes), operations
 
 
 def _draw(options: dict[str, Any], workload: str, settings: Mapping[str, int | str] | None = None, **more: Any) -> Pair:

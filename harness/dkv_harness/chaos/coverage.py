@@ -18,7 +18,6 @@ from dkv_harness.workloads.owners.model.promises import NEVER_CHECKED
 KEY = "covered"
 """The key of a run's ``Covered`` in its verdict's statistics."""
 NEW_LEADER = "new leader"
-SNAPSHOT = "installed snapshot"
 REPEAT = "repeated write"
 MOVE = "moved slot"
 TEAR = "torn write"
@@ -112,13 +111,14 @@ class Coverage:
         families = {
             str(family): sum(n for kind, n in fired.items() if KINDS[kind].family is family) for family in Family
         }
+        passed = [f'"{name}" in {counted(runs, "run")}' for name, runs in sorted(self.total.checks.items())]
         rows = [
             ("runs of each workload", _listed(self.total.workloads)),
             ("operations that succeeded", _listed(self.total.operations)),
             ("faults that fired", _listed(families)),
             ("kinds of fault that fired", f"{len(fired)} of {len({*self.scope.kinds, *fired})}"),
             ("rare states seen", _listed(self.total.states)),
-            ("runs in which a check held", _listed(self.total.checks)),
+            ("checks that passed", ", ".join(passed) or "none"),
         ]
         if self.total.promises:
             rows.append(("promises checked", _listed(self.total.promises)))
@@ -152,6 +152,22 @@ class Coverage:
             by_activity.setdefault(activity, {})[obstacle] = count
         return by_activity
 
+    def untested(self) -> dict[str, list[str]]:
+        """Return what the options asked for but no decided run has tested, by category and without the reasons."""
+        total = self.total
+        scope = self.scope
+        pairs = [interruption(*pair) for pair in scope.interruptions] if total.episodes else []
+        untested = {
+            "kinds of fault": [kind for kind in (*scope.unavailable, *scope.kinds) if not total.faults.get(kind)],
+            "workloads": [name for name in scope.workloads if not total.workloads.get(name)],
+            "operations": _never(total.operations),
+            "rare states": _never(total.states),
+            "checks and promises": [name for name in scope.occasional_checks if name not in total.checks]
+            + _never(total.promises),
+            "interruptions": [pair for pair in pairs if not total.interrupted.get(pair)],
+        }
+        return {category: names for category, names in untested.items() if names}
+
     def left_out(self) -> list[str]:
         """Return a sentence for each reason for which something was not tested."""
         idle = {
@@ -163,15 +179,11 @@ class Coverage:
         occasional = self.scope.occasional_checks.items()
         others = (
             ("workloads", [name for name in self.scope.workloads if name not in runs], "not tested"),
-            (
-                "workloads",
-                [name for name, count in runs.items() if not count],
-                "stopped early, or too little succeeded",
-            ),
+            ("workloads", _never(runs), "stopped early, or too little succeeded"),
             ("workloads", self.scope.other_workloads, "not selected by the options"),
-            ("operations", [f for f, count in self.total.operations.items() if not count], "never succeeded"),
-            ("states", [state for state, count in self.total.states.items() if not count], "never seen"),
-            ("promises", [f'"{name}"' for name, count in self.total.promises.items() if not count], "not checked"),
+            ("operations", _never(self.total.operations), "never succeeded"),
+            ("states", _never(self.total.states), "never seen"),
+            ("promises", [f'"{name}"' for name in _never(self.total.promises)], "not checked"),
             ("promises on", NEVER_CHECKED if self.total.promises else (), "no chaos run checks them"),
         )
         return [
@@ -192,6 +204,10 @@ def faults_by_reason(reasons: Mapping[str, str]) -> list[str]:
         names = (f"{KINDS[kind].family} (all)" if KINDS[kind].family in whole else kind for kind in kinds)
         sentences.append(f"faults {', '.join(dict.fromkeys(names))}: {reason}")
     return sentences
+
+
+def _never(by_name: Mapping[str, int]) -> list[str]:
+    return [name for name, count in by_name.items() if not count]
 
 
 def _listed(by_name: Mapping[str, int]) -> str:

@@ -24,7 +24,7 @@ from dkv_harness.chaos import coverage
 from dkv_harness.chaos.episodes.runner import EpisodeRunner
 from dkv_harness.chaos.side_clients import is_sharded, side_clients
 from dkv_harness.errors import UsageError
-from dkv_harness.experiment import assumptions, checks
+from dkv_harness.experiment import assumptions, checks, rare_states
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.experiment.files import RunFiles
 from dkv_harness.experiment.nemesis import Nemesis
@@ -341,7 +341,7 @@ class Run:
             coverage.KEY: msgspec.to_builtins(self._covered(due, own)),
         }
         if self._episodes is not None:
-            statistics |= self._episodes.statistics()
+            statistics |= self._episodes.statistics(experiment.all_checks(own))
         return experiment.verdict(own, self._assumptions, statistics)
 
     def _covered(self, due: assumptions.Due, own: Sequence[Check]) -> coverage.Covered:
@@ -354,7 +354,8 @@ class Run:
             states[coverage.NEW_LEADER] = sum(max(0, len(group.leaders) - 1) for group in groups)
         if self._target.shards is not None:
             repeats = sum(each.repeated_writes for each in self._rough_clients if isinstance(each, RoughClient))
-            states[coverage.SNAPSHOT] = self._target.shards.installed_snapshots()
+            states |= experiment.observer.status_counts.totals()
+            states |= rare_states.in_logs(self._target.shards.logs())
             states[coverage.REPEAT] = repeats + sum(each.retried_writes for each in exercised)
             states[coverage.MOVE] = sum(each.moved_slots for each in exercised)
         succeeded = Counter[str]()

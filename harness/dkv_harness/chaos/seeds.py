@@ -104,7 +104,7 @@ def run_all(series: Series, known_file: Path | None, out: Path, *, as_json: bool
     with results.writing("the totals"):
         print(summary.json() if as_json else summary.text())
         if not as_json and results.code(triage.exit_code(rows)) == 0:
-            print("\nPASSED")
+            print("PASSED")
     return results.code(triage.exit_code(rows))
 
 
@@ -155,11 +155,13 @@ class _Summary:
         return f"{place}  {row.result:<7} {row.ok:>7} ok {row.faults:>3} faults  {words}".rstrip()
 
     def text(self) -> str:
-        """Return the totals: after the coverage if nothing has failed, and else before the worst failure."""
-        totals = ["", *self._totals(), f"  {self._out / SUMMARY}"]
+        """Return the totals, and then the worst failure or else what was not tested. ``SUMMARY`` has the rest."""
+        totals = ["", *self._totals()]
+        path = f"  {self._out / SUMMARY}"
         if (failure := triage.worst_failure(self.rows)) is not None:
-            return "\n".join([*totals, "", *self._failure_lines(failure)])
-        return "\n".join([*_coverage_lines(self._coverage.table(), self._coverage.left_out()), *totals])
+            return "\n".join([*totals, path, "", *self._failure_lines(failure)])
+        untested = [_untested_line(category, names) for category, names in self._coverage.untested().items()]
+        return "\n".join([*totals, *untested, path])
 
     def _failure_lines(self, row: Row) -> list[str]:
         run = self._paths[row.seed]
@@ -201,6 +203,12 @@ def episodes_text(verdict: Verdict, interruptions: Collection[tuple[str, str]]) 
         return "\n".join(["", *map(clean, lines), ""])
     coverage = Coverage(Scope(interruptions=interruptions), covered_by(verdict))
     return "\n".join([*_coverage_lines(coverage.episode_rows(), coverage.left_out_of_episodes()), ""])
+
+
+def _untested_line(category: str, names: Sequence[str]) -> str:
+    """Return one line, with as many of the names as fit."""
+    start = f"Untested {category} ({len(names)}): "
+    return start + textwrap.shorten(", ".join(names), WIDTH - len(start), placeholder=" …", break_on_hyphens=False)
 
 
 def _coverage_lines(table: Sequence[tuple[str, str]], left_out: Sequence[str]) -> list[str]:

@@ -16,6 +16,7 @@ from dkv.notation import counted
 from dkv_harness.chaos import liveness
 from dkv_harness.chaos.coverage import Coverage, covered_by
 from dkv_harness.checker.explanation import NEWER
+from dkv_harness.experiment.invariants import GONE, STUCK
 from dkv_harness.history.records import Check, Validity, Verdict
 from dkv_harness.runtime.terminal import clean
 
@@ -47,7 +48,8 @@ class Known(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def _matches(self, finding: str) -> bool:
         """Whether the finding matches in any released wording, so that an upgrade makes no known violation new."""
-        wordings = (finding, finding.replace(NEWER, ""), liveness.in_released_wording(finding))
+        former = (finding.replace(NEWER, ""), finding.replace(STUCK, GONE), liveness.in_released_wording(finding))
+        wordings = (finding, *former)
         return any(re.search(self.sentence, wording) for wording in wordings)
 
 

@@ -118,6 +118,8 @@ class Experiment:
         self._divergence: divergence.Divergence | None = None
         self._violated = asyncio.Event()
         self._violated_at_s: float | None = None
+        self.crash_seen_s: float | None = None
+        """When a poll first found that a node has crashed."""
 
     def clock(self) -> float:
         """Return the seconds since the workload began, excluding any time in which the testbed was suspended."""
@@ -241,21 +243,7 @@ class Experiment:
         statistics: Mapping[str, Any] | None = None,
     ) -> Verdict:
         """Combine all checks into the verdict, write it and return it. ``statistics`` defaults to ``figures()``."""
-        system = self.target.system
-        found = [
-            *self.checks,
-            *self.observer.invariants.checks(),
-            *([self.order.check()] if self.order.is_promised and ORDER not in self._left_out else []),
-            checks.crashes(system.crashes(), system.crash_offsets() if isinstance(system, Supervised) else None),
-            self.work,
-            *own_checks,
-            *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != assumptions.AWAKE),
-        ]
-        if self._divergence is not None:
-            found = [*map(self._divergence.explain, found)]
-        if self.target.own_system is not None and any(check.validity is Validity.INVALID for check in found):
-            seen = self._circumstances(self.target.own_system.has_files())
-            found = [advice.advised(check, seen) for check in found]
+        found = self.all_checks(own_checks)
         assumed = [*self._health.values(), *own_assumptions, assumptions.sequential(self.events)]
         if self.target.disks is not None:
             assumed.append(assumptions.disk_model(self.target.disks.writeback_s))
@@ -271,6 +259,25 @@ class Experiment:
         self._logs.poll()
         self.files.verdict(verdict)
         return verdict
+
+    def all_checks(self, own_checks: Sequence[Check]) -> list[Check]:
+        """Return the checks of the verdict, with the caller's own."""
+        system = self.target.system
+        found = [
+            *self.checks,
+            *self.observer.invariants.checks(),
+            *([self.order.check()] if self.order.is_promised and ORDER not in self._left_out else []),
+            checks.crashes(system.crashes(), system.crash_offsets() if isinstance(system, Supervised) else None),
+            self.work,
+            *own_checks,
+            *(checks.not_applicable(name, why) for name, why in self._left_out.items() if name != assumptions.AWAKE),
+        ]
+        if self._divergence is not None:
+            found = [*map(self._divergence.explain, found)]
+        if self.target.own_system is not None and any(check.validity is Validity.INVALID for check in found):
+            seen = self._circumstances(self.target.own_system.has_files())
+            found = [advice.advised(check, seen) for check in found]
+        return found
 
     def _circumstances(self, has_files: bool) -> advice.Circumstances:
         disks = self.target.disks
@@ -318,6 +325,8 @@ class Experiment:
         self.files.flush()
         if self._checker is not None:  # Without an online checker, nothing is judged before the end.
             has_crashed = self.observer.polls % CRASHES_EVERY == 0 and self.target.system.crashes()
+            if has_crashed and self.crash_seen_s is None:
+                self.crash_seen_s = self.clock()
             # If a disk was damaged, a violation of DURABLE (a node forgot its term, vote or log) is reported but does
             # not stop the run. The rest of the run then shows which data is lost as a result.
             excepted = DURABLE if self.world.damaged.hit else ""

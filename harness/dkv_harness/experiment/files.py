@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import platform
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
@@ -126,6 +126,13 @@ class RunFiles:
 
     def sample(self, sample: NodeSample) -> None:
         self._nodes.write(self._encoder.encode(sample) + b"\n")
+
+    def samples(self) -> Iterator[NodeSample]:
+        """Read back the samples that were recorded so far."""
+        self._nodes.flush()
+        with (self.path / NODES).open("rb") as lines:
+            for line in lines:
+                yield msgspec.json.decode(line, type=NodeSample)
 
     def log_sizes(self, sizes: LogSizes) -> None:
         self._logs.write(self._encoder.encode(sizes) + b"\n")

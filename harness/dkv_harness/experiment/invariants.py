@@ -32,6 +32,8 @@ COMMIT = "commit index"
 PREFIX = "committed prefix"
 PRESERVED = "commits preserved"
 DURABLE = "durable state"
+GONE = "committed entries are gone"
+STUCK = "this node has not caught up, although a majority has those entries"
 DIGESTS_MAX = 200_000
 """The most digests that are remembered: nearly three hours' worth, for five nodes sampled four times a second."""
 
@@ -89,6 +91,8 @@ class Invariants:
         """Check that no committed entry is gone. ``last`` samples every node after healing (see ``is_at_rest``)."""
         if self.furthest is None:
             return
+        holders = sum(sample.applied >= self.furthest.commit for sample in last)
+        finding = STUCK if 2 * holders > len(last) else GONE
         for sample in last:
             for invariants, replica in self._by_group(sample):
                 # Only leaders are checked, since a newly placed replica may be catching up at any time.
@@ -98,7 +102,7 @@ class Invariants:
                 self._violated(
                     PRESERVED,
                     f"{sample.node} ends at index {sample.applied}, but {self.furthest.node} called index "
-                    f"{self.furthest.commit} committed at {self.furthest.time_s:.2f} s: committed entries are gone",
+                    f"{self.furthest.commit} committed at {self.furthest.time_s:.2f} s: {finding}",
                     sample.time_s,
                 )
 

@@ -14,6 +14,7 @@ import msgspec
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment.invariants import Invariants
 from dkv_harness.experiment.onsets import Onsets
+from dkv_harness.experiment.rare_states import StatusCounts
 from dkv_harness.faults.world import World
 from dkv_harness.history.records import NodeSample
 
@@ -35,6 +36,7 @@ class Observer:
     invariants: Invariants = field(default_factory=Invariants)
     polls: int = 0
     onsets: Onsets = field(default_factory=Onsets)
+    status_counts: StatusCounts = field(default_factory=StatusCounts)
     _one_at_a_time: asyncio.Lock = field(default_factory=asyncio.Lock, init=False)
 
     async def run(self) -> None:
@@ -61,6 +63,7 @@ class Observer:
         now = self.clock()
         samples = [msgspec.structs.replace(sample, time_s=now) for sample in survey.samples.values()]
         self.onsets.feed(samples)
+        self.status_counts.feed(survey.statuses)
         for sample in samples:
             self.record(sample)
             # If the node was restarted during the poll, it is unknown which process answered, so skip the sample.

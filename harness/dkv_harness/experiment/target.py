@@ -19,6 +19,7 @@ from dkv_harness.cluster.startup import NODE_COMMAND, words_of
 from dkv_harness.errors import UsageError
 from dkv_harness.experiment.files import RunFiles, new_manifest
 from dkv_harness.experiment.means import clocks_of
+from dkv_harness.experiment.node_settings import configured, settings_of
 from dkv_harness.faults.catalog import needs_disks
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.disk import mounts
@@ -49,7 +50,6 @@ from dkv_harness.systems.supervised.dkv_backups import DkvBackups
 from dkv_harness.workloads.pipelines import MakePipeliner
 from dkv_harness.workloads.watchers import Watches
 
-CONFIGURATION = "dkv.toml"
 ADVICE_CHARS_MAX = 400
 
 
@@ -133,7 +133,8 @@ def set_up(
     files = RunFiles(out, new_manifest(plan, spec, **manifest), plan, operations)
     kinds = {fault.kind for fault in plan.faults}
     try:
-        target = build(spec, files.cluster, kernel=kernel, settings=plan.settings, workload=plan.workload, kinds=kinds)
+        settings = settings_of(plan, spec.node_command)
+        target = build(spec, files.cluster, kernel=kernel, settings=settings, workload=plan.workload, kinds=kinds)
     except BaseException:
         files.close()
         raise
@@ -152,7 +153,7 @@ def build(
     """Make the ``Target`` of a real system under ``path``, without starting it. Raises HarnessError.
 
     - ``kernel``: the network that the nodes run in, if any.
-    - ``settings``: the nodes' settings, under the system's own names. For dkv they are ``[raft_options]``.
+    - ``settings``: the nodes' settings, under the system's own names. ``node_settings`` has those of dkv.
     - ``kinds``: the planned fault kinds. Systems other than dkv get the FUSE disks and settable clocks that these need.
     """
     if spec.system != DKV and needs_disks(kinds):
@@ -161,7 +162,7 @@ def build(
         mounts.require()
     if spec.system == DKV:
         command = shlex.join(NODE_COMMAND) if spec.node_command is None else spec.node_command
-        spec = replace(spec, node_command=_configured(path, command, settings or {}))
+        spec = replace(spec, node_command=configured(path, command, settings or {}))
         return _dkv_target_for(WORKLOADS[workload].calls, DkvSystem(RunDir(path), spec, kernel=kernel))
     spec.check_fits(registry.name_of(spec.system))
     adapter = adapter_for(spec.system, workload, spec.node_command, settings)
@@ -263,17 +264,6 @@ def _dkv_target_for(calls: Calls, system: DkvSystem) -> Target:
         return client
 
     return replace(dkv_target(system), rough_client=rough_client, leases=leases)
-
-
-def _configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:
-    """Write the settings, if any, to a configuration file, and return the command with ``--config`` added for it."""
-    if not settings:
-        return command
-    path.mkdir(parents=True, exist_ok=True)
-    file = (path / CONFIGURATION).resolve()
-    lines = ["[raft_options]", *(f"{name} = {value}" for name, value in settings.items())]
-    file.write_text("\n".join(lines) + "\n")
-    return shlex.join([*words_of(command), "--config", str(file)])
 
 
 def dkv_target(system: DkvSystem) -> Target:

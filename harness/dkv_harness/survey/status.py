@@ -89,6 +89,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     peers: dict[str, Peer] = {}
     troubles: tuple[Trouble, ...] = ()
     backlogs: tuple[Backlog, ...] = ()
+    catch_up: dict[str, int] = {}
+    """How often the node's replicas have taken each path of a catch-up."""
     damage: Damage | None = None
     speed: Speed = Speed()
     unstable: tuple[str, ...] = ()

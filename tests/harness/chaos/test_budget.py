@@ -186,8 +186,9 @@ def test_delays_are_not_varied_if_given_or_if_the_nodes_may_lack_them(machine: M
 
 
 def test_green_names_the_promises_that_were_checked_and_those_that_were_not(machine: Machine) -> None:
-    checked, _, left_out = machine.chaos("--budget 70s --seed 1").stdout.partition("Left out:")
-    assert "promises checked kept 4" in " ".join(checked.split())
+    machine.chaos("--budget 70s --seed 1")
+    checked, _, left_out = machine.summary.partition("Left out:")
+    assert "| promises checked | kept 4 |" in checked
     assert 'promises "idle": not checked' in left_out
     assert "limits and quotas" in left_out
 
@@ -236,9 +237,20 @@ def test_impossible_episodes_are_refused(machine: Machine, options: str, reason:
 
 @pytest.mark.parametrize(("adapter", "why"), [("Store", "the adapter"), ("Electing", "it needs a run with episodes")])
 def test_unchecked_liveness_is_reported(machine: Machine, adapter: str, why: str) -> None:
-    assert (
-        f'check "liveness during faults": {why}' in machine.chaos(f"--budget 1m --system {__name__}:{adapter}").stdout
-    )
+    assert "liveness during faults" in machine.chaos(f"--budget 1m --system {__name__}:{adapter}").stdout
+    assert f'check "liveness during faults": {why}' in machine.summary
+
+
+def test_a_passing_budget_ends_with_the_totals_what_was_not_tested_and_the_summary(machine: Machine) -> None:
+    machine.found = lambda _: [checks.crashes([])]
+    machine.idle_kind = "pause"
+    lines = machine.chaos("--budget 10m --seed 1").stdout.rpartition("\n\n")[2].splitlines()
+    assert len(lines) <= 12
+    assert max(map(len, lines[:-2])) <= 120
+    assert "operations succeeded" in lines[1]
+    assert any(line.startswith("Untested kinds of fault") for line in lines)
+    assert lines[-2:] == [f"  {machine.out / 'summary.md'}", "PASSED"]
+    assert f'"crashes" in {len(machine.plans)} runs' in machine.summary
 
 
 def test_given_replicas_get_as_many_nodes(machine: Machine) -> None:

@@ -62,7 +62,7 @@ def test_results(runs: str, results: str, code: int, tmp_path: Path, capsys: pyt
     (known := tmp_path / "known.toml").write_text(KNOWN)
     assert seeds.run_all(series(range(len(names)), tmp_path, verdict_of), known, tmp_path, as_json=False) == code
     out = capsys.readouterr().out
-    assert out.endswith("\nPASSED\n") == ("faults that fired" in out) == ("\nFAILED\n" not in out) == (code == 0)
+    assert out.endswith("\nPASSED\n") == ("\nFAILED\n" not in out) == (code == 0)
     assert [json.loads(line)["result"] for line in (tmp_path / "seeds.jsonl").read_text().splitlines()] == expected
     suite = ElementTree.parse(tmp_path / "junit.xml").getroot()
     assert [int(suite.attrib[name]) for name in ("failures", "skipped")] == [*map(expected.count, ("new", "known"))]

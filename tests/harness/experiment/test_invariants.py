@@ -5,13 +5,16 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from dkv_harness.chaos.triage import Known
 from dkv_harness.experiment.invariants import (
     COMMIT,
     COMPLETE,
     DURABLE,
     ELECTION,
+    GONE,
     PREFIX,
     PRESERVED,
+    STUCK,
     Invariants,
     is_at_rest,
 )
@@ -123,3 +126,13 @@ def replica_of(node, role, commit, applied):
 )
 def test_a_cluster_is_not_at_rest_while_it_applies_an_entry_of_its_own(poll, expected):
     assert is_at_rest(poll) == expected
+
+
+@pytest.mark.parametrize(("applied", "finding"), [((9, 9, 4), STUCK), ((9, 4, 4), GONE), ((4, 4, 4), GONE)])
+def test_entries_are_not_called_gone_while_a_majority_has_them(applied: tuple[int, ...], finding: str) -> None:
+    invariants = Invariants()
+    invariants.feed(sample(0.1, "n1", "leader", commit=9, applied=9), 0)
+    invariants.finish([sample(1.0, f"n{place + 1}", applied=index) for place, index in enumerate(applied)])
+    violation = invariants.violations[PRESERVED]
+    assert violation.sentence.endswith(finding)
+    assert Known(name="old", checks=(PRESERVED,), sentence="committed entries are gone").covers(violation)

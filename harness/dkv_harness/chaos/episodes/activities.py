@@ -85,7 +85,7 @@ class ActivityRun:
             performing.cancel()
         has_hit = await obstruction.end()
         context.story.interrupted[interruption(step.activity, step.obstacle)] += has_hit
-        context.story.say("all links fail" if has_hit else "that had no effect; all links fail")
+        context.story.say("cut all links" if has_hit else "cut all links; the obstacle had no effect")
         context.show()
 
     async def _prepare(self) -> None:
@@ -154,7 +154,7 @@ class ActivityRun:
         if faulty:
             context.story.missed[str(self._step.activity)] += 1
         if faulty and self._step.trims_log and (leader := self._view.leader(context.healthy)):
-            context.story.say(f"{leader} serves writes until it has trimmed that change from its log")
+            context.story.say(f"sent writes to {leader} until it trims that change from its log")
             await self._fill_log(leader)
         context.show()
 
@@ -188,16 +188,16 @@ class ActivityRun:
         leader = self.leader
         subject = self.subject
         return {
-            Activity.REQUESTS: f"{leader} serves writes and reads",
-            Activity.ELECTION: f"the leader {leader} is isolated, and the others hold an election",
-            Activity.TRANSFER: f"{leader} hands the leadership to {subject}",
-            Activity.SNAPSHOT: f"{subject} was away, and catches up from a snapshot of {leader}",
-            Activity.CHECKPOINT: f"{leader} serves writes until the nodes make a checkpoint",
-            Activity.JOIN: f"{self.joiner} joins under the leader {leader}",
-            Activity.REMOVAL: f"{leader} is asked to remove {subject}",
-            Activity.LEAVE: f"{subject} is asked to leave, under the leader {leader}",
-            Activity.REPLACEMENT: f"{self.joiner} joins, and {leader} is asked to remove {subject}",
-            Activity.RETIREMENT: f"{leader} hands the leadership to {subject}, which is asked to remove {leader}",
+            Activity.REQUESTS: f"sent writes and reads to {leader}",
+            Activity.ELECTION: f"isolated the leader {leader} to start an election",
+            Activity.TRANSFER: f"asked {leader} to hand the leadership to {subject}",
+            Activity.SNAPSHOT: f"kept {subject} away and healed it, so that it needs a snapshot of {leader}",
+            Activity.CHECKPOINT: f"sent writes to {leader} until the nodes make a checkpoint",
+            Activity.JOIN: f"started {self.joiner} to join under the leader {leader}",
+            Activity.REMOVAL: f"asked {leader} to remove {subject}",
+            Activity.LEAVE: f"asked {subject} to leave, under the leader {leader}",
+            Activity.REPLACEMENT: f"started {self.joiner} to join, and asked {leader} to remove {subject}",
+            Activity.RETIREMENT: f"asked {leader} to hand over to {subject}, and {subject} to remove {leader}",
         }[self._step.activity or Activity.REQUESTS]
 
     async def _start_joiner(self) -> None:

@@ -52,11 +52,10 @@ class Context:
         return [node for node in self.view.nodes if node not in self.injector.faults.nodes]
 
     def show(self) -> None:
-        self.story.show(self.view.known, self.view.fresh)
+        self.story.show(self.view.states)
 
     def violation(self, name: str, sentence: str, onset_s: float, stalled: list[str] | None = None) -> Violation:
         """Tell what went wrong, and return the exception to raise."""
-        self.story.say(f"VIOLATION: {sentence}")
-        self.show()
+        self.story.note_violation(self.experiment.clock(), sentence, self.view.states)
         check = Check(name=name, validity=Validity.INVALID, sentence=sentence)
         return Violation(onsets.dated(check, onset_s, stalled or ()))

@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection
 from dkv_harness.faults.fault import Evidence, Fault, Injection
 from dkv_harness.faults.life_cycle import LifeCycle
 from dkv_harness.history.records import FaultRecord
+from dkv_harness.interfaces import Link
 
 
 class FaultLog:
@@ -18,12 +19,12 @@ class FaultLog:
         self._requests: list[tuple[LifeCycle, Evidence]] = []
         self.faults: list[Fault] = []
 
-    def begin(self, kind: str, nodes: Collection[str], detail: str) -> LifeCycle:
+    def begin(self, kind: str, nodes: Collection[str], detail: str, links: Collection[Link] = ()) -> LifeCycle:
         """Record that a fault is injected now. The caller probes and heals it."""
         fault = Fault(number=len(self.faults) + 1, kind=kind, start_s=round(self._clock(), 3), duration_s=0.0)
         self.faults.append(fault)
         life = LifeCycle(fault.number, kind, self._clock, self._record)
-        life.note_injected(Injection(tuple(nodes), detail=detail))
+        life.note_injected(Injection(tuple(nodes), tuple(sorted(links)), detail=detail))
         return life
 
     def request(self, kind: str, node: str, evidence: Evidence) -> None:

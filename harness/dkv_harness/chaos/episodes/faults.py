@@ -57,5 +57,9 @@ class Faults:
             return cuts.union(broken), {}
         return cuts, overlaid(self.shapes, dict.fromkeys(broken, DROPPED))
 
+    def broken_links(self, names: Collection[str]) -> set[Link]:
+        """Return the links that carry nothing, whether they are cut or drop all messages."""
+        return self.links(names, can_drop=False)[0]
+
     def _is_broken(self, sender: str, receiver: str) -> bool:
         return self.is_frozen or self.nodes.get(sender) in _NOT_SENDING or self.nodes.get(receiver) in _NOT_RECEIVING

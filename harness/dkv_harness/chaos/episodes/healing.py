@@ -82,9 +82,9 @@ class Healing:
             await system.ask_leave(node, CHANGE_S)
         elif await system.ask_removal(leader, node, CHANGE_S):
             await system.forget(node)
-            self._context.story.say(f"{node} is removed")
+            self._context.story.say(f"removed {node}")
 
     async def _add(self) -> None:
         node = await self._context.dkv.start_joiner()
-        self._context.story.say(f"{node} joins")
+        self._context.story.say(f"added {node}")
         await self._context.injector.started([node])

@@ -14,6 +14,7 @@ from dkv_harness.chaos.episodes.faults import DROPPED, Faults
 from dkv_harness.chaos.episodes.view import View
 from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import Evidence, Injection
+from dkv_harness.faults.kinds.clocks import ClockRate
 from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
 from dkv_harness.faults.kinds.power import PowerLoss, TornWrite, cut_power
 from dkv_harness.faults.kinds.process import Kill
@@ -44,7 +45,9 @@ class Injector:
         """The nodes that are about to be started, whose links need their faults in advance."""
         self.tolerated_s: dict[str, float] = {}
         """For each faulty node, when a majority first served without it. From then a leader can notice the fault."""
-        self._active: dict[str, tuple[LifeCycle, Evidence]] = {}
+        self._active: dict[str, list[tuple[LifeCycle, Evidence]]] = {}
+        self._cut: tuple[LifeCycle, Evidence] | None = None
+        """The cut of all links, while the faults are frozen."""
         self._disks: dict[str, dict[str, Any]] = {}
         self._slow_clocks: set[str] = set()
 
@@ -55,14 +58,22 @@ class Injector:
         ended = {node: fault for node, fault in former.nodes.items() if faults.nodes.get(node) is not fault}
         await asyncio.gather(*map(self._end, ended))
         self.faults = faults
-        lives = {node: self._log.begin(self._kind_of(node, it), [node], f"{node} {it}") for node, it in begun.items()}
+        await self._record_cut()
+        lives = {node: self._begin(node, fault) for node, fault in begun.items()}
         # A flush that hangs cannot be ended, and a node may be about to exit after an I/O error.
         spoilt = [node for node, fault in ended.items() if fault in (NodeFault.HUNG_DISK, NodeFault.FAILING_DISK)]
         killed = [node for node in begun if begun[node] is NodeFault.KILLED]
-        restart = self._log.begin(self._kill_kind, restarted, "restarted at once") if restarted else None
-        kill = await self._kill({*restarted, *spoilt, *killed})
+        replaced = sorted({*restarted, *(node for node in spoilt if node not in self._view.dead)})
+        restart = self._log.begin(self._kill_kind, replaced, "restarted at once") if replaced else None
+        kill = await self._kill({*replaced, *killed})
         for node, life in lives.items():
-            self._active[node] = life, _share_of(kill, life) if node in killed else await self._watch(node, begun[node])
+            was_felt = _share_of(kill, life) if node in killed else await self._watch(node, begun[node])
+            self._active[node] = [(life, was_felt)]
+            if begun[node] is NodeFault.LATE:
+                slowed = self._log.begin(
+                    ClockRate.name, [node], f"the clock runs at {SLOW_CLOCK_RATE:g} times its rate"
+                )
+                self._active[node].append((slowed, partial(self._has_slow_clock, node)))
         if resumed := [node for node in ended if ended[node] is NodeFault.PAUSED]:
             await self._world.system.resume(resumed)
         await self._set_links()
@@ -75,7 +86,27 @@ class Injector:
         if restart is not None:
             restart.note_healed()
 
-    async def watch_links(self, faults: Faults) -> Evidence:
+    def _begin(self, node: str, fault: NodeFault) -> LifeCycle:
+        links = Faults({node: fault}).broken_links(self._view.nodes)
+        return self._log.begin(self._kind_of(node, fault), [node], f"{node} {fault}", links)
+
+    async def _record_cut(self) -> None:
+        """Record the beginning or the end of the cut of all links."""
+        if self.faults.is_frozen and self._cut is None:
+            nodes = self._view.nodes
+            life = self._log.begin(IsolateLeader.name, nodes, "cut all links", self.faults.broken_links(nodes))
+            self._cut = life, await self._watch_links(Faults(is_frozen=True))
+        elif not self.faults.is_frozen and self._cut is not None:
+            self._cut[0].note_healed()
+            self._cut = None
+
+    async def probe_cut(self) -> bool:
+        """Wait within a limit until the cut of all links has stopped a message, and return whether it has."""
+        assert self._cut is not None, "the links are not all cut"
+        life, was_felt = self._cut
+        return await life.probe(was_felt, hold_s=HOLD_S)
+
+    async def _watch_links(self, faults: Faults) -> Evidence:
         """Return the evidence that the links which ``faults`` break have stopped any traffic from now on."""
         cuts, shapes = faults.links(self._view.nodes, can_drop=self._world.hooks is not None)
         if cuts:
@@ -86,11 +117,9 @@ class Injector:
         alone = Faults({node: fault})
         if fault is NodeFault.PAUSED:
             return partial(evidence.all_are, "paused", self._world, [node])
-        if fault is NodeFault.LATE:
-            return partial(self._has_slow_clock, node)
         if disk := alone.disk(node):
             return partial(evidence.disks_were_hit, self._world, [node], disk)
-        return await self.watch_links(alone)
+        return await self._watch_links(alone)
 
     async def _has_slow_clock(self, node: str) -> bool:
         clocks = (await self._world.ports.state(node)).get("clock", {})
@@ -99,8 +128,7 @@ class Injector:
     async def _end(self, node: str) -> None:
         """Keep the node's fault until it has had an effect, within a limit, and record its end."""
         self.tolerated_s.pop(node, None)
-        if node in self._active:
-            life, was_felt = self._active.pop(node)
+        for life, was_felt in self._active.pop(node, ()):
             await life.probe(was_felt, hold_s=HOLD_S)
             life.note_healed()
 

@@ -14,7 +14,7 @@ from dkv_harness.errors import HarnessError
 from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import Evidence
 from dkv_harness.faults.kinds.disks import HANGS
-from dkv_harness.faults.life_cycle import HOLD_S
+from dkv_harness.faults.life_cycle import LifeCycle
 from dkv_harness.faults.plan.step_drawing import OBSTACLE_KINDS
 from dkv_harness.faults.plan.steps import Activity, Obstacle, Step
 from dkv_harness.interfaces import Link, MessageKind, Shape
@@ -40,6 +40,8 @@ class Obstruction:
         can_be_hit = step.activity is Activity.SNAPSHOT or subject in context.healthy
         self._victim = subject if is_at_subject and can_be_hit else leader
         self._hits_before = 0
+        self._life: LifeCycle | None = None
+        """None for ``Obstacle.CUT``, which is only the cut that ends every interruption. The injector records that."""
 
     @property
     def can_hit(self) -> bool:
@@ -64,9 +66,10 @@ class Obstruction:
         context = self._context
         is_at_node = self._obstacle in (Obstacle.SLOW_DISK, Obstacle.CRASH)
         nodes = [self._victim] if is_at_node else [self._subject] if self._step.is_narrow else context.view.nodes
-        self._life = context.log.begin(OBSTACLE_KINDS[self._obstacle][0], nodes, self.description)
+        if self._obstacle is not Obstacle.CUT:
+            self._life = context.log.begin(OBSTACLE_KINDS[self._obstacle][0], nodes, self.description, self._shapes())
+            self._evidence = await self._watch()
         disks = {self._victim: SLOW_DISK} if self._obstacle is Obstacle.SLOW_DISK else {}
-        self._evidence = await self._watch()
         self._hits_before = await self._hits(faults)
         if self._obstacle is Obstacle.CRASH:
             # A node that has yet to start gets its crash point below, and one that runs must have it before its links.
@@ -78,7 +81,7 @@ class Obstruction:
 
     async def has_hit(self) -> bool:
         """A hit is remembered, since a node that has crashed may be started again before the obstacle ends."""
-        return self.can_hit and await self._life.look(self._evidence)
+        return self._life is not None and self.can_hit and await self._life.look(self._evidence)
 
     async def _shows_hit(self) -> bool:
         if self._obstacle is Obstacle.CRASH:
@@ -91,7 +94,8 @@ class Obstruction:
         All links are broken by now, so only the cut itself can still have one. A node that has crashed stays down.
         """
         context = self._context
-        fired = await self._life.probe(self._evidence, hold_s=HOLD_S if self._obstacle is Obstacle.CUT else 0.0)
+        fired = self._life is not None and await self._life.probe(self._evidence, hold_s=0.0)
+        was_cut = await context.injector.probe_cut()
         if self._obstacle is Obstacle.CRASH:
             await self._set_crash_point({})
         await context.view.poll()
@@ -100,14 +104,14 @@ class Obstruction:
         shapes = faults.shapes if self._obstacle is Obstacle.HOLD else {}
         context.injector.note_crashed(crashed)
         await context.injector.apply(replace(context.injector.faults, shapes=shapes, disks={}))
+        if self._life is None:
+            return was_cut
         self._life.note_healed()
         return fired
 
     async def _watch(self) -> Evidence:
         if self.can_hit:
             return self._shows_hit
-        if self._obstacle is Obstacle.CUT:
-            return await self._context.injector.watch_links(Faults(is_frozen=True))
         if self._obstacle is Obstacle.SLOW_DISK:
             return partial(evidence.disks_were_hit, self._world, [self._victim], SLOW_DISK)
         shapes = self._shapes()

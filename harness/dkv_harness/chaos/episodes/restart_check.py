@@ -29,7 +29,7 @@ async def check_restart(context: Context, node: str) -> None:
     """Restart the node in isolation. It must come back with the same log. Raises Violation."""
     began_s = context.experiment.clock()
     isolated = Faults({node: NodeFault.ISOLATED})
-    context.story.say(f"{node} has truncated its log, and is restarted in isolation")
+    context.story.say(f"restarted {node} in isolation, because it has truncated its log")
     await context.injector.apply(isolated)
     before = await _status_at_rest(context, node)
     await context.injector.apply(isolated, [node])

@@ -7,6 +7,7 @@ import itertools
 import random
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from dkv_harness.chaos import liveness
@@ -21,12 +22,16 @@ from dkv_harness.chaos.episodes.injector import Injector
 from dkv_harness.chaos.episodes.requests import Requests
 from dkv_harness.chaos.episodes.restart_check import check_restart, truncated_follower
 from dkv_harness.chaos.episodes.service import Service
-from dkv_harness.chaos.episodes.story import Story, names
+from dkv_harness.chaos.episodes.story import States, Story, actions, names
 from dkv_harness.chaos.episodes.view import POLL_S, View
 from dkv_harness.experiment import checks
 from dkv_harness.experiment.experiment import Experiment
-from dkv_harness.faults.fault import Fault
+from dkv_harness.faults import evidence
+from dkv_harness.faults.fault import Evidence, Fault
+from dkv_harness.faults.kinds.disks import SlowFsync
 from dkv_harness.faults.kinds.process import Kill
+from dkv_harness.faults.kinds.shaping import LateEntries
+from dkv_harness.faults.life_cycle import LifeCycle
 from dkv_harness.faults.plan.steps import Episodes, NodeFault, Restart, Step
 from dkv_harness.history.records import Check, Validity
 from dkv_harness.interfaces import Link, Shape
@@ -59,12 +64,11 @@ class EpisodeRunner(SideClient):
         self._experiment = experiment
         self._episodes = episodes
         self._tasks = asyncio.TaskGroup()
-        self._lines: list[str] = []
         self._view = view = View(experiment)
         log = FaultLog(experiment.clock, experiment.record_fault)
         rng = random.Random(f"dkv-episodes {experiment.plan.seed} disks")
         self._injector = Injector(experiment.world, view, log, episodes.kinds, rng)
-        self._story = Story(experiment.clock, self._lines.append)
+        self._story = Story(experiment.clock)
         self._requests = Requests(experiment, self._tasks)
         self._context = Context(experiment, view, self._injector, log, self._requests, self._story)
         self._violations: dict[str, Check] = {}
@@ -76,7 +80,10 @@ class EpisodeRunner(SideClient):
             async with self._tasks:
                 await self._run_episodes()
         finally:
-            (self._experiment.files.path / FILE).write_text("".join(self._lines), "utf-8")
+            self._write_story()
+
+    def _write_story(self) -> None:
+        (self._experiment.files.path / FILE).write_text(self._story.text(), "utf-8")
 
     async def _run_episodes(self) -> None:
         await self._view.poll()
@@ -112,7 +119,7 @@ class EpisodeRunner(SideClient):
         return is_at_rest
 
     async def _heal(self) -> bool:
-        self._story.say("everything is healed")
+        self._story.say("healed all faults")
         return await Healing(self._context).run()
 
     def _can_check_restart(self) -> bool:
@@ -150,7 +157,7 @@ class EpisodeRunner(SideClient):
         healthy = [node for node in self._context.healthy if node in self._view.known]
         if not majorities.is_majority(healthy, self._view.known):
             return
-        self._story.say(f"the links work again: {names(healthy)} must serve without any further help")
+        self._story.say(f"ended the cut; now {names(healthy)} must serve without any further help")
         await self._injector.apply(Faults(self._injector.faults.nodes))
         await self._check_service(healthy)
 
@@ -176,11 +183,14 @@ class EpisodeRunner(SideClient):
         new_faults = itertools.cycle(step.faults)
         faults = {node: present.nodes.get(node) or next(new_faults) for node in others}
         restarted = self._restarted(majority, step)
-        told = [f"{node} {fault}" for node, fault in faults.items()]
-        told += [f"{names(restarted)} restarted"] if restarted else []
-        self._story.say("; ".join([f"only {names(majority)} can work together, and must serve", *told]))
-        held = {link: shape for link, shape in present.shapes.items() if not faults.keys().isdisjoint(link)}
         begun = {node: fault for node, fault in faults.items() if node not in present.nodes}
+        healed = present.nodes.keys() - faults.keys()
+        told = ["ended the cut"] if present.is_frozen else []
+        told += [f"healed {names(healed)}"] if healed else []
+        told += actions(faults, begun)
+        told += [f"restarted {names(restarted)}"] if restarted else []
+        self._story.say("; ".join([*told, f"now {names(majority)} must serve"]))
+        held = {link: shape for link, shape in present.shapes.items() if not faults.keys().isdisjoint(link)}
         held |= await self._begin_gradually(begun, step)
         await self._injector.apply(Faults(faults, held), restarted)
         if leader in begun and begun[leader] is not NodeFault.KILLED:
@@ -202,10 +212,23 @@ class EpisodeRunner(SideClient):
         disks = {node: SLOWING_DISK for node in begun if begun[node] is NodeFault.HUNG_DISK}
         present = self._injector.faults
         leader = self._view.leader(self._context.healthy)
-        if (held or disks) and leader is not None:
-            await self._injector.apply(replace(present, shapes={**present.shapes, **held}, disks=disks))
-            self._requests.start_burst(leader, [leader], step.requests)
-            await asyncio.sleep(ONSET_S * (2 if disks else 0.5))
+        if not (held or disks) or leader is None:
+            return held
+        world = self._experiment.world
+        log = self._context.log
+        onsets: list[tuple[LifeCycle, Evidence]] = []
+        if held:
+            life = log.begin(LateEntries.name, late, "messages are held back before the isolation", held)
+            onsets.append((life, await evidence.watch_links(world, held, HELD)))
+        if disks:
+            life = log.begin(SlowFsync.name, disks, "the disk is slow before it hangs")
+            onsets.append((life, partial(evidence.disks_were_hit, world, [*disks], SLOWING_DISK)))
+        await self._injector.apply(replace(present, shapes={**present.shapes, **held}, disks=disks))
+        self._requests.start_burst(leader, [leader], step.requests)
+        await asyncio.sleep(ONSET_S * (2 if disks else 0.5))
+        for life, was_felt in onsets:
+            await life.probe(was_felt, hold_s=0.0)
+            life.note_healed()
         return held
 
     async def _check_service(self, majority: Sequence[str]) -> None:
@@ -270,11 +293,29 @@ class EpisodeRunner(SideClient):
     def active_faults(self) -> tuple[str, ...]:
         return tuple(f"{node} {fault}" for node, fault in self._injector.faults.nodes.items())
 
-    def statistics(self) -> dict[str, Any]:
-        """Return the number of the last step, and the story from the first violation's episode on."""
-        times_s = [check.time_s for check in self._experiment.violations() if check.time_s is not None]
-        lines = self._story.lines_since(min(times_s, default=self._experiment.clock()))
-        return {LAST_STEP: self._last_step, STEPS: lines}
+    def statistics(self, made: Sequence[Check]) -> dict[str, Any]:
+        """Add the violations among the run's checks to the story. Call it once.
+
+        Return the number of the last step, and the story from the first violation's episode on.
+        """
+        first_s = self._experiment.clock()
+        for check in made:
+            if check.validity is not Validity.INVALID:
+                continue
+            time_s = self._time_of(check)
+            first_s = min(first_s, time_s)
+            if check not in self._violations.values():
+                states = States.at(time_s, self._experiment.files.samples())
+                self._story.note_violation(time_s, f"{check.name}: {check.sentence}", states)
+        self._write_story()
+        return {LAST_STEP: self._last_step, STEPS: self._story.lines_since(first_s)}
+
+    def _time_of(self, violation: Check) -> float:
+        if violation.time_s is not None:
+            return violation.time_s
+        if violation.name == checks.CRASHES and self._experiment.crash_seen_s is not None:
+            return self._experiment.crash_seen_s
+        return self._experiment.clock()
 
 
 def _held(name: str, what: str, count: int, otherwise: Validity) -> Check:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Collection
 
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 
@@ -15,15 +16,28 @@ CHECKPOINT_ENTRIES = 40
 """Some dozen writes lead to a checkpoint and a snapshot, but a step without them seldom does."""
 SNAPSHOT_CHUNK_BYTES = 1024
 """So that even a small snapshot has several chunks."""
+SIZES_BYTES = {
+    "append_bytes": (1, 256),
+    "window_bytes": (256, 1024),
+    "journal_bytes": (64 * 1024, 128 * 1024),
+    "segment_bytes_min": (0, 256),
+    "keep_bytes": (4096, 32 * 1024),
+    "catch_up_bytes": (4096, 64 * 1024),
+}
+"""The choices for the small limits. An entry has about 100 bytes, and a commit takes 8 KiB of the journal."""
+LOAD_FACTOR = 16
+"""With clients of a workload the sizes are so many times as large, or a follower could never catch up with them."""
+SNAPSHOT_IDLE_ELECTIONS = (4, 20)
+"""The choices for how long an unused snapshot is kept, in election timeouts."""
+SCRUB_INTERVALS_S = (1, 3)
+FLOW_SETTINGS = ("append_bytes", "window_bytes")
+"""A node refuses a window that is smaller than an append, so these are drawn only together."""
 
 
 def episode_settings(seed: int, cluster: ClusterSpec) -> dict[str, int | str]:
     """Return the ``[raft_options]``. Nodes with a CPU limit keep the default election timeout."""
     rng = random.Random(f"dkv-episodes {seed} settings")
-    delays_s = (cluster.round_trip_s or 0.0) + (cluster.flush_s or 0.0)
-    needs_more_cpu = cluster.tls or cluster.layout.groups != 1
-    least_s = DEFAULT_ELECTION_S if cluster.cpu else ELECTION_S * (2 if needs_more_cpu else 1)
-    election_s = max(least_s, ELECTION_DELAYS * delays_s)
+    election_s = _election_s(cluster)
     times_s = {
         "heartbeat_s": election_s / 5,
         "election_timeout_min_s": election_s,
@@ -38,3 +52,26 @@ def episode_settings(seed: int, cluster: ClusterSpec) -> dict[str, int | str]:
         "snapshot_chunk_bytes": SNAPSHOT_CHUNK_BYTES,
     }
     return {**{name: f"{time_s:.3f}" for name, time_s in times_s.items()}, **sizes}
+
+
+def small_limits(seed: int, cluster: ClusterSpec, given: Collection[str], *, has_load: bool) -> dict[str, int | str]:
+    """Draw limits with which a few writes take the paths of a large store: full windows, new segments, scrubs.
+
+    The settings in ``given`` are the user's, and are left out.
+    """
+    rng = random.Random(f"dkv-episodes {seed} limits")
+    factor = LOAD_FACTOR if has_load else 1
+    limits: dict[str, int | str] = {name: factor * rng.choice(choices) for name, choices in SIZES_BYTES.items()}
+    limits["snapshot_idle_s"] = f"{rng.choice(SNAPSHOT_IDLE_ELECTIONS) * _election_s(cluster):.3f}"
+    limits["scrub_interval_s"] = rng.choice(SCRUB_INTERVALS_S)
+    left_out = set(given)
+    if not left_out.isdisjoint(FLOW_SETTINGS):
+        left_out.update(FLOW_SETTINGS)
+    return {name: value for name, value in limits.items() if name not in left_out}
+
+
+def _election_s(cluster: ClusterSpec) -> float:
+    delays_s = (cluster.round_trip_s or 0.0) + (cluster.flush_s or 0.0)
+    needs_more_cpu = cluster.tls or cluster.layout.groups != 1
+    least_s = DEFAULT_ELECTION_S if cluster.cpu else ELECTION_S * (2 if needs_more_cpu else 1)
+    return max(least_s, ELECTION_DELAYS * delays_s)

@@ -6,6 +6,7 @@ import asyncio
 
 import msgspec
 
+from dkv_harness.chaos.episodes.story import States
 from dkv_harness.experiment.experiment import Experiment
 from dkv_harness.survey.status import NodeStatus
 from dkv_harness.survey.survey import State
@@ -28,6 +29,7 @@ class View:
         self.dead: set[str] = set()
         self.gone: set[str] = set()
         self.former_ends: dict[str, int] = {}
+        self.states = States()
 
     @property
     def nodes(self) -> list[str]:
@@ -35,7 +37,8 @@ class View:
         return [node for node in self._experiment.target.system.nodes if node not in self.gone]
 
     async def poll(self) -> None:
-        await self._experiment.observer.poll(digests=False)
+        for sample in await self._experiment.observer.poll(digests=False):
+            self.states.feed(sample)
         survey = self._experiment.world.survey
         self.fresh = {node: self._completed(status) for node, status in survey.statuses.items()}
         for node, status in self.fresh.items():

@@ -39,7 +39,7 @@ from dkv_harness.interfaces import MessageKind as Message
 T = TypeVar("T")
 
 ISOLATION = (IsolateLeader.name, IsolateFollower.name)
-"""Every interruption needs both kinds, because it ends with all links failing."""
+"""Every interruption needs both kinds, because it ends with a cut of all links."""
 PORTABLE = (*ISOLATION, Kill.name, Pause.name)
 """The kinds for other stores. Electing by majority does not imply that they tolerate a node that fails only in part."""
 
@@ -48,7 +48,7 @@ NODE_FAULT_KINDS: Mapping[NodeFault, tuple[str, ...]] = {
     NodeFault.CUT: ISOLATION,
     NodeFault.DEAF: (OneWay.name,),
     NodeFault.MUTE: (OneWay.name,),
-    NodeFault.LATE: (ClockRate.name, LateEntries.name, *ISOLATION),
+    NodeFault.LATE: (*ISOLATION, ClockRate.name, LateEntries.name),
     NodeFault.KILLED: (Kill.name,),
     NodeFault.PAUSED: (Pause.name,),
     NodeFault.HUNG_DISK: (SlowFsync.name,),

@@ -120,8 +120,10 @@ class Episodes(msgspec.Struct, frozen=True, kw_only=True):
     """The steps of a run. ``kinds`` are the catalog's kinds of fault that they may use.
 
     A drawn plan has more steps than fit into its duration. In a replay ``is_timed`` is false, and all of them are run.
+    ``limits`` are dkv's settings for small appends, files and logs, for nodes that know them.
     """
 
     kinds: tuple[str, ...]
     steps: tuple[Step, ...]
     is_timed: bool = True
+    limits: dict[str, int | str] = {}

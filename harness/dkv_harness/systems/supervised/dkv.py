@@ -252,9 +252,9 @@ class DkvSystem(Supervised):
         template = "{} reported damage, although the testbed had not damaged these files: {}"
         return [*(template.format(name, whats[0]) for name, whats in uncaused.items() if whats), *super().crashes()]
 
-    def installed_snapshots(self) -> int:
-        """Count the snapshots that present and former members have installed, by their logs."""
-        return sum(self._log(home.name).count(b"installed a snapshot") for home in self.run_dir.path.glob("nodes/*"))
+    def logs(self) -> Iterable[bytes]:
+        """Read the logs of present and former members."""
+        return (self._log(home.name) for home in self.run_dir.path.glob("nodes/*"))
 
     # ---- faults.world.DataFiles
 

@@ -6,14 +6,17 @@ import pytest
 from dkv_harness.chaos import liveness
 from dkv_harness.chaos.coverage import Coverage, Scope, covered_by
 from dkv_harness.chaos.episodes import service
+from dkv_harness.chaos.episodes.story import LINES_MAX, States, Story
 from dkv_harness.chaos.shrink import Outcome, Shrinker
 from dkv_harness.chaos.triage import Known
 from dkv_harness.experiment import checks
 from dkv_harness.faults.plan import plan
 from dkv_harness.faults.plan.drawing import draw
-from dkv_harness.faults.plan.step_drawing import PORTABLE, draw_episodes, interruptions
+from dkv_harness.faults.plan.step_drawing import ISOLATION, PORTABLE, draw_episodes, interruptions
 from dkv_harness.faults.plan.steps import Activity, Episodes, NodeFault, Obstacle, Step
 from dkv_harness.report import files as reports
+from dkv_harness.report import summary
+from dkv_harness.report.recording import FILES, parse
 
 from tests.harness.chaos.runs import executed
 
@@ -90,8 +93,7 @@ def test_recovery_only_after_healing_is_a_violation_with_a_story(tmp_path):
     assert "did not serve a read within 20 s" in verdict.sentence
     reports.write(tmp_path)
     steps = (tmp_path / reports.TEXT).read_text().partition("STEPS\n")[2].partition("\n\n")[0]
-    assert "step 1 only" in steps
-    assert "is isolated" in steps
+    assert "step 1 isolated n1; now n2, n3 must serve" in steps
     assert steps.count("voters n1, n2, n3") == 3
 
 
@@ -134,3 +136,63 @@ def test_a_failure_shrinks_to_the_step_that_causes_it(tmp_path):
 
     best = Shrinker(trial, 1, lambda _: None).shrink(planned(Episodes(kinds=PORTABLE, steps=tuple(steps))))
     assert [step.number for step in best.pair[0].episodes.steps] == [5]
+
+
+def crashing_after(time_s):
+    def target(system):
+        asyncio.get_running_loop().call_later(time_s, system.wrong.append, "n2 ended with exit code 70")
+        return system.target()
+
+    return target
+
+
+@pytest.mark.parametrize("keep_going", [False, True])
+def test_the_steps_show_a_crash_where_it_happened_with_the_states_of_the_nodes(tmp_path, keep_going):
+    pair = planned(draw_episodes(1, ISOLATION, 10), 10)
+    lines = summary.steps(executed(tmp_path, pair, target=crashing_after(3), keep_going=keep_going))
+    (place,) = (place for place, line in enumerate(lines) if "VIOLATION: crashes: n2 ended with exit code 70" in line)
+    assert float(lines[place].split()[0]) == pytest.approx(3, abs=1)
+    assert [line.split()[0] for line in lines[place + 1 : place + 4]] == ["n1", "n2", "n3"]
+    assert any("must serve" in line for line in lines[place:]) == keep_going
+    assert lines[place] in (tmp_path / "episodes.txt").read_text()
+
+
+def test_the_steps_show_a_violation_in_the_history(tmp_path):
+    verdict = executed(tmp_path, planned(draw_episodes(1, PORTABLE, 20), 20), ["lost write"])
+    violated = [check.name for check in verdict.checks if check.validity == "invalid"]
+    assert violated
+    assert {line.split(": ")[1] for line in summary.steps(verdict) if "VIOLATION" in line} == set(violated)
+
+
+def test_a_long_story_is_cut_but_keeps_every_violation():
+    now_s = 0
+    story = Story(lambda: now_s)
+    story.begin(Step(number=1, episode=1))
+    for _ in range(2 * LINES_MAX):
+        now_s += 1
+        story.say("a step")
+    for time_s in (350.5, 10.5):
+        story.note_violation(time_s, "wrong", States())
+    lines = story.lines_since(10.5)
+    assert [place for place, line in enumerate(lines) if "VIOLATION" in line] == [11, LINES_MAX + 1]
+    assert lines[LINES_MAX] == lines[-1] == "…"
+
+
+def test_the_time_axis_has_the_cut_of_all_links_and_each_part_of_a_fault(tmp_path):
+    step = Step(
+        number=1,
+        episode=1,
+        activity=Activity.REQUESTS,
+        obstacle=Obstacle.DELAY,
+        keeps_leader=False,
+        faults=(NodeFault.LATE,),
+    )
+    executed(tmp_path, planned(Episodes(kinds=PORTABLE, steps=(step,), is_timed=False), 2))
+    files = {name: (tmp_path / name).read_bytes() for name in FILES if (tmp_path / name).exists()}
+    assert [(band.kind, len(band.links), band.fired) for band in parse(str(tmp_path), files).faults] == [
+        ("delay", 6, True),
+        ("isolate-leader", 6, True),
+        ("late-entries", 2, True),
+        ("isolate-leader", 4, True),
+        ("clock-rate", 0, True),
+    ]

@@ -9,6 +9,7 @@ from unittest.mock import MagicMock
 import pytest
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.experiment import rare_states
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
 from dkv.raft import state
@@ -22,4 +23,4 @@ def test_the_line_that_a_node_logs_is_counted(tmp_path: Path, caplog: pytest.Log
     for name, installs in (("n1", 0), ("n2", 1), ("n3", 2)):
         run_dir.log(name).parent.mkdir(parents=True)
         run_dir.log(name).write_text("ready\n" + caplog.text * installs)
-    assert DkvSystem(run_dir, ClusterSpec()).installed_snapshots() == 3
+    assert rare_states.in_logs(DkvSystem(run_dir, ClusterSpec()).logs())["installed snapshot"] == 3

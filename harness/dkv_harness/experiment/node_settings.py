@@ -1,0 +1,60 @@
+"""Gives a plan's settings to dkv's nodes, in a configuration file."""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import sys
+import tempfile
+from collections.abc import Mapping
+from functools import cache
+from pathlib import Path
+
+from dkv_harness.cluster.startup import words_of
+from dkv_harness.faults.plan.plan import Plan
+
+CONFIGURATION = "dkv.toml"
+TABLES = {"scrub_interval_s": "integrity"}
+"""The table of each setting that is not in ``[raft_options]``."""
+NEWEST_LIMIT = "journal_bytes"
+"""A node that knows this setting accepts all small limits. Older ones refuse some, and silently raise others."""
+PROBE_S = 60.0
+"""How long a node may take to refuse a setting. A wrapper such as ``uv run`` may have to install it first."""
+
+
+def settings_of(plan: Plan, node_command: str | None) -> dict[str, int | str]:
+    """Return the plan's settings, and the small limits of its episodes if the nodes accept them."""
+    limits = plan.episodes.limits if plan.episodes else {}
+    if limits and node_command is not None and not accepts_small_limits(node_command):
+        limits = {}
+    return {**limits, **plan.settings}
+
+
+@cache
+def accepts_small_limits(node_command: str) -> bool:
+    """Start a node with an unknown setting. Every version refuses that with a list of the settings that it knows."""
+    with tempfile.TemporaryDirectory() as folder:
+        command = configured(Path(folder), node_command, {"unknown": 0})
+        words = [*words_of(command), "--id", "probe", "--data-dir", str(Path(folder, "data"))]
+        try:
+            refusal = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S)
+        except (OSError, subprocess.TimeoutExpired):
+            return False  # The cluster's start fails in the same way, and reports why.
+    accepts = NEWEST_LIMIT.encode() in refusal.stderr + refusal.stdout
+    if not accepts:
+        print(f"WARNING: the nodes do not know {NEWEST_LIMIT}, so episodes run without small limits", file=sys.stderr)
+    return accepts
+
+
+def configured(path: Path, command: str, settings: Mapping[str, int | str]) -> str:
+    """Write the settings, if any, to a configuration file, and return the command with ``--config`` added for it."""
+    if not settings:
+        return command
+    tables: dict[str, str] = {}
+    for name, value in settings.items():
+        table = TABLES.get(name, "raft_options")
+        tables[table] = tables.get(table, f"[{table}]\n") + f"{name} = {value}\n"
+    path.mkdir(parents=True, exist_ok=True)
+    file = (path / CONFIGURATION).resolve()
+    file.write_text("".join(tables.values()))
+    return shlex.join([*words_of(command), "--config", str(file)])

@@ -1,0 +1,33 @@
+"""The small limits that episodes draw, as a node reads them."""
+
+import shlex
+
+import pytest
+from dkv_harness.chaos.episodes.settings import episode_settings, small_limits
+from dkv_harness.cluster.configuration.spec import ClusterSpec
+from dkv_harness.experiment.node_settings import configured
+
+from dkv.config import load
+
+
+def config_of(path, settings):
+    file = shlex.split(configured(path, "dkv serve", settings))[-1]
+    return load({"id": "n1", "data_dir": str(path / "data"), "config": file}, {})
+
+
+@pytest.mark.parametrize("has_load", [False, True])
+def test_a_node_takes_every_drawn_limit_unchanged(tmp_path, has_load):
+    drawn = [small_limits(seed, ClusterSpec(), (), has_load=has_load) for seed in range(20)]
+    for limits in drawn:
+        config = config_of(tmp_path, episode_settings(1, ClusterSpec()) | limits)
+        for name, value in limits.items():
+            table = config.integrity if name == "scrub_interval_s" else config.raft_options
+            assert getattr(table, name) == float(value)
+    assert all(len({limits[name] for limits in drawn}) > 1 for name in drawn[0])
+
+
+@pytest.mark.parametrize("given", [{"append_bytes": 4_000_000}, {"window_bytes": 9_000_000}, {"keep_bytes": 7}])
+def test_a_setting_of_the_user_is_kept_and_conflicts_with_no_limit(tmp_path, given):
+    limits = small_limits(1, ClusterSpec(), given, has_load=False)
+    options = config_of(tmp_path, given | limits).raft_options
+    assert {name: getattr(options, name) for name in given} == given
