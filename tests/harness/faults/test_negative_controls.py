@@ -9,11 +9,13 @@ from functools import partial
 
 import pytest
 from dkv_harness.cluster.file_damage import data_files
+from dkv_harness.errors import Undecided
 from dkv_harness.experiment.nemesis import Nemesis
 from dkv_harness.faults import evidence
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape
 from dkv_harness.faults.life_cycle import HOLD_S, LifeCycle
+from dkv_harness.history.records import Phase
 from dkv_harness.interfaces import Shape
 
 from tests.harness.fake_shards import FakeShards
@@ -68,7 +70,7 @@ async def has_fired(kind, directory, disable):
     await Nemesis(world, 1, clock, records.append).run([fault])
     for task in background:
         task.cancel()
-    return any(record.fired for record in records)
+    return evidence.any_of(record.fired for record in records if record.phase is Phase.PROBE)
 
 
 def test_every_kind_has_a_control():
@@ -89,6 +91,14 @@ def test_a_kind_fires_only_if_its_injector_works(kind, injector, tmp_path, monke
 
     assert run(has_fired(kind, tmp_path, lambda _: None))
     assert not run(has_fired(kind, tmp_path, disable))
+
+
+@pytest.mark.parametrize("kind", CONTROLS["shards.move"].split())
+def test_a_move_that_outlasts_its_request_neither_fires_nor_counts_against_the_run(kind, tmp_path):
+    async def time_out(*_):
+        raise Undecided("the move goes on")
+
+    assert run(has_fired(kind, tmp_path, lambda world: setattr(world.shards, "move", time_out))) is None
 
 
 def test_the_delay_of_another_fault_is_no_evidence_of_a_loss():

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from dkv.slots import HOME, slot_of
 from dkv_harness.cluster.configuration.layout import GROUPS_MAX
 from dkv_harness.errors import Refused, Undecided
+from dkv_harness.faults.evidence import any_of
 from dkv_harness.faults.fault import ClusterShape, Draft, Family, Fault, Injection, Kind, milli
 from dkv_harness.faults.kinds.membership import retry_refused
 from dkv_harness.faults.kinds.partitions import IsolateLeader
@@ -90,7 +91,10 @@ class ShardsKind(Kind):
 
 
 class Moves(ShardsKind):
-    """Base of the faults that make one move after another for their whole duration, and at least one."""
+    """Base of the faults that make one move after another for their whole duration, and at least one.
+
+    A move that outlasts its request may still be running, so it is unknown whether it has had an effect.
+    """
 
     @abstractmethod
     def draw_move(self, world: World, table: Table, rng: random.Random) -> MoveRequest:
@@ -101,18 +105,18 @@ class Moves(ShardsKind):
         """Whether the cluster shows the result of the request ``body``. Raises Refused if it cannot be asked."""
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
-        was_felt = False
+        effects: list[bool | None] = []
 
         async def move() -> str:
-            nonlocal was_felt
             table = await _sharded_table(world)
             request = self.draw_move(world, table, rng)
             try:
                 await world.sharding.move(table.node, request.body)
             except Undecided:  # Another fault has interfered, which is what a run is meant to test.
+                effects.append(None)
                 return f"{request.words} {UNSEEN}"
-            with suppress(Refused):
-                was_felt = was_felt or await self.has_moved(world, request.body)
+            if True not in effects:
+                effects.append(await self._look(world, request))
             return request.words
 
         end = world.clock() + fault.duration_s
@@ -121,7 +125,13 @@ class Moves(ShardsKind):
             await world.sleep(REST_S)
             with suppress(Refused):
                 done.append(await move())
-        return Injection(detail="; ".join(done), at_s=world.clock(), was_felt=was_felt)
+        return Injection(detail="; ".join(done), at_s=world.clock(), was_felt=any_of(effects))
+
+    async def _look(self, world: World, request: MoveRequest) -> bool | None:
+        try:
+            return await self.has_moved(world, request.body)
+        except Refused:
+            return None
 
 
 class MoveSlots(Moves):
