@@ -69,13 +69,14 @@ def test_small_limits_take_real_nodes_through_a_catch_up_in_several_appends(tmp_
     steps = (
         Step(number=1, episode=1, keeps_leader=False, requests=12),
         Step(number=2, episode=1, activity=Activity.REQUESTS, obstacle=Obstacle.CUT, requests=12),
-        Step(number=3, episode=2, activity=Activity.SNAPSHOT, obstacle=Obstacle.CUT),
+        *(Step(number=each, episode=each, activity=Activity.SNAPSHOT, obstacle=Obstacle.CUT) for each in (3, 4, 5)),
     )
     verdict = verdict_of(tmp_path, steps)
     assert verdict.validity == "valid", verdict.sentence
     states = covered_by(verdict).states
     assert states["append short of the commit index"]
     assert states["full replication window"]
+    assert states["retried snapshot transfer"]
 
 
 def test_nodes_of_0_14_get_no_setting_that_they_would_refuse(tmp_path, capsys):

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 from dkv_harness.chaos.coverage import interruption
@@ -14,8 +15,11 @@ from dkv_harness.chaos.episodes.obstacles import Obstruction
 from dkv_harness.chaos.episodes.story import names
 from dkv_harness.chaos.episodes.view import POLL_S
 from dkv_harness.cluster.configuration.roster import NODES_MAX
+from dkv_harness.faults import evidence
 from dkv_harness.faults.kinds.membership import Add, Leave, Remove, Transfer
-from dkv_harness.faults.plan.steps import ADDING, REMOVING, Activity, NodeFault, Step, Subject
+from dkv_harness.faults.kinds.shaping import SomeMessages
+from dkv_harness.faults.plan.steps import ADDING, REMOVING, Activity, NodeFault, Obstacle, Step, Subject
+from dkv_harness.interfaces import Link, MessageKind, Shape
 from dkv_harness.survey.status import NodeStatus
 
 NAME = "changes keep a majority"
@@ -30,6 +34,9 @@ SPARE_NAMES = 2
 FILL_ENTRIES = 10
 FILL_ROUNDS_MAX = 8
 """The log is filled in rounds of FILL_ENTRIES writes, until the leader has trimmed it."""
+HARMLESS_TO_CHUNKS = (Obstacle.CUT, Obstacle.DUPLICATE, Obstacle.SLOW_DISK)
+CHUNK_DELAY_SHARE = 0.7
+"""A delayed chunk takes this share of the election timeout, which is just too short for a retry."""
 
 
 class ActivityRun:
@@ -74,19 +81,46 @@ class ActivityRun:
         about = self.joiner or self.subject
         obstruction = Obstruction(context, step, self.leader, about, self._election_s)
         context.story.say(f"{self._description()}, with {obstruction.description}")
-        await obstruction.begin(self._faults_during())
-        await self._start_joiner()
-        limit_s = ELECTIONS_MAX * self._election_s
-        performing = asyncio.ensure_future(self._perform(limit_s))
-        try:
-            await self._wait_for_stage(obstruction, performing, limit_s + (JOIN_S if self.joiner else 0))
-            await self._injector.apply(replace(self._injector.faults, is_frozen=True))
-        finally:
-            performing.cancel()
+        async with self._slow_snapshot() as shapes:
+            await obstruction.begin(replace(self._faults_during(), shapes=shapes))
+            await self._perform_until_cut(obstruction)
         has_hit = await obstruction.end()
         context.story.interrupted[interruption(step.activity, step.obstacle)] += has_hit
         context.story.say("cut all links" if has_hit else "cut all links; the obstacle had no effect")
         context.show()
+
+    async def _perform_until_cut(self, obstruction: Obstruction) -> None:
+        await self._start_joiner()
+        limit_s = ELECTIONS_MAX * self._election_s
+        performing = asyncio.ensure_future(self._perform(limit_s))
+        chunk_s = CHUNK_DELAY_SHARE * self._election_s if self._step.activity is Activity.SNAPSHOT else 0.0
+        try:
+            await asyncio.sleep(2 * chunk_s)  # A snapshot can be interrupted only once its first chunk has arrived.
+            await self._wait_for_stage(obstruction, performing, limit_s + (JOIN_S if self.joiner else 0))
+            await self._injector.apply(replace(self._injector.faults, is_frozen=True))
+        finally:
+            performing.cancel()
+        await asyncio.sleep(chunk_s)  # A shorter cut could fall between two chunks.
+
+    @asynccontextmanager
+    async def _slow_snapshot(self) -> AsyncIterator[dict[Link, Shape]]:
+        """Yield the shapes that delay a snapshot's chunks, if the obstacle alone would not, and record that fault.
+
+        A small snapshot takes milliseconds, so the cut would always come after its end.
+        """
+        step = self._step
+        experiment = self._context.experiment
+        is_too_fast = step.activity is Activity.SNAPSHOT and step.obstacle in HARMLESS_TO_CHUNKS
+        if not is_too_fast or SomeMessages.name not in experiment.plan.kinds:
+            yield {}
+            return
+        delay = Shape(messages={MessageKind.SNAPSHOT_CHUNK: Shape(delay_s=CHUNK_DELAY_SHARE * self._election_s)})
+        shapes = {(self.leader, self.subject): delay}
+        life = self._context.log.begin(SomeMessages.name, [self.subject], "the snapshot's chunks are delayed", shapes)
+        was_delayed = await evidence.watch_links(experiment.world, shapes, delay)
+        yield shapes
+        await life.probe(was_delayed, hold_s=0.0)
+        life.note_healed()
 
     async def _prepare(self) -> None:
         """An election and a snapshot each need a node to be away, which a bare majority could not spare."""

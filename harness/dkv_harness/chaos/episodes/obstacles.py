@@ -15,6 +15,7 @@ from dkv_harness.faults import evidence
 from dkv_harness.faults.fault import Evidence
 from dkv_harness.faults.kinds.disks import HANGS
 from dkv_harness.faults.life_cycle import LifeCycle
+from dkv_harness.faults.links import overlaid
 from dkv_harness.faults.plan.step_drawing import OBSTACLE_KINDS
 from dkv_harness.faults.plan.steps import Activity, Obstacle, Step
 from dkv_harness.interfaces import Link, MessageKind, Shape
@@ -23,6 +24,9 @@ SLOW_DISK = {"fsync_delay_s": HANGS["fsync_delay_s"]}
 DUPLICATED = Shape(duplicate=0.7, reorder=0.3)
 DELAY_SHARE = 0.7
 """A round trip over slow links takes this share of the election timeout, so that they alone start no election."""
+PARTLY_DROPPED = Shape(loss=0.3)
+"""For the messages of a snapshot's transfer, which would not even begin if the first were always dropped."""
+TRANSFER = (MessageKind.SNAPSHOT_PULL, MessageKind.SNAPSHOT_CHUNK)
 
 
 class Obstruction:
@@ -53,8 +57,8 @@ class Obstruction:
         where = f"on the links of {self._subject}" if self._step.is_narrow else "on all links"
         return {
             Obstacle.CUT: "no obstacle at first",
-            Obstacle.DROP: f"each {self._step.at} dropped {where}",
-            Obstacle.HOLD: f"each {self._step.at} held back {where}",
+            Obstacle.DROP: f"{'some' if self._step.at in TRANSFER else 'all'} {self._step.at} messages dropped {where}",
+            Obstacle.HOLD: f"all {self._step.at} messages held back {where}",
             Obstacle.DELAY: f"delays {where}",
             Obstacle.DUPLICATE: f"duplicated and reordered messages {where}",
             Obstacle.SLOW_DISK: f"a slow disk at {self._victim}",
@@ -75,7 +79,7 @@ class Obstruction:
             # A node that has yet to start gets its crash point below, and one that runs must have it before its links.
             await self._set_crash_point({self._step.at: 1})
         was_dead = self._victim in context.view.dead
-        await context.injector.apply(replace(faults, shapes=self._shapes(), disks=disks))
+        await context.injector.apply(replace(faults, shapes=overlaid(faults.shapes, self._shapes()), disks=disks))
         if self._obstacle is Obstacle.CRASH and was_dead:
             await self._set_crash_point({self._step.at: 1})
 
@@ -124,7 +128,8 @@ class Obstruction:
         round_trip_s = DELAY_SHARE * self._election_s
         match self._obstacle:
             case Obstacle.DROP:
-                return dict.fromkeys(links, Shape(messages={MessageKind(step.at): DROPPED}))
+                loss = PARTLY_DROPPED if step.at in TRANSFER else DROPPED
+                return dict.fromkeys(links, Shape(messages={MessageKind(step.at): loss}))
             case Obstacle.HOLD:
                 return dict.fromkeys(links, Shape(messages={MessageKind(step.at): HELD}))
             case Obstacle.DUPLICATE:
