@@ -27,13 +27,17 @@ THREADS_MAX: Final = 32
 """How many nodes are asked at once: all, in any usual cluster."""
 
 
-def rank(status: Mapping[str, Any]) -> tuple[bool, int, bool]:
-    """The key by which the best informed of several ``/status`` sorts last. A deposed leader has an older term."""
-    return bool(status.get("leader")), status.get("term", 0), status.get("role") == "leader"
+def rank(status: Mapping[str, Any]) -> tuple[bool, bool, int, bool]:
+    """The key by which the best informed of several ``/status`` sorts last.
+
+    A deposed leader has an older term. A restored node that yields leads only its own cluster, which serves nothing.
+    """
+    serves = bool(status) and not status.get("restore", {}).get("yields_to")
+    return serves, bool(status.get("leader")), status.get("term", 0), status.get("role") == "leader"
 
 
 def informed_client(options: Options) -> Client:
-    """Return a client of the best informed of ``--nodes``, or of all of them if none hears a leader."""
+    """Return a client of the best informed of ``--nodes``, or of all of them if that one hears no leader."""
     if len(options.nodes) == 1:
         return options.client()
     statuses = ask_statuses(options, options.nodes)

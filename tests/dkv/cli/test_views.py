@@ -21,14 +21,15 @@ def nodes(node, other_node):
     third.stop()
 
 
-def give_view(node, name, leader, term, cluster="c1"):
+def give_view(node, name, leader, term, cluster="c1", **status):
     hint = leader and {"id": leader, "rest": node.address}
     voters = ["n1", "n2", "n3"]
     members = [{"id": each, "leader": each == leader, "reachable": True} for each in voters]
     group = {"id": 1, "leader": hint, "replicas": voters, "adding": [], "removing": []}
     role = "leader" if name == leader else "follower"
+    status |= {"id": name, "cluster": cluster, "leader": hint, "term": term, "role": role, "voters": voters}
     documents = {
-        "/status": {"id": name, "cluster": cluster, "leader": hint, "term": term, "role": role, "voters": voters},
+        "/status": status,
         "/nodes": {"node": name, "members": members, "voters": voters},
         "/leader": hint,
         "/v1/shards": {"node": name, "groups": [group], "slots": [1] * SLOTS},
@@ -50,6 +51,16 @@ def test_a_node_that_hears_the_newest_leader_is_asked(nodes, command, monkeypatc
     result = run(command, nodes)
     assert (result.exit_code, result.stderr) == (0, "")
     assert [any(seen.path != "/status" for seen in node.seen) for node in nodes] == [False, False, True]
+
+
+@pytest.mark.parametrize("command", ["nodes", "leader", "shards -o json", "shards locate k"])
+def test_a_restored_node_that_yields_is_not_asked(nodes, command, monkeypatch):
+    monkeypatch.setattr(views, "ASK_S", 60.0)
+    give_view(nodes[0], "n1", "n1", term=9, cluster="c2", restore={"writes": 0, "yields_to": "c1"})
+    give_view(nodes[1], "n2", "n2", term=2)
+    give_view(nodes[2], "n3", "n2", term=2)
+    assert run(command, nodes).exit_code == 0
+    assert [any(seen.path != "/status" for seen in node.seen) for node in nodes] == [False, True, False]
 
 
 @pytest.mark.parametrize("command", COMMANDS)
