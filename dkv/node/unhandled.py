@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import ssl
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -29,6 +30,9 @@ def handle_unhandled(
     elif isinstance(error, ConnectionError) or context.get("message") == "Fatal error on SSL protocol":
         # A peer died during one of our HTTPS requests. The request itself fails too, so logging is enough.
         log.info("a connection broke: %s", error)
+    elif isinstance(error, ssl.SSLError) and "future" in context:
+        # The handshake of one of our HTTPS requests failed just as the request ended, so nothing awaits it.
+        log.info("a TLS handshake failed: %s", error)
     elif error is not None and ("transport" in context or any(name.startswith(_SERVING) for name in modules_of(error))):
         errors.note(loop.time(), error)
         if transport is not None:

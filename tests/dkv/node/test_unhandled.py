@@ -1,5 +1,7 @@
 """Which errors end the node, and which only a connection."""
 
+import logging
+import ssl
 from unittest.mock import Mock
 
 import pytest
@@ -43,6 +45,13 @@ def test_the_traceback_decides_what_an_error_ends(error, has_transport, ends):
     handle_unhandled(errors, fatal.append, Mock(time=float), context)
     assert (len(fatal), errors.count) == (ends == "node", ends == "connection")
     assert transport.abort.called == (has_transport and ends == "connection")
+
+
+def test_an_abandoned_tls_handshake_is_not_logged_as_an_error(caplog):
+    caplog.set_level(logging.INFO)
+    context = {"message": "Future exception was never retrieved", "exception": ssl.SSLError(), "future": Mock()}
+    handle_unhandled(ConnectionErrors(), pytest.fail, Mock(time=float), context)
+    assert [record.levelno for record in caplog.records] == [logging.INFO]
 
 
 def test_all_errors_are_counted_and_a_few_a_second_are_logged(caplog):
