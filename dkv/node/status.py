@@ -187,7 +187,7 @@ class NodeOperations:
         return f"{replica.role()}, {'no leader' if replica.leader is None else f'led by {name_in(replica.leader)}'}"
 
     def leader(self) -> LeaderHint | None:
-        components = self._require_components()
+        components = self._require_serving()
         return components.directory.hint(components.replica.leader)
 
     def node_addresses(self) -> list[str]:

@@ -40,7 +40,8 @@ def test_one_of_three_serves_and_the_others_can_join_it(start, tmp_path):
     eventually(lambda: [yields(node) for node in (n1, n2, n3)], [False, True, True])
     assert b"n3 was restored" in events.read()
     watch.close()
-    for method, path in [("GET", "/v1/kv/colour?level=none"), ("PUT", "/v1/locks/a?id=b&ttl=9"), ("GET", "/v1/backup")]:
+    reads = [("GET", path) for path in ("/v1/kv/colour?level=none", "/v1/backup", "/leader")]
+    for method, path in [*reads, ("PUT", "/v1/locks/a?id=b&ttl=9")]:
         reply = n2.ask(method, path)
         assert reply.status == 503
         assert f"move {tmp_path / 'n2'} away" in str(reply.json)
