@@ -68,7 +68,7 @@ def test_commands_go_on_after_removals_by_a_client(harness):
 
 def test_signals_and_limits_reach_a_wrapped_node(harness, tmp_path):
     script = tmp_path / "node.sh"
-    script.write_text(f'{shlex.quote(sys.executable)} -m dkv serve "$@"\necho "exit code $?" >&2\n')
+    script.write_text(f'{shlex.quote(sys.executable)} -m dkv serve "$@"\nc=$?\necho "exit code $c" >&2\nexit $c\n')
     run_dir = up(harness, 1, "--node-command", f"sh {script}", "--cpu", "0.1")
     node = psutil.Process(process(run_dir, "n1")["pid"])
     assert "serve" in node.cmdline()
@@ -87,6 +87,10 @@ def test_signals_and_limits_reach_a_wrapped_node(harness, tmp_path):
     assert node.status() == psutil.STATUS_STOPPED
     run(harness, "kill", "n1")
     assert node not in harness.processes()
+
+    run(harness, "start", "n1")
+    os.kill(process(run_dir, "n1")["pid"], signal.SIGKILL)  # As at a crash point, where chaos expects this signal.
+    eventually(lambda: process(run_dir, "n1")["exit_code"], -signal.SIGKILL)
 
     run(harness, "start", "n1")
     run(harness, "down")

@@ -20,6 +20,8 @@ from dkv_harness.cluster.processes.process import die_with_parent, kill_at_exit,
 from dkv_harness.cluster.processes.wrapped_node import WrappedNode, pid_in
 from dkv_harness.runtime import linux
 
+SHELL_SIGNAL_BASE = 128
+"""A wrapper exits with this plus the number of the signal that has ended its node. No exit code of dkv is so high."""
 POLL_S = 0.05
 """The interval at which a watched process is polled, where the kernel cannot notify us of its end."""
 THROTTLE_PERIOD_S = 0.1
@@ -231,8 +233,11 @@ class Child:
             return None
         if self._search is not None:
             self._search.cancel()
-        self._wrapped = None
-        return process.wait()
+        wrapped, self._wrapped = self._wrapped, None
+        exit_code = process.wait()
+        if wrapped is not None and exit_code - SHELL_SIGNAL_BASE in signal.valid_signals():
+            return SHELL_SIGNAL_BASE - exit_code
+        return exit_code
 
     def reap(self) -> None:
         """Check whether the process has ended, and if so call ``on_end``. Call this at every SIGCHLD."""
