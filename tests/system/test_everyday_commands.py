@@ -124,3 +124,8 @@ def test_join_and_roles(harness):
     assert [harness.run("remove", term).code for term in ("all", "n9")] == [1, 1]
     run(harness, "remove", "follower")
     assert run_dir.load().names == ("n2",)
+
+    run(harness, "join")
+    assert harness.run("remove", "n2").code == 1
+    run(harness, "remove", "leader")
+    assert run_dir.load().names == ("n3",)

@@ -87,10 +87,13 @@ def remove(cluster: Cluster, selector: str, timeout_s: float | None = None) -> l
     """Have the leader remove a node, whether it runs or not. Then stop its process and drop it from the roster.
 
     A node that is no longer a member, as after a removal whose reply was lost, is only stopped and dropped.
+    A leader cannot remove itself, so one that a role has selected hands over first.
     """
     survey = cluster.survey_for("leader", selector)
     name = cluster.choose_one(selector, survey).name
     leader = _leader(survey)
+    if name == leader.name and selector != name:
+        leader = _leader_other_than(cluster, name)
     with cluster.operator.acting("remove", [name]):
         reply = _request_removal(cluster, name, leader, "DELETE", f"/nodes/{name}", _deadline(timeout_s))
         if reply is not None and reply.status >= 300 and reply.status != NO_MEMBER:
