@@ -52,6 +52,7 @@ def test_commands_go_on_after_removals_by_a_client(harness):
         client.remove("n4")
         status = run(harness, "status")
         assert "n4 was removed from the cluster" in status
+        assert "start n4" not in run(harness, "heal")
         assert "skipped n4" in run(harness, "start", "all")
 
         client.remove("n3")
@@ -108,13 +109,17 @@ def test_commands_say_what_is_left_to_do(harness):
     assert "can lose 0 more" in run(harness, "loss", "follower", "100%")
     run(harness, "pause", "n2")
     run(harness, "kill", "n3")
-    assert run(harness, "heal").splitlines()[:3] == [
+    assert run(harness, "heal").splitlines()[:4] == [
         "cleared link, disk, CPU and clock faults",
         "n2 is still paused: run `dkv-harness resume n2`",
         "n3 is still down: run `dkv-harness start n3`",
+        "WARNING: n2 did not confirm that its faults are cleared: no answer at its fault port",
     ]
     resumed = run(harness, "resume", "n1,n2,n3")
     assert all(part in resumed for part in ("n1 was not paused", "resumed n2", "n3 is not running"))
+
+    run(harness, "pause", "all")
+    assert "run `dkv-harness resume n1,n2`" in harness.run("heal").err
 
 
 def test_join_and_roles(harness):

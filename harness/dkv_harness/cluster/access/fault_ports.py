@@ -236,8 +236,9 @@ class FaultPorts:
         with ThreadPoolExecutor(PARALLEL_MAX) as threads:
             replies = dict(zip(ports, threads.map(ask, ports), strict=True))
         answers = {name: reply.body for name, reply in replies.items() if reply and reply.status < 300}
+        omitted = "confirm that its faults are cleared" if method == "DELETE" else "accept the fault"
         failures = [
-            f"{name} did not accept the fault: {reply.error if reply else 'no answer at its fault port'}"
+            f"{name} did not {omitted}: {reply.error if reply else 'no answer at its fault port'}"
             for name, reply in replies.items()
             if name not in answers
         ]

@@ -11,7 +11,7 @@ from dkv_harness.cluster import acts
 from dkv_harness.cluster.access import links, observe, removed_nodes
 from dkv_harness.cluster.access.active_faults import typed_names
 from dkv_harness.cluster.access.exchange import KeptConnections
-from dkv_harness.cluster.access.fault_ports import FaultPorts
+from dkv_harness.cluster.access.fault_ports import FaultPorts, Unreached
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.conditions import inexact
@@ -132,8 +132,11 @@ def _set_on_nodes(operator: Operator, fault: SimpleFault, names: Sequence[str], 
 def heal(cluster: Cluster) -> list[str]:
     """Heal every fault of every node: links, clocks, disks, armed crash points, throttling and floods."""
     needs_ports = cluster.lacks_fault_ports()
-    with cluster.operator.changing_faults():
-        warnings = cluster.operator.heal(needs_ports=needs_ports)
+    try:
+        with cluster.operator.changing_faults():
+            warnings = cluster.operator.heal(needs_ports=needs_ports)
+    except Unreached as error:  # Perhaps all nodes are paused.
+        raise Unreached("; ".join([str(error), *_remaining_faults(cluster)])) from None
     return ["cleared link, disk, CPU and clock faults", *_remaining_faults(cluster), *warnings]
 
 
@@ -142,6 +145,9 @@ def _remaining_faults(cluster: Cluster) -> list[str]:
     survey = observe.processes(cluster.run_dir)
     down = [member for member in survey.members if member.pid is None]
     stopped = [member.name for member in down if not removed_nodes.has_logged_removal(cluster.run_dir, member)]
+    if stopped:  # A node that was removed while it was down has logged nothing.
+        removed = removed_nodes.according_to_leader(cluster.run_dir, cluster.survey())
+        stopped = [name for name in stopped if name not in removed]
     return [
         f"{with_verb(names)} still {state}: run `dkv-harness {command} {','.join(names)}`"
         for names, state, command in ((survey.paused, "paused", "resume"), (stopped, "down", "start"))
