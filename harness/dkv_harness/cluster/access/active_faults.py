@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, replace
+from itertools import product
 from typing import Any
 
 from dkv_harness.cluster.acts import Act
@@ -49,9 +50,16 @@ def typed_names(acts: Iterable[Act]) -> Names:
     """Return the latest name that was typed for each fault since the whole cluster was last healed."""
     simple = {fault.verb for fault in SIMPLE_FAULTS}
     names: dict[tuple[str, Link | str], str] = {}
+    isolated: dict[str, str] = {}
     for act in acts:
         if act.verb == "heal" and not act.nodes:
             names.clear()
+            isolated.clear()
+        elif act.verb == "isolate":
+            isolated |= dict.fromkeys(act.nodes, act.typed)
+        elif act.verb == "add":  # An isolation extends to the new node.
+            for node, joiner in product(isolated, act.nodes):
+                names[CUT, (node, joiner)] = names[CUT, (joiner, node)] = isolated[node]
         verb = CUT if act.links and act.verb not in simple else act.verb
         for subject in act.links or act.nodes:
             names[verb, subject] = act.typed

@@ -28,6 +28,10 @@ ISOLATE = act("isolate", "isolate", "n1", links=(A, B))
             [ISOLATE, act("loss", "loss", "n1", links=(A,)), act("heal", "heal", "n2")],
             ["cut: n1 ↛ n2, n1 ↛ n3 (isolate)"],
         ),
+        (
+            [act("isolate", "isolate", "n1", links=(A,)), act("add", "add", "n3")],
+            ["cut: n1 ↛ n2, n1 ↛ n3 (isolate)"],
+        ),
         ([ISOLATE, act("heal", "heal")], ["cut: n1 ↛ n2, n1 ↛ n3"]),
     ],
 )
