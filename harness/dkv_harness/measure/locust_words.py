@@ -84,6 +84,10 @@ class LocustWords:
             self.keys = max(1, records.fillable_keys(value_bytes))
             self._words.append(f"--dkv-keys={self.keys}")
 
+        has_own_users = Path(self._given.get("locustfile", USERS_FILE)).resolve() != USERS_FILE.resolve()
+        self.lacks_preload = KEYS_FLAG in variants[0].load_flags and has_own_users and not self._plan.workload
+        """Whether ``measure`` was asked for a number of keys that Locust will not write."""
+
         self.rate_per_s, ramp = flags.parse_rate(typed.get("dkv_rate", ""))
         if ramp:
             raise UsageError("`measure` compares latencies at one rate: give --dkv-rate a number, and no ramp")

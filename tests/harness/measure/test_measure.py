@@ -276,6 +276,18 @@ def test_own_closed_loop_stays_in_one_process():
     assert not LocustWords([], Settings({"locustfile": "mine.py"}), variants).allows_workers
 
 
+def test_keys_for_own_users_get_a_warning(undrawn, tmp_path, monkeypatch):
+    variants = variants_of(["keys=10k,1M"], {})
+    own = {"locustfile": "mine.py"}
+    assert not LocustWords([], Settings(), variants).lacks_preload
+    assert not LocustWords([], Settings(own | {"dkv_workload": "ycsb-a"}), variants).lacks_preload
+
+    monkeypatch.setattr(runs, "settings", lambda _: Settings(own))
+    undrawn.outcomes = [round_of(100), round_of(100)]
+    done = measure(tmp_path, "--vary", "keys=10k,1M", "--rate", "100", "--rounds", "1")
+    assert "WARNING: the keys are not preloaded" in done.stdout
+
+
 def test_cpu_limit_leaves_more_cores_to_workers():
     assert cores.workers([each.spec for each in variants_of(["nodes=1,3"], {"cpu": "0.15"})], 4) == 3
 
