@@ -569,6 +569,21 @@ def test_reset_after_stop_clears_the_page_but_not_the_exit_code(make: Make) -> N
     assert run.environment.process_exit_code == 1
 
 
+def test_the_table_of_nodes_omits_the_load_after_the_measurement(make: Make, capsys: pytest.CaptureFixture) -> None:
+    run = make()
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)
+    run.begin()
+    run.record("kv:get", 1.5)
+    run.timeline.shares.answered("127.0.0.1:1", CLOCK.now_s())
+    run.collect()
+    run.ledger.freeze()
+    run.timeline.shares.answered("127.0.0.1:2", CLOCK.now_s())
+    run.end()
+    run.decide()
+    run.report()
+    assert "127.0.0.1:2 0 0.0%" in " ".join(capsys.readouterr().out.split())
+
+
 def test_a_suspend_gives_a_warning_and_is_in_no_duration(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     run = make()
     run.environment.runner = SimpleNamespace(exceptions={}, user_count=1)

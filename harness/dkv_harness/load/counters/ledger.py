@@ -207,6 +207,8 @@ class Ledger:
         frozen = self._frozen = copy(self)
         frozen.window, frozen.log, frozen.users = deepcopy((self.window, self.log, self.users))
         frozen.abandoned = [*self.abandoned]
+        frozen.timeline = copy(self.timeline)
+        frozen.timeline.shares = deepcopy(self.timeline.shares)
         frozen._frozen = None
 
     def stop(self) -> None:

@@ -491,7 +491,8 @@ class CoordinatingRun(Run):
         if self.cluster.conditions:
             cluster += f" ({self.cluster.conditions})"
         addresses = () if self.foreign else self.cluster.addresses
-        shares = self.timeline.shares.lines(addresses, self.cluster.names(), profile_text.tails(verdict.result))
+        answered = self.ledger.measured.timeline.shares
+        shares = answered.lines(addresses, self.cluster.names(), profile_text.tails(verdict.result))
         figures = verdict.ranked_figures(cluster, shares, rate_varies=self._edits.rate_varies)
         if not self.plan.rate_per_s and verdict.window.user_s and not verdict.window.latencies.failed_with(NO_FILES):
             figures += screen.lines(Rank.REMARKS, self._bottleneck(verdict.window))
