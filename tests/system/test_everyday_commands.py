@@ -52,6 +52,7 @@ def test_commands_go_on_after_removals_by_a_client(harness):
         client.remove("n4")
         status = run(harness, "status")
         assert "n4 was removed from the cluster" in status
+        assert "start n4" not in run(harness, "heal")
         assert "skipped n4" in run(harness, "start", "all")
 
         client.remove("n3")
@@ -68,7 +69,7 @@ def test_commands_go_on_after_removals_by_a_client(harness):
 
 def test_signals_and_limits_reach_a_wrapped_node(harness, tmp_path):
     script = tmp_path / "node.sh"
-    script.write_text(f'{shlex.quote(sys.executable)} -m dkv serve "$@"\necho "exit code $?" >&2\n')
+    script.write_text(f'{shlex.quote(sys.executable)} -m dkv serve "$@"\nc=$?\necho "exit code $c" >&2\nexit $c\n')
     run_dir = up(harness, 1, "--node-command", f"sh {script}", "--cpu", "0.1")
     node = psutil.Process(process(run_dir, "n1")["pid"])
     assert "serve" in node.cmdline()
@@ -89,6 +90,10 @@ def test_signals_and_limits_reach_a_wrapped_node(harness, tmp_path):
     assert node not in harness.processes()
 
     run(harness, "start", "n1")
+    os.kill(process(run_dir, "n1")["pid"], signal.SIGKILL)  # As at a crash point, where chaos expects this signal.
+    eventually(lambda: process(run_dir, "n1")["exit_code"], -signal.SIGKILL)
+
+    run(harness, "start", "n1")
     run(harness, "down")
     assert run_dir.log_tail("n1", 1) == ["exit code 0"]
 
@@ -104,13 +109,17 @@ def test_commands_say_what_is_left_to_do(harness):
     assert "can lose 0 more" in run(harness, "loss", "follower", "100%")
     run(harness, "pause", "n2")
     run(harness, "kill", "n3")
-    assert run(harness, "heal").splitlines()[:3] == [
+    assert run(harness, "heal").splitlines()[:4] == [
         "cleared link, disk, CPU and clock faults",
         "n2 is still paused: run `dkv-harness resume n2`",
         "n3 is still down: run `dkv-harness start n3`",
+        "WARNING: n2 did not confirm that its faults are cleared: no answer at its fault port",
     ]
     resumed = run(harness, "resume", "n1,n2,n3")
     assert all(part in resumed for part in ("n1 was not paused", "resumed n2", "n3 is not running"))
+
+    run(harness, "pause", "all")
+    assert "run `dkv-harness resume n1,n2`" in harness.run("heal").err
 
 
 def test_join_and_roles(harness):
@@ -120,3 +129,8 @@ def test_join_and_roles(harness):
     assert [harness.run("remove", term).code for term in ("all", "n9")] == [1, 1]
     run(harness, "remove", "follower")
     assert run_dir.load().names == ("n2",)
+
+    run(harness, "join")
+    assert harness.run("remove", "n2").code == 1
+    run(harness, "remove", "leader")
+    assert run_dir.load().names == ("n3",)
