@@ -58,7 +58,7 @@ def test_a_plan_and_a_block_damage_a_minority_and_the_block_ends_when_it_is_mend
     eventually(lambda: cluster.tormented, False)
     with pytest.raises(UsageError, match="no kind of damage is called 'melt'"):
         cluster.corrupt("n1", "melt")
-    with pytest.raises(Refused, match="not be a minority"), cluster.corrupt("n1,n2"):
+    with pytest.raises(Refused, match="its healthy majority"), cluster.corrupt("n1,n2"):
         pass
     former = cluster.cluster.survey().member("n1").status
     with cluster.client(PATIENCE_S) as client:

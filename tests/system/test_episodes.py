@@ -84,5 +84,5 @@ def test_nodes_of_0_14_get_no_setting_that_they_would_refuse(tmp_path, capsys):
     command = shlex.join(["env", f"PYTHONPATH={folder}", sys.executable, "-P", "-m", "dkv", "serve"])
     verdict = verdict_of(tmp_path / "run", (ISOLATE_A_FOLLOWER,), command)
     assert verdict.validity == "valid", verdict.sentence
-    assert "episodes run without small limits" in capsys.readouterr().err
+    assert "cannot lower its log and message size limits" in capsys.readouterr().err
     assert accepts_small_limits(shlex.join([sys.executable, "-m", "dkv", "serve"]))

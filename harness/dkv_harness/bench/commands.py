@@ -191,11 +191,15 @@ def _comparison_plan(options: Mapping[str, Any]) -> Plan:
 
 def _sharding_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     if useless := [name for name in ("against", "figures", "repetitions", "etcd") if name in given]:
-        raise UsageError(f"--matrix shards compares dkv with itself in one run: leave out --{useless[0]}")
+        raise UsageError(
+            f"--matrix shards compares only configurations of dkv with each other: leave out --{useless[0]}"
+        )
     if unknown := [name for name in options["only"] if name not in sharding.PARTS]:
         raise UsageError(f"--matrix shards has no part called {unknown[0]!r}: there are {', '.join(sharding.PARTS)}")
     if len(options["build"]) > 1:
-        raise UsageError("--matrix shards takes one --build: the version that one group is compared with")
+        raise UsageError(
+            "--matrix shards takes only one --build, which is compared with this dkv on a single Raft group"
+        )
     ours = this_build(options["node_command"])
     block_s = options["seconds"] if "seconds" in given else sharding.BLOCK_S
     systems = dict.fromkeys((wording.ONE_GROUP, *sharding.SHAPES, wording.PER_NODE), ours)
@@ -237,7 +241,9 @@ def _events_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 def _builds_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     useless = [name for name in ("against", "figures", "repetitions", "etcd") if name in given]
     if useless := [name for name in useless if options[name] != "none"]:
-        raise UsageError(f"--matrix builds compares only builds of dkv: leave out --{useless[0]}, or choose a --matrix")
+        raise UsageError(
+            f"--matrix builds compares only builds of dkv: leave out --{useless[0]}, or choose another --matrix"
+        )
     if not options["build"]:
         raise UsageError("--matrix builds needs another build to compare with: name its folder with --build")
     _require_histograms()
@@ -261,13 +267,13 @@ def _builds_plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
 
 def _plan(options: Mapping[str, Any], given: Sequence[str]) -> Plan:
     if options["tolerance"] is not None and not options["build"]:
-        raise UsageError("--tolerance judges this dkv against another build: name its folder with --build")
+        raise UsageError("--tolerance compares this dkv against another build: name its folder with --build")
     if options["tolerance"] is not None and options["matrix"] in ("events", "shards"):
-        raise UsageError(f"--tolerance cannot judge --matrix {options['matrix']}: leave out one of the two")
+        raise UsageError(f"--tolerance cannot be used with --matrix {options['matrix']}: leave out one of the two")
     if options["matrix"] == "events":
         return _events_plan(options, given)
     if useless := [name for name in ("events", "clients") if name in given]:
-        raise UsageError(f"--{useless[0]} belongs to --matrix events")
+        raise UsageError(f"--{useless[0]} can be used only with --matrix events")
     if options["matrix"] == "builds":
         return _builds_plan(options, given)
     return _sharding_plan(options, given) if options["matrix"] == "shards" else _comparison_plan(options)
@@ -389,8 +395,8 @@ def _execute(everything: Callable[[], Coroutine[Any, Any, None]], files: RunFile
     except KeyboardInterrupt:
         files.note("ended", "interrupted")
         progress.say(
-            "interrupted: every process was stopped; what was measured is kept. The same command with "
-            f"--into {files.path} instead of --out measures what is left"
+            "interrupted: every process was stopped; what was measured is kept. The same command with --into "
+            f"{files.path} instead of --out takes the remaining measurements"
         )
         return BenchExit.INTERRUPTED
     files.note("ended", "complete")

@@ -51,6 +51,6 @@ def hosts_with(round_trip_s: float | None, flush_s: float | None, command: Seque
 def _require(flag: str, obstacle: str | None) -> None:
     if obstacle is not None:
         raise Refused(
-            f"{flag} cannot be applied equally to all systems here: {obstacle}. For dkv alone, `dkv-harness measure` "
-            "needs none of that"
+            f"{flag} cannot be applied equally to all systems here: {obstacle}. To measure only dkv, use `dkv-harness "
+            "measure`, which does not need this"
         )

@@ -140,7 +140,7 @@ async def _until_acknowledged(
         if status == 0:
             break
         await asyncio.sleep(PAUSE_S)
-    raise HarnessError(f"a request that loads keys was refused: {refusal(status, body)}")
+    raise HarnessError(f"a request that writes the initial keys was refused: {refusal(status, body)}")
 
 
 def refusal(status: int, body: bytes) -> str:

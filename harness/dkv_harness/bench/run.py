@@ -324,7 +324,7 @@ async def load_settled(
         if not flaw:
             return measured, started_s
         runner.remark(f"{what}: {flaw}, so the sample was discarded")
-    raise Unreliable(f"{what}: left out, since {ATTEMPTS} samples in a row were discarded")
+    raise Unreliable(f"{what}: this measurement is left out, since {ATTEMPTS} samples in a row were discarded")
 
 
 def _rng_for(runner: Runner, cell: Cell, number: int) -> random.Random:

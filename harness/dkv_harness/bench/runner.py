@@ -75,7 +75,9 @@ class Runner:
                 else:
                     if pauses.longest_s < STALL_S or attempt == ATTEMPTS:
                         return found
-            self.progress.say(f"{what}: the machine stalled for {pauses.longest_s:.1f} s, so it is done again")
+            self.progress.say(
+                f"{what}: the machine stalled for {pauses.longest_s:.1f} s, so the measurement is repeated"
+            )
             self.files.add(PAUSES, round(pauses.longest_s, 1))
         raise AssertionError("the last attempt has an end")
 

@@ -309,7 +309,7 @@ async def _move_slots(nodes: ShardedNodes) -> None:
         if slots := [slot for slot in MOVED if before["slots"][slot] == source]:
             after = await nodes.ask(partial(Client.move_slots, slots=slots, group=target))
     if (moved := moved_slots(before, after)) != list(MOVED):
-        raise HarnessError(f"{len(MOVED)} slots were to move, but the table shows {len(moved)} as moved")
+        raise HarnessError(f"{len(MOVED)} slots should have moved, but the shard table shows {len(moved)} as moved")
 
 
 PARTS: Mapping[str, tuple[Callable[[ShardingBenchmark], Awaitable[None]], float, str]] = {

@@ -111,7 +111,9 @@ class SlicedRun:
             if began_s + last_round_s > RUN_S_MAX:
                 break
             number += 1
-            runner.progress.say(f"adding round {number}, since noise leaves {len(cells)} of the results undecided")
+            runner.progress.say(
+                f"adding round {number}, since {len(cells)} of the results are still too noisy for a verdict"
+            )
             await self._round(runner, builds, cells, number)
         self._check_measured(runner)
 
@@ -119,7 +121,7 @@ class SlicedRun:
         """Raise Unreliable if a cell has no sample. It has no row either, so the other cells alone would decide."""
         measured = {sample.cell for sample in recording.read(runner.files.path).samples}
         if lost := [matrix.name(cell) for cell in self.cells if cell not in measured]:
-            raise Unreliable(f"no round could measure {', '.join(lost)}")
+            raise Unreliable(f"no round could measure {', '.join(lost)}, so the comparison is incomplete")
 
     def _open_cells(self, runner: Runner) -> list[Cell]:
         if self.tolerance is None:

@@ -112,6 +112,6 @@ async def _set(writer: socket.socket, address: str, dialect: FullDialect, countd
             f"a set at {address} failed, or {countdown.missing} watchers missed it: {error!r}"
         ) from error
     if reply.status != 200:
-        raise Unmeasurable(f"a set at {address} was answered {reply.status}")
+        raise Unmeasurable(f"a set at {address} failed with HTTP status {reply.status}")
     await asyncio.sleep(PAUSE_S)
     return last - began

@@ -95,7 +95,10 @@ def chaos(*, as_json: bool, began_s: float, **options: Any) -> int:
     undo = ExitStack()
     try:
         if former and (folder := _folder_for(given, former, options["node_command"])):
-            print(f"working in {clean(str(folder))}, which has the run's program or adapter", file=sys.stderr)
+            print(
+                f"working in {clean(str(folder))}, because the original run's node program or adapter is there",
+                file=sys.stderr,
+            )
             out = out.absolute()
             options |= {name: options[name].absolute() for name in ("replay", "shrink", "out") if options[name]}
             undo.enter_context(chdir(folder))
@@ -190,7 +193,7 @@ def _setting(options: dict[str, Any], former: Manifest | None, as_json: bool) ->
         try:
             enter_namespace([*module_command("dkv_harness"), *sys.argv[1:]])
         except Refused as refusal:
-            raise Refused(f"{refusal}; with `--network hook` dkv's nodes cut their links themselves") from None
+            raise Refused(f"{refusal}; use `--network hook` to inject link faults inside dkv's nodes instead") from None
     own = {each.name: chosen[each.name] for each in fields(Setting) if each.name in chosen}
     kernel = KernelNetwork() if network == "kernel" else None
     return Setting(kernel=kernel, as_json=as_json, cluster=ClusterSpec.of(chosen), **own)
@@ -204,7 +207,10 @@ def _writeback_s(asked_s: float | None, system: str, former: Manifest | None, fu
     """
     usual_s = former.cluster.writeback_s if former else None if system == "dkv" else registry.find(system).writeback_s
     if asked_s is not None and system == "dkv" and not fuse:
-        raise UsageError("--writeback applies to the testbed's file system, which dkv's nodes have only with --fuse")
+        raise UsageError(
+            "--writeback applies to the testbed's FUSE file system, which dkv's nodes use only with --fuse: add that "
+            "option"
+        )
     return usual_s if asked_s is None else None if asked_s == math.inf else asked_s
 
 
@@ -407,8 +413,8 @@ def _shrink(options: dict[str, Any], out: Path, setting: Setting) -> int:
     shrinker = Shrinker(trials.run, options["reruns"] or SHRINK_RERUNS, say, options["shrink_s"])
     pair = _load_earlier_plan(original, setting)
     say(
-        f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails as {original} did; one line "
-        "per run"
+        f"looking, for at most {options['shrink_s']:g} s, for a smaller plan that fails in the same way as "
+        f"{original}; each run prints one line"
     )
     try:
         shrinker.shrink(pair, known.statistics.get("violation_seen_s", math.inf) if known else math.inf)

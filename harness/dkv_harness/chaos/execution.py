@@ -202,7 +202,7 @@ def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool)
         return verdict
     if verdict is not None and verdict.validity is Validity.INVALID:
         aside = path.rename(tempfile.mkdtemp(prefix=f"{path.name}-before-", dir=path.parent))
-        print(f"{path} failed with another version of the system, and is kept as {aside}", file=sys.stderr)
+        print(f"{path} holds a failed run of another version of the system: moved it to {aside}", file=sys.stderr)
     else:
         shutil.rmtree(path)
     return None

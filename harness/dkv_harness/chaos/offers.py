@@ -42,7 +42,9 @@ def has_rough_callers(faults: str, system: str) -> bool:
     """Whether the text of ``--faults`` asks for rough callers. Raises UsageError if the system cannot have them."""
     words = words_of(faults)
     if ROUGH in words and system != registry.DKV:
-        raise UsageError(f"--faults {ROUGH}: rough callers speak dkv's HTTP API, which {system} does not")
+        raise UsageError(
+            f"--faults {ROUGH}: these misbehaving clients use dkv's HTTP API, so they cannot test {system}"
+        )
     return system == registry.DKV and (ROUGH in words or EVERYTHING in words)
 
 
@@ -122,11 +124,14 @@ def episode_kinds(options: Mapping[str, Any], means: Means, size: Size) -> tuple
     if means.adapter is not None and not means.adapter.elects_by_majority:
         raise UsageError(f"--episodes requires a majority to serve, but for {options['system']} {NO_MAJORITIES}")
     if not ClusterShape(min(size.nodes, size.layout.replicas or size.nodes)).spare:
-        raise UsageError("--episodes leaves a node out of each majority, so it needs three nodes and replicas or more")
+        raise UsageError(
+            "--episodes keeps one node faulty while a majority serves, so it needs at least three nodes and three "
+            "replicas"
+        )
     kinds = usable(kinds_for(means, options["faults"], size, 0), is_dkv=means.adapter is None)
     if not kinds:
         raise UsageError(
-            "--episodes needs a fault that keeps a node out of a majority: add kill, pause or isolate to --faults"
+            "--episodes needs a fault that makes a node unavailable: add kill, pause or isolate to --faults"
         )
     return kinds
 

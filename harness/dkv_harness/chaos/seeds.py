@@ -230,5 +230,6 @@ def load_known(path: Path) -> tuple[Known, ...]:
         return msgspec.toml.decode(text.clean(path.read_bytes()), type=KnownFile).known
     except (msgspec.DecodeError, text.NoText) as error:
         raise UsageError(
-            f"{path} cannot be read ({error}): each [[known]] has a name, a list of checks, and may have a sentence"
+            f"{path} cannot be read ({error}): each [[known]] table needs `name` and a list `checks`, and may have a "
+            "regular expression `sentence`"
         ) from None

@@ -178,7 +178,7 @@ class Shrinker:
     def _confirm(self) -> None:
         """Run the best plan CONFIRMATIONS more times, as time allows, and then any other that ranks best by then."""
         while (best := self.best) and not best.is_confirmed and self.now() + self._needs_s(best) <= self._end_s:
-            self.say(f"running the best plan up to {CONFIRMATIONS} times more ({best.name})")
+            self.say(f"running the best plan up to {CONFIRMATIONS} times more to confirm that it fails ({best.name})")
             if not all(self._run(best) for _ in range(CONFIRMATIONS)):
                 return
             best.is_confirmed = True

@@ -48,7 +48,7 @@ class FencedLock(Machine):
             if type(token) is not int or token < 0:
                 raise HistoryError(
                     f"event {operation.returned + 1}: this {operation.f} has {shown(token)} for its fencing token, "
-                    "which must be a whole number from 0 up. A lock without tokens is --model mutex"
+                    "which must be a whole number from 0 up. For a lock without tokens, use --model mutex"
                 )
             self._tokens[operation] = token
 

@@ -66,13 +66,16 @@ def _model(operations: Sequence[Operation], meaning: Meaning) -> Model:
         model = MODELS[model]
     if meaning.overdrafts:
         if model is not BANK:
-            raise HistoryError(f"--allow-negative-balances is for --model bank, and this is the {model.name} model")
+            raise HistoryError(
+                f"--allow-negative-balances is for --model bank, but this history is checked with the {model.name} "
+                "model"
+            )
         model = BANK_WITH_OVERDRAFTS
     by_key = meaning.initial_values
     if model is TRANSACTIONS and (by_key or meaning.promise):
         actions = model.actions(operations)
         if by_key and are_lists(actions):
-            raise HistoryError("--initial-values is for registers, and these transactions append to lists")
+            raise HistoryError("--initial-values is for registers, but these transactions append to lists")
         # Give every key an explicit initial value. Otherwise it would begin with whatever is read first, even if that
         # is a failed transaction's value.
         by_key = {str(micro.key): meaning.initial for action in actions for micro in action.gives} | dict(by_key)

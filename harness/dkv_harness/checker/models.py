@@ -171,7 +171,8 @@ def starting_with(model: Model, initial: Any, by_key: Mapping[str, Any] | None =
         raise HistoryError("the store model needs its initial keys: use --initial-values")
     if model in (KV, APPEND, SET, COUNTER, MUTEX, QUEUE, LOCK):
         raise HistoryError(
-            f"only a register or an account can have an initial value, and this is the {model.name} model"
+            "only a register or an account can have an initial value, but this history is checked with the "
+            f"{model.name} model"
         )
     initials = {key: value_of(value) for key, value in (by_key or {}).items()}
     return replace(model, initial=model.initial if initial is None else value_of(initial), initials=initials)
@@ -213,5 +214,7 @@ def infer(operations: Sequence[Operation]) -> Model:
         known = "; ".join(f"{name} ({', '.join(model.translate)})" for name, model in MODELS.items() if model.translate)
         known += "".join(f"; {name}" for name, model in MODELS.items() if model.machine)
         known += "; or a class of your own, with --model package.module:Class"
-        raise HistoryError(f"{', '.join(strange)}: this operation cannot be judged. There is {known}")
+        raise HistoryError(
+            f"{', '.join(strange)}: this operation cannot be judged. The models and their operations are: {known}"
+        )
     return model

@@ -53,8 +53,8 @@ def _is_whole(operations: Iterable[Operation]) -> bool:
     found = {operation.key if operation.f in WIDE else None for operation in operations}
     if None in found and len(found) > 1:
         raise HistoryError(
-            "some transactions or scans have a key, which names a store of their own, and other operations name no "
-            "store: leave that key out, and put keys and prefixes into the value"
+            "some transactions or scans have a `key` field, which makes them operate on a separate key-value store, "
+            "but other operations name no store: remove that field, and put keys and prefixes into `value`"
         )
     return None in found
 

@@ -44,7 +44,7 @@ def _transaction(operation: Operation) -> Action | None:
 
 def _micro(micro: Any, known: bool) -> Micro:
     if not isinstance(micro, list | tuple) or len(micro) != 3:
-        raise HistoryError(f"a transaction is made of [f key value], not of {micro!r:.60}")
+        raise HistoryError(f"each step of a transaction must be [f key value], such as [r x 1], not {micro!r:.60}")
     f, key, value = micro
     if f in READS:
         return Micro("r", value_of(key), value_of(value) if known else UNREAD)
@@ -72,7 +72,9 @@ def are_lists(actions: Sequence[Action]) -> bool:
     """Whether the keys are lists. Raises HistoryError for a mix of appends and writes, which cannot be checked."""
     found = {micro.f for action in actions for micro in action.gives}
     if {"w", "append"} <= found:
-        raise HistoryError("transactions that append and others that write cannot be judged together")
+        raise HistoryError(
+            "the transactions mix appends and writes, which cannot be judged together: use only one of the two"
+        )
     if found == {"r"}:  # Every append may have failed. Then only a read of an empty list shows that the keys are lists.
         read = {micro.value for action in actions for micro in action.gives} - {None, UNREAD}
         return read == {()}

@@ -82,8 +82,8 @@ class BenchCommand(click.Command):
     "--against",
     default="etcd",
     show_default=True,
-    help="Systems to compare with, comma-separated: etcd (which is etcd-grpc and etcd-json), nats, zookeeper, redis, "
-    "pysyncobj, an installed adapter, package.module:Class; none for dkv alone.",
+    help="Systems to compare with, comma-separated: etcd (both etcd-grpc and etcd-json), nats, zookeeper, redis, "
+    "pysyncobj, the name of an installed adapter, or package.module:Class. Use `none` to measure only dkv.",
 )
 @click.option(
     "--build",
@@ -95,8 +95,8 @@ class BenchCommand(click.Command):
 @click.option(
     "--tolerance",
     type=Tolerance(),
-    help="Exit with 1 if this dkv is slower than a --build by more than this, such as 10%. The matrix is then builds, "
-    "unless you choose another.",
+    help="Exit with 1 if this dkv is slower than a --build by more than this, such as 10%. With this option, "
+    "--matrix defaults to `builds`.",
 )
 @click.option("--matrix", type=click.Choice(MATRICES), default="quick", show_default=True, help="What is measured.")
 @click.option(
@@ -114,17 +114,27 @@ class BenchCommand(click.Command):
     default="all",
     show_default=True,
     metavar="LIST",
-    help="For --matrix events: churn, slow, all, busy, commands with semicolons, or @FILE.",
+    help="The faults and cluster changes that --matrix events measures: commands such as 'kill leader; start all', a "
+    "predefined list (churn, slow, all, busy), or @FILE.",
 )
 @click.option(
     "--clients",
     default="common,AsyncClient",
     show_default=True,
-    help="For --matrix events, dkv's clients, comma-separated: common (the same as for other systems), "
-    "AsyncClient, Client; or none.",
+    help="The clients that send load to dkv in --matrix events, comma-separated: `common` (the one used for other "
+    "systems too), `AsyncClient` or `Client` (dkv's Python clients). `none` leaves dkv out.",
 )
-@click.option("--figures", default="none", show_default=True, help="Extra measurements, comma-separated, or all.")
-@click.option("--repetitions", type=click.IntRange(1), help="Runs of each of --figures (default: varies).")
+@click.option(
+    "--figures",
+    default="none",
+    show_default=True,
+    help="Extra measurements from the list below, comma-separated, or `all`.",
+)
+@click.option(
+    "--repetitions",
+    type=click.IntRange(1),
+    help="How many times to take each measurement of --figures (default: depends on the measurement).",
+)
 @click.option(
     "--out", type=click.Path(path_type=Path), help="The run's directory (default: results/TIME-bench-MATRIX)."
 )
@@ -132,9 +142,9 @@ class BenchCommand(click.Command):
     "--into",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="RUN",
-    help="Add the missing measurements to this run, instead of --out.",
+    help="Continue the run in this directory: take only the measurements that it lacks. Replaces --out.",
 )
-@click.option("--seed", type=int, help="The random seed (default: a new one; the manifest has it).")
+@click.option("--seed", type=int, help="The random seed (default: a new one, which is saved in the run's manifest).")
 @click.option("--etcd", metavar="PATH", help="The etcd to measure (default: the one on PATH).")
 @click.option("--node-command", help="The command that starts a node of dkv.")
 @round_trip_option
@@ -166,7 +176,10 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 
     def work(as_json: bool) -> int:
         if not linux.has_timers():
-            raise Refused("bench needs Linux's timers and counters; Locust loads a cluster anywhere (`loadtests`)")
+            raise Refused(
+                "bench needs Linux's timers and counters. On other systems, run a load test with Locust: see "
+                "`dkv-harness loadtests`"
+            )
         given = [name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT]
         return commands.bench(given, as_json=as_json, **options)
 
@@ -179,7 +192,8 @@ def bench(context: click.Context, /, output: str | None, **options: Any) -> None
 @click.option(
     "--tolerance",
     type=Tolerance(),
-    help="How much worse throughput and latency may become, such as 10%. [default: 5%; for a load test's latency 50%]",
+    help="How much worse throughput and latency may become, such as 10%. [default: 5%, but 50% for a load test's "
+    "latency]",
 )
 @output_option
 @click.pass_context

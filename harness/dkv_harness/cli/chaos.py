@@ -150,8 +150,9 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--budget",
     "budget_s",
     type=Time(0.0, LONGEST_S, min_open=True),
-    help="Spend this time, such as 10m, on short runs that differ in workload, cluster, settings and faults. "
-    "Up to half of it goes to episodes. Options that you give stay fixed. It ends early at the first new violation.",
+    help="Spend this time, such as 10m, on short runs that differ in workload, cluster, settings and faults. Up to "
+    "half of the time goes to runs with --episodes. Options that you give apply to every run. Stops at the first "
+    "violation that is not in --known.",
 )
 @click.option(
     "--nodes",
@@ -162,11 +163,13 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--groups",
     metavar="N|per-node",
     callback=_groups,
-    help="Shard dkv over this many Raft groups, or one for each node; `--faults all` then includes shard faults. "
-    "Default: 1.",
+    help="The number of Raft groups (shards) of dkv, or `per-node` for as many groups as nodes. With several groups, "
+    "`--faults all` includes shard faults. Default: 1.",
 )
 @click.option(
-    "--replicas", type=click.IntRange(1), help="Replicas per Raft group; group 1 is on all nodes. Default: 5."
+    "--replicas",
+    type=click.IntRange(1),
+    help="Replicas per Raft group. Group 1 always has a replica on every node. Default: 5.",
 )
 @click.option(
     "--time", "duration_s", type=Time(3.0, LONGEST_S), default="60s", show_default=True, help="How long a run lasts."
@@ -176,13 +179,15 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--known",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
-    help="With --seeds or --budget: a TOML file of known violations. Only other ones make the exit code 1.",
+    help="With --seeds or --budget: a TOML file of known violations. Only violations that it does not list cause "
+    "exit code 1.",
 )
 @click.option(
     "--every",
     "every_s",
     type=Time(EVERY_S_MIN, LONGEST_S),
-    help="One fault at this interval, such as 1s, or as soon as all nodes are back. Default: random.",
+    help="Inject one fault at this interval, such as 1s. Each fault waits until all nodes have recovered from the "
+    "previous one. Default: random.",
 )
 @click.option(
     "--lasting",
@@ -194,15 +199,16 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "--faults",
     default="all",
     show_default=True,
-    help="The faults or families to inject, comma-separated; see the list below. Or `none`, or `everything`, which "
-    "adds to `all` the families `clients`, `resets` and `slow`, for dkv `rough` callers, and for another system "
-    "its disks, links and clocks.",
+    help="The faults or families to inject, comma-separated; see the list below. `none` injects no faults. "
+    "`everything` is `all` plus the families `clients`, `resets` and `slow`. For dkv it also adds `rough` "
+    "(misbehaving clients); for other systems it adds disk, link and clock faults.",
 )
 @click.option(
     "--episodes",
     is_flag=True,
-    help="Interrupt elections, transfers, snapshots, joins and removals partway. Then require a bare majority to serve "
-    "while the other nodes keep their faults. The defaults are then 3 nodes and no further load.",
+    help="Inject faults in the middle of elections, leadership transfers, snapshots, joins and removals. After each, "
+    "check that a bare majority serves requests while the other nodes are still faulty. Changes the defaults to 3 "
+    "nodes and no background load.",
 )
 @click.option(
     "--workload",
@@ -234,16 +240,17 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     default="dkv",
     show_default=True,
     metavar="NAME",
-    help="dkv, etcd, zookeeper, nats, redis, pysyncobj, postgresql, maelstrom (the program of --node-command, if it "
-    "speaks Maelstrom's protocol), an installed adapter, or your own as package.module:Class.",
+    help="The system to test: dkv, etcd, zookeeper, nats, redis, pysyncobj, postgresql, an installed adapter, or "
+    "your own adapter as package.module:Class. `maelstrom` tests a program that speaks Maelstrom's protocol; name it "
+    "with --node-command.",
 )
 @click.option(
     "--setting",
     "settings",
     multiple=True,
     metavar="NAME=VALUE",
-    help="Fix one of dkv's numeric [raft_options], which are otherwise random. For another system, a setting for its "
-    "adapter.",
+    help="Set a numeric option in the [raft_options] table of dkv's configuration; otherwise the seed chooses it. "
+    "For another system, the setting goes to its adapter.",
 )
 @node_options
 @click.option(
@@ -255,14 +262,16 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--flood",
     metavar="'KIND [N]'",
-    help="An additional heavy client keeps 64 or N requests in flight: batches, values, scans, gets, bursts.",
+    help="Add a heavy client that keeps N requests in flight (default: 64), as in 'scans 128'. KIND is batches, "
+    "values, scans, gets or bursts.",
 )
 @click.option(
     "--network",
     type=click.Choice(["auto", "kernel", "hook"]),
     default="auto",
     show_default=True,
-    help="How link faults are injected: by the kernel, or by a hook in dkv's nodes. auto: the kernel where it can.",
+    help="How link faults are injected: by the kernel, or by a hook in dkv's nodes. `auto` uses the kernel if this "
+    "machine allows it.",
 )
 @click.option("--fuse", is_flag=True, help="Inject dkv's disk faults through a FUSE file system, as for other systems.")
 @click.option(
@@ -270,8 +279,8 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     "writeback_s",
     type=Age(0.001, LONGEST_S),
     metavar="TIME|never",
-    help="Unflushed writes of this age, such as Linux's 30s, and those from before the load survive a power loss. "
-    "Default: never, unless the adapter asks for it.",
+    help="Let unflushed writes survive a simulated power loss once they are this old, such as 30s (as on Linux). "
+    "Writes from before the workload began then survive too. Default: never, unless the adapter asks for it.",
 )
 @click.option("--node-command", help="The command that starts a node.")
 @port_offset_option
@@ -282,7 +291,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
 @click.option(
     "--shrink",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
-    help="Look for a smaller plan that fails as the run in this directory did.",
+    help="Look for a smaller fault schedule that reproduces the failure of the run in this directory.",
 )
 @click.option(
     "--reruns",
@@ -299,7 +308,7 @@ def _groups(context: click.Context, parameter: click.Parameter, text: str | None
     help="How long --shrink may take, with all its runs.",
 )
 @click.option("--keep-going", is_flag=True, help="Continue the run after a violation.")
-@click.option("--hold", is_flag=True, help="After a violation keep the paused nodes for inspection until Ctrl-C.")
+@click.option("--hold", is_flag=True, help="After a violation, keep the nodes paused for inspection until Ctrl-C.")
 @output_option
 @click.pass_context
 def chaos(context: click.Context, /, output: str | None, **options: Any) -> None:
@@ -319,13 +328,13 @@ def chaos(context: click.Context, /, output: str | None, **options: Any) -> None
     """
     _refuse_what_a_plan_holds(context)
     if options["seeds"] and (options["seed"] is not None or options["hold"]):
-        raise click.UsageError("--seed and --hold are for one run, --seeds is for many.")
+        raise click.UsageError("--seed and --hold are for one run, so they cannot be combined with --seeds.")
     if (options["lasting_s"] or 0) >= (options["every_s"] or math.inf):
-        raise click.UsageError("--lasting must be shorter than --every, whose faults come one at a time.")
+        raise click.UsageError("--lasting must be shorter than --every, because --every injects one fault at a time.")
     if options["budget_s"] and (options["seeds"] or options["hold"]):
         raise click.UsageError("--budget chooses its own runs: it takes one --seed, but neither --seeds nor --hold.")
     if options["known"] and not (options["seeds"] or options["budget_s"]):
-        raise click.UsageError("--known needs --seeds, which may be a single one, or --budget.")
+        raise click.UsageError("--known needs --seeds or --budget. For a single run, give one seed, as in --seeds 7.")
     if options["episodes"] and (options["every_s"] or options["lasting_s"]):
         raise click.UsageError(
             "--episodes ends each fault when the cluster has responded, so it cannot be combined with --every or "
@@ -358,7 +367,8 @@ def _refuse_what_a_plan_holds(context: click.Context) -> None:
     if given and typed:
         flags = {parameter.name: parameter.opts[0] for parameter in context.command.params}
         raise click.UsageError(
-            f"--{given[0]} takes {', '.join(flags[name] for name in typed)} from the run's own plan: leave that out."
+            f"--{given[0]} takes {', '.join(flags[name] for name in typed)} from the run's own plan: remove that from "
+            "the command line."
         )
 
 

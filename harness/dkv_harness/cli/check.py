@@ -91,7 +91,8 @@ def _parse_initial_values(context: click.Context, parameter: click.Parameter, te
     "--promise",
     type=click.Choice(PROMISES),
     metavar="NAME",
-    help=f"The consistency model to check; a violation lists those that still hold: {', '.join(PROMISES)}.",
+    help=f"The consistency model to check: {', '.join(PROMISES)}. After a violation, the output lists the models that "
+    "still hold.",
 )
 @click.option(
     "--steps", type=click.IntRange(1), help="Search steps for each key before giving up (default: 3,000,000)."
@@ -150,7 +151,9 @@ def check(
     if page is not None and len(files) > 1:
         raise click.UsageError("--page draws one history: name one FILE")
     if picture is not None and (promise is None or len(files) > 1 or picture.suffix.lower() != ".svg"):
-        raise click.UsageError("--picture needs a name that ends in .svg, one FILE, and --promise")
+        raise click.UsageError(
+            "--picture needs a name that ends in .svg, exactly one history FILE, and the option --promise"
+        )
 
     def work(as_json: bool) -> int:
         from dkv_harness.checker.checker import STEPS_MAX  # Imported late, so that other subcommands start quickly.

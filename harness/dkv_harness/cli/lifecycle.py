@@ -41,44 +41,53 @@ from dkv_harness.survey.survey import Survey
 @click.option(
     "--system",
     metavar="NAME",
-    help="Another system than dkv, as for `chaos`: etcd, nats, …, or package.module:Class. Supports `kill`, `stop`, "
-    "`start`, `restart`, `pause`, `resume`, `status`, `logs`, `top` and `ui`.",
+    help="Start another system instead of dkv: etcd, nats, … (see `chaos --help`), or package.module:Class. Such a "
+    "cluster supports `kill`, `stop`, `start`, `restart`, `pause`, `resume`, `status`, `logs`, `top` and `ui`.",
 )
 @click.option(
     "--groups",
     metavar="N|per-node|auto",
-    help=f"Spread the keys over this many Raft groups, 1 to {layout.GROUPS_MAX}, or one for each node; a stopped "
-    "cluster may get more. [default: 1]",
+    help=f"The number of Raft groups (shards), 1 to {layout.GROUPS_MAX}, or `per-node` for as many groups as nodes. "
+    "You can raise it when you restart a stopped cluster. [default: 1]",
 )
 @click.option(
-    "--replicas", type=click.IntRange(1), help="Replicas per Raft group; group 1 is on all nodes. [default: 5]"
+    "--replicas",
+    type=click.IntRange(1),
+    help="Replicas per Raft group. Group 1 always has a replica on every node. [default: 5]",
 )
 @click.option(
-    "--zones", metavar="NAME,...", help="Zones, assigned to the nodes round-robin; replicas spread over them."
+    "--zones",
+    metavar="NAME,...",
+    help="Zone names, such as a,b,c, assigned to the nodes round-robin. Each group's replicas are spread over "
+    "the zones.",
 )
 @click.option("--node-command", help="The command that starts a node (default: this Python's dkv serve).")
 @click.option(
     "--port-offset",
     type=click.IntRange(0, ports.OFFSET_MAX),
     default=0,
-    help=f"Added to the ports of a new cluster: REST from {ports.LOW.rest} on, gossip from {ports.LOW.gossip}, Raft "
-    f"from {ports.LOW.raft} (raised automatically if they are taken).",
+    help=f"A number to add to all ports of a new cluster. Without it, REST ports start at {ports.LOW.rest}, gossip at "
+    f"{ports.LOW.gossip} and Raft at {ports.LOW.raft}. It is raised automatically if the ports are taken.",
 )
 @click.option(
     "--fault-port/--no-fault-port",
     "fault_ports",
     default=None,
-    help=f"Give each new node a fault port (from {ports.LOW.fault} on, 127.0.0.1 only), which `partition`, `isolate`, "
-    "`slow-link` and `heal` need. [default: yes]",
+    help=f"Give each new node a port for fault injection ({ports.LOW.fault} and up, on 127.0.0.1 only). `partition`, "
+    "`isolate`, `slow-link` and `heal` need it. [default: yes]",
 )
 @click.option(
     "--gossip-key",
     "encrypted",
     is_flag=True,
-    help="Make a key in the run directory (gossip.key) by which all nodes encrypt their gossip.",
+    help="Encrypt gossip between the nodes, with a key that is generated in the run directory (gossip.key).",
 )
 @node_options
-@click.option("--force", is_flag=True, help="Start more nodes than this machine can be expected to hold.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Start the nodes even if this machine seems to have too few CPUs or too little memory for them.",
+)
 def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool, **options: Any) -> None:
     """Start a cluster of COUNT nodes, by default 3. A stopped cluster in the run directory resumes from its data."""
     began = linux.process_began()  # Times are reported as the user sees them, including the interpreter's start.

@@ -19,14 +19,16 @@ from dkv_harness.exits import ended, wants_json
     "--vary",
     multiple=True,
     metavar="NAME=VALUE,...",
-    help="The factor to vary: the name of an option from --nodes to --node-command, and its values. A second --vary "
-    "draws a line for each of its values.",
+    help="The option to vary and its values, such as nodes=3,5,7. NAME is any option below, from --nodes to "
+    "--node-command. With a second --vary, the plots get one line for each of its values.",
 )
 @click.option("--nodes", metavar="N", help="The size of the cluster. [default: 3]")
 @click.option("--groups", metavar="N|per-node|auto", help="The number of Raft groups that share the keys. [default: 1]")
-@click.option("--keys", metavar="N", help="The keys that are written before the load, such as 1M. [default: 10k]")
+@click.option(
+    "--keys", metavar="N", help="The number of keys that are written before the load, such as 1M. [default: 10k]"
+)
 @click.option("--value-size", metavar="SIZE", help="The size of a value, such as 100 or 10KB. [default: 100]")
-@click.option("--read-share", metavar="SHARE", help="Only gets and sets, with this share of gets, such as 0.9.")
+@click.option("--read-share", metavar="SHARE", help="Send only gets and sets, with this fraction of gets, such as 0.9.")
 @click.option(
     "--level", metavar="LEVEL", help="Read level: linearizable, weak, none or strong. [default: linearizable]"
 )
@@ -46,7 +48,8 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--no-limit",
     is_flag=True,
-    help="Skip the search for the maximum throughput, and measure at --dkv-rate or 500 per second.",
+    help="Skip the search for the maximum throughput, and measure at Locust's --dkv-rate (default: 500 requests per "
+    "second).",
 )
 @click.option(
     "--rounds",
@@ -56,7 +59,9 @@ from dkv_harness.exits import ended, wants_json
     help="How many times to measure each configuration at the same load.",
 )
 @click.option(
-    "--out", type=click.Path(file_okay=False, path_type=Path), help="The curve's directory. [default: runs/TIME-NAME]"
+    "--out",
+    type=click.Path(file_okay=False, path_type=Path),
+    help="Directory for the results. [default: runs/TIME-NAME]",
 )
 @port_offset_option
 @output_option
@@ -94,7 +99,7 @@ def measure(
       dkv-harness measure --vary 'node-command=old/bin/dkv serve,dkv serve'
     """
     if len(vary) not in (1, 2):
-        raise click.UsageError("A curve needs one or two --vary, such as --vary nodes=3,5,7.")
+        raise click.UsageError("`measure` needs one or two --vary options, such as --vary nodes=3,5,7.")
     fixed = {name.replace("_", "-"): text for name, text in factors.items() if text is not None}
     if production:
         fixed["production"] = "yes"

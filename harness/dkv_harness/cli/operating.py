@@ -120,7 +120,7 @@ def roll(view: View, run_dir: RunDir, selector: str) -> None:
 
 @defined("transfer")
 @click.argument("name", required=False)
-@click.option("--group", type=click.IntRange(1), help="The group whose leadership moves. [default: 1]")
+@click.option("--group", type=click.IntRange(1), help="The Raft group whose leadership is transferred. [default: 1]")
 def transfer(view: View, run_dir: RunDir, name: str | None, group: int | None) -> None:
     if group is None:
         _command(view, run_dir, "transfer", *([name] if name else []))
@@ -159,11 +159,15 @@ def move(view: View, run_dir: RunDir, words: tuple[str, ...]) -> None:
 @click.option(
     "--offset",
     type=click.IntRange(0),
-    help="The byte whose bit flips, whose block is overwritten, or at which the file ends. [default: random, among the "
-    "bytes that hold data]",
+    help="The byte offset of the damage: where a bit is flipped, a block is overwritten, or the file is truncated. "
+    "[default: random, among the bytes that hold data]",
 )
 @click.option("--seed", type=int, help="The seed of the random choices. [default: a new one, which is printed]")
-@click.option("--force", is_flag=True, help="Damage the file even if a group loses its healthy majority.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Damage the file even if that leaves a Raft group without a majority of undamaged replicas.",
+)
 def corrupt(
     view: View,
     run_dir: RunDir,

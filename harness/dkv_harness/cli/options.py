@@ -15,7 +15,10 @@ from dkv_harness.cluster.configuration.ports import OFFSET_MAX
 Command = TypeVar("Command", bound=Callable[..., None])
 
 port_offset_option = click.option(
-    "--port-offset", type=click.IntRange(0, OFFSET_MAX), default=0, help="As in `dkv-harness up`."
+    "--port-offset",
+    type=click.IntRange(0, OFFSET_MAX),
+    default=0,
+    help="A number to add to all ports of the cluster, as in `dkv-harness up`.",
 )
 
 
@@ -62,8 +65,8 @@ class Tolerance(click.types.FloatParamType):
 production_option = click.option(
     "--production",
     is_flag=True,
-    help="The settings of the Kubernetes example: TLS, tokens, secret, gossip key, forwarding at followers, and the "
-    "quota of a node of 1 GiB.",
+    help="Use the settings of the manual's Kubernetes example: TLS, tokens, a cluster secret, encrypted gossip, "
+    "followers that forward requests to the leader, and the memory quota for a 1 GiB node.",
 )
 round_trip_option = click.option(
     "--round-trip",
@@ -77,8 +80,12 @@ flush_option = click.option(
 cpu_option = click.option("--cpu", type=CpuLimit(), help="Limit each node to this share of a core, such as 0.15.")
 
 _NODE_OPTIONS = (
-    click.option("--tls", is_flag=True, help="Make certificates: HTTPS only, and mutual TLS between nodes."),
-    click.option("--tokens", is_flag=True, help="Make a root token: nodes refuse callers without a token."),
+    click.option(
+        "--tls", is_flag=True, help="Generate certificates, serve only HTTPS, and use mutual TLS between nodes."
+    ),
+    click.option(
+        "--tokens", is_flag=True, help="Generate a root token, and make the nodes refuse requests without a token."
+    ),
     production_option,
     round_trip_option,
     flush_option,

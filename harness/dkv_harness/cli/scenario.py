@@ -26,13 +26,18 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--groups",
     type=click.IntRange(1, GROUPS_MAX),
-    help="Shard over this many groups; in an upgrade, at its end. Default: 1.",
+    help="The number of Raft groups (shards). The upgrade scenario shards the cluster only after it has upgraded the "
+    "nodes. Default: 1.",
 )
 @click.option(
-    "--replicas", type=click.IntRange(3, 9), help="Replicas per Raft group; group 1 is on all nodes. Default: 5."
+    "--replicas",
+    type=click.IntRange(3, 9),
+    help="Replicas per Raft group. Group 1 always has a replica on every node. Default: 5.",
 )
 @node_options
-@click.option("--node-command", help="The command that starts a node; in an upgrade, of the new version.")
+@click.option(
+    "--node-command", help="The command that starts a node. In the upgrade scenario, it starts the new version."
+)
 @port_offset_option
 @click.option("--out", type=click.Path(path_type=Path), help="Directory for the run (default: runs/TIME-NAME).")
 @output_option
@@ -54,7 +59,7 @@ def scenario(context: click.Context, /, output: str | None, **options: Any) -> N
     if options["name"] == "upgrade" and options["older"] is None:
         raise click.UsageError("An upgrade needs the version to begin with: --from WHEEL, or --from FOLDER.")
     if options["name"] != "upgrade" and options["older"] is not None:
-        raise click.UsageError("--from is for the scenario upgrade.")
+        raise click.UsageError("--from can be used only with the scenario `upgrade`.")
     if options["replicas"] and (options["groups"] or 1) == 1:
         raise click.UsageError("--replicas is for a cluster with several --groups.")
 

@@ -20,7 +20,7 @@ from dkv_harness.exits import ended, wants_json
     type=click.IntRange(0, 1000),
     default=50,
     show_default=True,
-    help="Crash at the 1st, 2nd, … fsync, up to this one.",
+    help="How many fsyncs to crash at: one crash at a node's 1st fsync, one at its 2nd, and so on.",
 )
 @click.option("--points", default="all", show_default=True, help="Crash points: comma-separated names, all, or none.")
 @click.option(
@@ -33,11 +33,11 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--power/--no-power",
     default=None,
-    help="Whether a crash also loses what was not flushed. [default: both for each crash point; alternating for "
-    "fsyncs]",
+    help="Whether each crash simulates a power loss, which discards unflushed writes. [default: test each crash "
+    "point both ways, and alternate between the two for fsyncs]",
 )
 @click.option(
-    "--only", multiple=True, metavar="CRASH", help="Only this crash, by its name, such as fsync@7/leader/power."
+    "--only", multiple=True, metavar="CRASH", help="Run only the crash with this name, such as fsync@7/leader/power."
 )
 @click.option("--node-command", help="The command that starts a node.")
 @flush_option
@@ -45,7 +45,7 @@ from dkv_harness.exits import ended, wants_json
 @click.option(
     "--out",
     type=click.Path(path_type=Path),
-    help="Directory for the run (default: a temporary one, deleted if all is valid).",
+    help="Directory for the run (default: a temporary one, deleted if the verdict is valid).",
 )
 @output_option
 @click.pass_context

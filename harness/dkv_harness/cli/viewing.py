@@ -37,7 +37,7 @@ def status(view: View, run_dir: RunDir) -> None:
 
 
 @verb("top")
-@click.option("--once", is_flag=True, help="Print one frame, after two seconds, and end.")
+@click.option("--once", is_flag=True, help="Measure for two seconds, print the screen once, and exit.")
 def top(view: View, run_dir: RunDir, once: bool) -> None:
     """Show the cluster live in the terminal, until q or Ctrl-C."""
     from dkv_harness.live import screen

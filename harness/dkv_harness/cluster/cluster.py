@@ -138,7 +138,7 @@ class Cluster:
         preferred = [voters - {survey.claimant}] if avoids_leader else []
         chosen = self.choose(term, lambda member: member.name in voters, survey, preferred=preferred)
         if len(chosen) != 1:
-            raise Refused(f"one node at a time: {term!r} selects {len(chosen)}")
+            raise Refused(f"this works on one node at a time, but {term!r} selects {len(chosen)}")
         return chosen[0]
 
     def choose_sides(
@@ -257,7 +257,9 @@ class Cluster:
                 for m in survey.members
                 if m.damage
             )
-            raise Undecided(f"{', '.join(names)} started, and can serve when a majority of the voters runs{damaged}")
+            raise Undecided(
+                f"{', '.join(names)} started, but cannot serve until a majority of the voters is running{damaged}"
+            )
         elapsed_s = time.monotonic() - began
         # A node that has repaired its files has started once more within its process, again without faults.
         warnings = self.operator.ports.restore_links(names, FAULT_S)

@@ -106,13 +106,18 @@ def _pool(role: str, members: Sequence[str], free: Sequence[str], leader: str | 
     """Return the nodes that may fill a role, and how many it takes."""
     if role not in ROLES:
         roles = _listed((*ROLES, "leader:GROUP"))
-        raise UsageError(f"no node and no role is called {role!r}: nodes are {_listed(members)}, roles {roles}")
+        raise UsageError(
+            f"no node and no role is called {role!r}: the nodes are {_listed(members)}, and the roles are {roles}"
+        )
     pool = [name for name in free if name != leader or role != "follower"]
     count = {"minority": (len(members) - 1) // 2, "majority": len(members) // 2 + 1, "all": len(pool)}.get(role, 1)
     if count == 0 and role == "minority":
         raise Refused("'minority' selects no node in a cluster of fewer than three")
     if not pool:
-        raise NoCandidate(f"{role!r} selects no node: each is in the wrong state or role, or is already selected")
+        raise NoCandidate(
+            f"{role!r} selects no node: every node is in the wrong state or role for this command, or is already "
+            "selected"
+        )
     if count > len(pool):
         raise Refused(
             f"{role!r} needs {count} nodes, but the command can act only on {_listed(pool)}: nothing was done"
@@ -140,7 +145,9 @@ def _able_leader(leader: str | None, able: Sequence[str]) -> str:
     if leader is None:
         raise Refused("there is no leader; `dkv-harness status` shows why")
     if leader not in able:
-        raise Refused(f"the leader, {leader}, is not in a state that allows this")
+        raise Refused(
+            f"the leader, {leader}, is not in a state that allows this command; `dkv-harness status` shows its state"
+        )
     return leader
 
 

@@ -135,8 +135,8 @@ def _check_same(run_dir: RunDir, known: Roster, count: int | None, encrypted: bo
         )
     if encrypted and not known.encrypted:
         raise Refused(
-            f"{run_dir.path} holds a cluster that gossips without a key, which --gossip-key and --production give "
-            "only to a new one: `dkv-harness up` starts it again as it was, `clean` deletes it"
+            f"{run_dir.path} holds a cluster that gossips without a key, and --gossip-key and --production can add "
+            "one only to a new cluster: `dkv-harness up` starts it again as it was, `clean` deletes it"
         )
 
 
@@ -147,9 +147,9 @@ def check_room(count: int) -> None:
     free_bytes = linux.free_memory_bytes()
     if count > (most := room(processors, free_bytes)):
         raise Refused(
-            f"{count} nodes are more than this machine can be expected to hold, which is {most}: {NODES_PER_PROCESSOR} "
-            f"for each of its CPUs ({processors}), and {NODE_BYTES >> 20} MiB for each node (free: "
-            f"{free_bytes >> 20} MiB). `up --force` starts them all the same"
+            f"{count} nodes are more than this machine can be expected to hold, which is {most}: "
+            f"{NODES_PER_PROCESSOR} for each of its CPUs ({processors}), and {NODE_BYTES >> 20} MiB for each node "
+            f"(free: {free_bytes >> 20} MiB). `up --force` starts them anyway"
         )
 
 
@@ -206,8 +206,9 @@ def _hold_ports(known: Roster) -> Held:
             if port == taken.port
         )
         raise Refused(
-            f"{address}, where {name} listens, is taken by another process: end that first (another cluster by "
-            "`dkv-harness down` in its folder). If there is none, a closed connection holds the port for a minute"
+            f"{address}, where {name} listens, is taken by another process: stop that process first (for another "
+            "cluster, run `dkv-harness down` in its folder). If there is no such process, a closed connection still "
+            "holds the port: retry in a minute"
         ) from None
 
 

@@ -114,8 +114,8 @@ def _event(text: str) -> Event:
     known = offered(Interface.EVENT)
     if BY_NAME.get(event.verb) not in known:
         raise ValueError(
-            f"{text!r} is not an event: there are {', '.join(each.name for each in known)}, each optionally after "
-            f"'at 20s'; the lists {', '.join(NAMED)}; and @FILE"
+            f"{text!r} is not an event: the commands are {', '.join(each.name for each in known)}. A time may come "
+            f"first, as in 'at 20s kill leader'. You can also give a predefined list ({', '.join(NAMED)}) or @FILE"
         )
     try:
         if event.verb == "flood":
@@ -126,7 +126,7 @@ def _event(text: str) -> Event:
         raise ValueError(f"{text!r}: {error}") from error
     usage = f"{event.command.split()[0]} {event.definition.usage}".strip()
     roles = ", ".join(selectors.ROLES)
-    raise ValueError(f"{text!r}: expected {usage}. Nodes are n1, n2, …; roles {roles}")
+    raise ValueError(f"{text!r}: expected {usage}. Name a node (n1, n2, …) or a role ({roles})")
 
 
 def _fits(form: Form, words: Sequence[str]) -> bool:

@@ -42,7 +42,11 @@ def accepts_small_limits(node_command: str) -> bool:
             return False  # The cluster's start fails in the same way, and reports why.
     accepts = NEWEST_LIMIT.encode() in refusal.stderr + refusal.stdout
     if not accepts:
-        print(f"WARNING: the nodes do not know {NEWEST_LIMIT}, so episodes run without small limits", file=sys.stderr)
+        print(
+            f"WARNING: this version of dkv lacks the setting {NEWEST_LIMIT}, so --episodes cannot lower its log and "
+            "message size limits. The run is less likely to test snapshots, flow control and new log segments",
+            file=sys.stderr,
+        )
     return accepts
 
 

@@ -184,7 +184,9 @@ def adapter_for(
     kind = registry.find(system)
     name = registry.name_of(system)
     if obstacle := _obstacle(WORKLOADS[workload], kind, name):
-        raise UsageError(f"the workload {workload} {obstacle}; {name} has {', '.join(workloads_of(kind))}")
+        raise UsageError(
+            f"the workload {workload} {obstacle}; the workloads for {name} are {', '.join(workloads_of(kind))}"
+        )
     adapter = kind(() if node_command is None else words_of(node_command), {**kind.fault_settings, **(settings or {})})
     adapter.require()
     if (typed := set(settings or ()) - set(kind.fault_settings)) and (names := adapter.setting_names()) is not None:
@@ -230,8 +232,8 @@ def promise_for(workload: str, adapter: Adapter | None, asked: str | None) -> Pr
         raise UsageError(f"transactions can be checked as {', '.join(ISOLATIONS)}, not as {name!r}")
     if workload != LIST_APPEND.name and not Promise(name).reads_one_state:
         raise UsageError(
-            f"{name} promises nothing that the workload {workload} could check: take list-append, or name a stronger "
-            "--promise to see it violated"
+            f"{name} promises nothing that the workload {workload} could check: use the workload list-append, or name "
+            "a stronger --promise to see it violated"
         )
     return Promise(name)
 

@@ -163,7 +163,10 @@ def asked(
         layout = Layout(max(2, layout.groups_min), layout.replicas)
     if EVERYTHING in words and reasons:
         why = "; ".join(dict.fromkeys(reasons.values()))
-        raise UsageError(f"{EVERYTHING!r} has faults that cannot be injected here, so name the other families: {why}")
+        raise UsageError(
+            f"{EVERYTHING!r} includes faults that cannot be injected here, so list the fault families that you want "
+            f"instead: {why}"
+        )
     for word in words:
         kinds = chosen([word])
         if all(lacks := [_lack(kind, nodes, layout) for kind in kinds]):
@@ -199,8 +202,8 @@ def chosen(words: Iterable[str]) -> tuple[str, ...]:
             found = {partitions.IsolateLeader.name, partitions.IsolateFollower.name}
         if not found:
             raise UsageError(
-                f"no fault is called {word!r}: families are {', '.join(Family)}, kinds {', '.join(KINDS)}, "
-                f"or {ALL} or {EVERYTHING}"
+                f"no fault is called {word!r}: the families are {', '.join(Family)}; the single faults are "
+                f"{', '.join(KINDS)}. You can also give {ALL} or {EVERYTHING}"
             )
         if word == ALL:
             found = {name for name in found if KINDS[name].family not in BEYOND_ALL}

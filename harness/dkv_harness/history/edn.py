@@ -176,7 +176,7 @@ def _closed(stack: list[_Frame], token: str, line: int) -> Any:
     if frame.opener != "{":
         return tuple(items)
     if len(items) % 2:
-        raise EdnError(f"line {line}: a map with a key that has no value")
+        raise EdnError(f"line {line}: a map has a key that has no value")
     try:
         found = Map(zip(items[::2], items[1::2], strict=True))
     except TypeError:  # A key is a map, or contains one.
@@ -198,7 +198,7 @@ def _scalar(kind: str, token: str, line: int) -> Any:
     if token in CONSTANTS:
         return CONSTANTS[token]
     if len(token) > NUMBER_CHARACTERS_MAX and NUMBER_START.match(token):
-        raise EdnError(f"line {line}: a number of more than {NUMBER_CHARACTERS_MAX:,} characters, which is the limit")
+        raise EdnError(f"line {line}: a number has more than {NUMBER_CHARACTERS_MAX:,} characters, which is the limit")
     if INTEGER.match(token):
         return int(token.rstrip("N"))
     if FLOAT.match(token):
@@ -217,7 +217,7 @@ def _string(token: str, line: int) -> str:
         if len(code) > 1:
             return chr(int(code[1:], 16))
         if code not in STRING_ESCAPES:
-            raise EdnError(f"line {line}: a string with the unknown escape \\{code}")
+            raise EdnError(f"line {line}: a string has the unknown escape \\{code}")
         return STRING_ESCAPES[code]
 
     return re.sub(r"\\(u[0-9a-fA-F]{4}|.)", escaped, token[1:-1], flags=re.DOTALL)

@@ -176,8 +176,8 @@ def _own(text: str) -> History:
     if header is None or header.format != FORMAT or not 1 <= header.version <= VERSION:
         header = header or Header()
         raise HistoryError(
-            f"this is a {header.format} of version {header.version}; "
-            f"this program reads {FORMAT} up to version {VERSION}: use a newer one"
+            f"this is a {header.format} of version {header.version}; this program reads {FORMAT} up to version "
+            f"{VERSION}: use a newer dkv-harness"
         )
     events = lines.Events(text, start)
     ordered = Ordered(events)

@@ -82,9 +82,14 @@ def unfolded(rows: Sequence[Map]) -> Unfolded:
 def _as_events(row: Map, *, ended: bool = True) -> tuple[Map, Map]:
     outcome = row.get("type", "ok") if ended else row.get("type") or "info"
     if str(outcome) not in OUTCOMES:
-        raise HistoryError(f"line {row.line}: {outcome!r} is not a type of event: invoke, ok, fail, info")
+        raise HistoryError(
+            f"line {row.line}: {outcome!r} is not a type of event: expected one of invoke, ok, fail, info"
+        )
     if "type" not in row and row.get("error") and ended:
-        raise HistoryError(f"line {row.line} has an error and no type: say fail if it did not happen, else info")
+        raise HistoryError(
+            f"line {row.line} has an error and no type: set its type to fail if the operation did not take effect, or "
+            "to info if that is unknown"
+        )
     if not ended and OUTCOMES[outcome] == "ok":
         raise HistoryError(f"line {row.line}: an operation that is ok needs an end time")
     same = {name: row[name] for name in ("process", "f", "key", "node") if name in row}
@@ -142,8 +147,8 @@ def _of_completions(rows: Sequence[Map]) -> Unfolded:
     for row in rows:
         if row.get("process") is None:
             raise HistoryError(
-                f"line {row.line}: a row without process, in a history that has only ends of operations: concurrency "
-                "cannot be determined"
+                f"line {row.line}: this row has no process, and the history records only when operations ended, so "
+                "concurrency cannot be determined: add a process or a start time to each row"
             )
         row.update({f"time{unit}": row[f"end{unit}"] for unit in UNITS if f"end{unit}" in row})
     when: list[Any] = times.moments(rows)[0]

@@ -394,7 +394,7 @@ def _event(row: Row, process: Any, numbers: _ProcessNumbers, names: _KeyNames, f
     try:
         kind = EventType(row["type"])
     except ValueError:
-        raise HistoryError(f"{row['type']!r} is not a type of event: invoke, ok, fail, info") from None
+        raise HistoryError(f"{row['type']!r} is not a type of event: expected one of invoke, ok, fail, info") from None
     value = row.get("value")
     key = row.get("key")
     if form is Form.KEYED and value is not None:
@@ -402,7 +402,7 @@ def _event(row: Row, process: Any, numbers: _ProcessNumbers, names: _KeyNames, f
         if isinstance(pair, tuple) and len(pair) == 2:
             key, value = pair
         elif kind is EventType.OK:
-            raise HistoryError(f"a value without its key: {value!r:.80}")
+            raise HistoryError(f"expected a [key value] pair, but got a value without its key: {value!r:.80}")
     f = str(row.get("f"))
     if form is Form.TRANSACTIONS:
         f = "txn"

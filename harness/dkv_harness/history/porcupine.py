@@ -53,7 +53,10 @@ def _paired(events: Sequence[Map]) -> list[Map]:
 
 def _row(record: Map, named: bool) -> Map:
     if record.get("input") in (None, {}):
-        raise HistoryError(f"line {record.line}: the input is empty; Go writes only fields that begin with a capital")
+        raise HistoryError(
+            f"line {record.line}: the input is empty; Go writes only exported struct fields to JSON, so begin their "
+            "names with a capital letter"
+        )
     end = record.get("return")
     row = {"process": record.get("clientid", 0) if named else None, "start": record.get("call"), "end": end}
     row |= {"type": "ok", **_meaning(record["input"], record.get("output"))}

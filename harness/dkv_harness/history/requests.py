@@ -72,7 +72,9 @@ def _request(operation: Operation) -> Request:
 
 def _conditional(asked: Mapping[str, Any], answer: Any, succeeded: bool | None) -> Request:
     if strange := asked.keys() - {"compare", "then", "else"}:
-        raise HistoryError(f"a transaction has compare, then and else, but no {min(map(str, strange))}")
+        raise HistoryError(
+            f"a transaction may have only the fields compare, then and else, not {min(map(str, strange))}"
+        )
     compare = _list(asked.get("compare"))
     for each in compare:
         if len(_list(each)) != 3 or each[1] not in RELATIONS:
@@ -81,7 +83,9 @@ def _conditional(asked: Mapping[str, Any], answer: Any, succeeded: bool | None) 
     if answer is not UNTOLD:
         has_known_keys = isinstance(answer, Mapping) and answer.keys() <= {"succeeded", "results", *asked}
         if not has_known_keys or not isinstance(answer.get("succeeded"), bool):
-            raise HistoryError(f'a transaction ends with {{"succeeded": …, "results": […]}}, not {answer!r:.60}')
+            raise HistoryError(
+                f'the result of a transaction must be {{"succeeded": …, "results": […]}}, not {answer!r:.60}'
+            )
         succeeded = answer["succeeded"]
         results = answer.get("results")
     then = _branch(_list(asked.get("then")), results if succeeded else None)
@@ -91,7 +95,9 @@ def _conditional(asked: Mapping[str, Any], answer: Any, succeeded: bool | None) 
 def _branch(commands: Sequence[Any], results: Any) -> list[Command]:
     results = [UNTOLD] * len(commands) if results is None else _list(results)
     if len(results) != len(commands):
-        raise HistoryError(f"the branch that ran needs a result for each command: {len(commands)}, not {len(results)}")
+        raise HistoryError(
+            f"the branch that ran needs a result for each command: expected {len(commands)}, got {len(results)}"
+        )
     return [_command(*each) for each in zip(commands, results, strict=True)]
 
 

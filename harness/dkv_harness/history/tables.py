@@ -62,7 +62,7 @@ def _rows(text: str, delimiter: str, names: list[str], above: int) -> list[Map]:
             row = Map((name, _cell(name, cell, line)) for name, cell in zip(names, cells, strict=False) if name)
             row.line = line
             if row["f"] is None:
-                raise HistoryError(f"line {line} names no operation: remove it if it is a remark or a sum")
+                raise HistoryError(f"line {line} names no operation: remove it if it is a comment or a total")
             found.append(row)
     except csv.Error as error:
         raise HistoryError(f"line {above + reader.line_num} is not valid CSV: {error}") from error

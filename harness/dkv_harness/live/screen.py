@@ -277,7 +277,10 @@ def top(run_dir: RunDir, view: View, adapter: Adapted, *, once: bool) -> None:
     if once and run_dir.supervisor_pid() is None:
         raise Refused(f"no cluster is running in {run_dir.path}: `dkv-harness up` starts one")
     if not once and not view.as_json and not sys.stdout.isatty():
-        raise UsageError("top needs a terminal; `top --once` prints one frame, `-o json top` one document per second")
+        raise UsageError(
+            "top needs a terminal; without one, use `top --once` to print the screen once, or `-o json top` to print "
+            "JSON every second"
+        )
     with suppress(KeyboardInterrupt):
         signals.run((_once if once else _follow)(dashboards(run_dir, adapter), view))
 

@@ -53,7 +53,10 @@ def attach(environment: Any, *, waits: bool = False, may_get_host: bool = False)
             leading.prepare(may_start=not waits, may_get_host=may_get_host)
         except NoCluster as error:
             if waits:
-                leading.say(f"dkv: no cluster yet; the page's Host field can name one ({masked(str(error))})")
+                leading.say(
+                    "dkv: no cluster yet; enter a node's address in the Host field of the web UI "
+                    f"({masked(str(error))})"
+                )
             elif not (may_get_host and isinstance(error, NoneNamed)):
                 raise
     environment.dkv = run

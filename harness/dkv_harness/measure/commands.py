@@ -49,7 +49,7 @@ def measure(
     curve = Curve([Row(variant) for variant in variants])
     out = out or Path("runs", "-".join([time.strftime("%Y%m%d-%H%M%S", time.gmtime()), *curve.factors]))
     if out.exists() and any(out.iterdir()):
-        raise UsageError(f"{out} is not empty, and two curves would be mixed: choose another --out")
+        raise UsageError(f"{out} is not empty, and its results would be mixed with the new ones: choose another --out")
     specs = [variant.spec for variant in variants]
     locust = LocustWords(words, runs.settings(words), variants)
     out.mkdir(parents=True, exist_ok=True)

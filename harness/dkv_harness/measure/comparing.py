@@ -29,8 +29,8 @@ def compare(a: Path, b: Path, rng: Random, thresholds: Thresholds = DEFAULTS) ->
     """Compare the limits and the rounds of each value that both curves have. Raises Refused."""
     if not (is_curve(a) and is_curve(b)):
         raise Refused(
-            "the output of `measure` can be compared only with another such output: name one of its runs, such as "
-            "nodes-3/round-1"
+            "the output of `measure` can be compared only with another such output. To compare it with a single load "
+            "test, name one of its runs, such as nodes-3/round-1"
         )
     values_a = _values(a)
     values_b = _values(b)

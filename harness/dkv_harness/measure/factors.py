@@ -42,7 +42,7 @@ def _nodes(text: str) -> int:
         raise ValueError("expected a number, such as 5")
     most = min(NODES_MAX, startup.room(linux.processors(), linux.free_memory_bytes()))
     if not 1 <= int(text) <= most:
-        raise ValueError(f"this machine can be expected to hold 1 to {most} nodes")
+        raise ValueError(f"expected 1 to {most} nodes, which is as many as this machine can hold")
     return int(text)
 
 
@@ -181,7 +181,7 @@ def variants_of(varied: Sequence[str], fixed: Mapping[str, str], port_offset: in
         if name not in FACTORS:
             raise UsageError(f"--vary: {quoted(name)} cannot be varied; there are {', '.join(FACTORS)}")
         if name in fixed:
-            raise UsageError(f"--{name} fixes what --vary varies: leave out one of the two")
+            raise UsageError(f"{name} is given both as --{name} and in --vary: leave out one of the two")
         if name in factors:
             raise UsageError(f"both --vary options name {name}: list all its values in one")
         factors[name] = _values(name, listed, count_max)

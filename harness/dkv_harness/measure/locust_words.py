@@ -63,7 +63,10 @@ class LocustWords:
         if taken := [name for name in decided if name in typed]:
             raise UsageError(f"{_flag_of(taken[0])} is set by `measure` and its options: leave it out after --")
         if typed.get("host") and "locustfile" not in typed:
-            raise UsageError("`measure` loads clusters of its own: --host is only for the application of your -f file")
+            raise UsageError(
+                "`measure` starts its own clusters, so --host cannot name one. Leave it out, unless your own "
+                "locustfile (-f) needs it to reach your application"
+            )
         self._words = list(words)
         self._overridden = [name for name in settings.configured if name in (*decided, *ONLY_TYPED)]
         self._given = {name: value for name, value in settings.configured.items() if name not in self._overridden}
@@ -104,7 +107,7 @@ class LocustWords:
                 "a fixed number of users (a closed loop) cannot be combined with a rate or a ramp: leave out one"
             )
         if self._plan.events and "locustfile" not in self._given:
-            raise UsageError("events are measured at a fixed rate: vary `rate` in place of `users`")
+            raise UsageError("--dkv-events needs a fixed request rate: use `rate` in place of `users`")
 
     def _round_s(self, event_s: float) -> float:
         events = self._plan.events
@@ -115,7 +118,10 @@ class LocustWords:
         if not round_s >= 2:  # The chart and the samples have only whole seconds of the clock.
             raise UsageError(f"after --: -t takes a time of 2s or more, not {self._given['run_time']!r}")
         if round_s <= events_s:
-            raise UsageError(f"after --: -t {round_s:g}s is too short for the events; without -t they end a round")
+            raise UsageError(
+                f"after --: -t {round_s:g}s is too short for the events of --dkv-events: raise it, or leave it out so "
+                "that each round lasts until the events are over"
+            )
         return round_s
 
     @property

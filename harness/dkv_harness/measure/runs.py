@@ -106,7 +106,10 @@ async def run(
         raise HarnessError(f"Locust saved no results ({describe_exit(code)}): {_last_line(folder / LOG)}")
     kept = recording.read(folder)
     if kept.manifest["conditions"] is None:  # They are known of every cluster of the testbed.
-        raise HarnessError("the load went to another cluster: give a KvUser no host, neither in its class nor by -H")
+        raise HarnessError(
+            "the load went to another cluster than the one that `measure` started: do not set a host for a KvUser, "
+            "in its class or with -H"
+        )
     if code == 0:
         shutil.rmtree(run_dir.path, ignore_errors=True)
     return kept.results[0]

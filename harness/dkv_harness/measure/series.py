@@ -72,17 +72,21 @@ class Series:
         except runs.Unpaced:
             if sets_pace:
                 raise UsageError(
-                    "only a KvUser can send at a fixed rate, and the locustfile has none: use `users`"
+                    "only a KvUser can send at a fixed rate, and the locustfile has none: use `users` in place of "
+                    "`rate`"
                 ) from None
             await self._run_unpaced()
         curve.is_complete = True
 
     def _announce(self) -> None:
-        search = "a search for its limit and " if self._finds_limits else ""
+        search = "a search for its maximum throughput and " if self._finds_limits else ""
         each = f"each with {search}{counted(self._rounds, 'round')}"
-        say(f"{counted(len(self._curve.rows), 'value')}, {each}: {self._time_left()}; output in {self._out}")
+        say(
+            f"measuring {counted(len(self._curve.rows), 'configuration')}, {each}. This takes {self._time_left()}; "
+            f"output in {self._out}"
+        )
         if self._workers:
-            say(f"Locust gets {self._workers} workers, for the cores that the nodes leave free")
+            say(f"Locust runs {self._workers} worker processes, to use the CPU cores that the nodes leave free")
 
     def _time_left(self) -> str:
         return f"about {math.ceil((self._of_searches.left_s + self._of_rounds.left_s) / 60)} min"
@@ -104,7 +108,7 @@ class Series:
         if self._locust.rate_per_s:
             self._curve.warnings.append("--dkv-rate has no effect: no user is a KvUser")
         if self._workers:  # Each worker would run the locustfile's listeners, and have its own globals.
-            say("they run in one process; -- --processes N starts workers")
+            say("the locustfile's users run in one process; to start N workers, add `-- --processes N`")
         self._workers = 0
         self._finds_limits = False
         self._of_searches.count = 0

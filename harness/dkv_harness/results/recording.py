@@ -33,8 +33,8 @@ def check_same(first: Mapping[str, Any], later: Mapping[str, Any]) -> None:
     ):
         if one != other:
             raise Refused(
-                f"the run there is {what} ({one}; this is {other}): the results would not be comparable. Start a new "
-                "run with --out"
+                f"the existing run is {what} ({one}; this is {other}): the results would not be comparable. Start a "
+                "new run with --out"
             )
 
 
@@ -172,7 +172,7 @@ class RunFiles:
         if earlier is None and any((path / name).exists() for name in (MANIFEST, SAMPLES, FIGURES)):
             raise Refused(
                 f"{path} holds a run already, which would be mixed with this one: choose another --out, or add to it "
-                "by --into"
+                "with --into"
             )
         self.path = path
         self._part = manifest
@@ -268,8 +268,8 @@ def _writing(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise Refused(
-            f"{error.filename or path}: {error.strerror}. No results can be kept there, and what was measured "
-            "before stays: make room, or choose another place by --out"
+            f"{error.filename or path}: {error.strerror}. No more results can be saved there; earlier ones are kept. "
+            "Free some space, or choose another directory with --out"
         ) from error
 
 

@@ -198,8 +198,8 @@ class Maelstrom(Adapter):
     def require(self) -> None:
         if not self.program:
             raise UsageError(
-                "the system maelstrom runs your own program, in chaos and pytest only: name it, as in `dkv-harness "
-                "chaos --system maelstrom --node-command ./my-raft`"
+                "the system maelstrom needs your own program, and works only in `chaos` and pytest. Name the "
+                "program, as in `dkv-harness chaos --system maelstrom --node-command ./my-raft`"
             )
         if (first := self.settings.get(FIRST_NODE, 1)) not in (0, 1):
             raise UsageError(f"{FIRST_NODE} must be 0 or 1, not {first}")

@@ -133,7 +133,7 @@ def _reply_of(message: bytes, head_bytes: int) -> Document:
     try:
         return checked(json.loads(message[head_bytes:]))
     except ValueError as error:
-        raise Unknown(f"a reply that is not JSON: {message[:100]!r}") from error
+        raise Unknown(f"received a reply that is not JSON: {message[:100]!r}") from error
 
 
 class Nats(Adapter):

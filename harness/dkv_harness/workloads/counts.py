@@ -87,7 +87,7 @@ class Counts(SideClient):
                 for first in range(0, len(keys), BATCH_KEYS):
                     await client.batch([Set(key, "0") for key in keys[first : first + BATCH_KEYS]])
         except DkvError as error:
-            raise Undecided(f"the keys that are to be counted could not be written: {error}") from error
+            raise Undecided(f"the workload's initial keys could not be written: {error}") from error
 
     async def run(self, context: RunContext) -> None:
         with suppress(TimeoutError):

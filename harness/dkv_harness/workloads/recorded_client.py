@@ -133,7 +133,10 @@ class RecordedClient:
         if revision == 0:
             return None
         if (key, revision) not in self._values:
-            raise UsageError(f"a cas of {key!r} on revision {revision}, which no recorded client has seen")
+            raise UsageError(
+                f"cannot record a cas of {key!r} on revision {revision}, which no recorded client has seen: read the "
+                "key through a recorded client first"
+            )
         return self._values[key, revision]
 
 

@@ -66,7 +66,7 @@ def test_one_round_of_two_builds_is_undecided(harness: Harness, tmp_path: Path) 
         (("--matrix", "none"), "nothing to measure"),
         (("--matrix", "shards", "--against", "etcd"), "leave out --against"),
         (("--matrix", "shards", "--only", "speed"), "no part called 'speed'"),
-        (("--events", "churn"), "--events belongs to --matrix events"),
+        (("--events", "churn"), "--events can be used only with --matrix events"),
         (("--matrix", "events", "--events", "kill n7"), "--events: 'kill n7': there is no n7"),
         (("--matrix", "events", "--clients", "curl"), "there is no 'curl'"),
         (("--matrix", "events", "--only", "set"), "leave out --only"),

@@ -247,7 +247,7 @@ def test_a_real_run_in_two_parts(harness: Harness, tmp_path: Path) -> None:
     for words in (("--out", str(out), "--clients", "common"), ("--into", str(out), "--clients", "common,AsyncClient")):
         done = harness.run(*run, "--against", "none", "--port-offset", PORT_OFFSET, *words)
         assert done.code == 0, done.out + done.err
-    assert "the run has 1 of 2 rounds" in done.out
+    assert "skipping 1 of 2 rounds" in done.out
     (table,) = tables.tables_of(recording.read(out).events)
     assert (table.systems, len(table.rows)) == (["dkv", "dkv AsyncClient"], 6)
     assert all((table.median(1, system, "stall_ms") or 0) > 900 for system in table.systems)

@@ -91,7 +91,7 @@ async def test_what_met_a_pause_is_done_again(
     assert await runner.retry_after_stalls("a block", blocks("slow", HarnessError("no end"), "quick")) == "quick"
     assert json.loads((runner.files.path / MANIFEST).read_bytes())[machine.PAUSES] == [61.0, 30.0]
     assert capsys.readouterr().out.splitlines() == [
-        f"a block: the machine stalled for {seconds:.1f} s, so it is done again" for seconds in (61, 30)
+        f"a block: the machine stalled for {seconds:.1f} s, so the measurement is repeated" for seconds in (61, 30)
     ]
 
 

@@ -237,7 +237,7 @@ def test_a_disk_that_is_full_is_told_and_what_was_there_stays(tmp_path: Path) ->
         with pytest.raises(Refused, match="No space left on device"):
             act()
     assert (files.path / recording.MANIFEST).read_bytes() == before
-    with pytest.raises(Refused, match="choose another place by --out"):
+    with pytest.raises(Refused, match="choose another directory with --out"):
         RunFiles(files.path / recording.SAMPLES / "run", {"git": None})
 
 

@@ -101,14 +101,14 @@ def test_sentences(rows, size, sentence):
 @pytest.mark.parametrize(
     ("row", "complaint"),
     [
-        (("txn", {"if": []}, YES), "event 3: .* but no if"),
+        (("txn", {"if": []}, YES), "event 3: .* then and else, not if"),
         (("txn", SEAT, None), "ends with"),
         (("txn", SEAT, {**YES, "results": []}), "a result for each command"),
         (("txn", {"compare": [["a", "~", 1]]}, YES), "a comparison is"),
         (("txn", {"compare": [["a", "<", "x"]]}, YES), "cannot be compared"),
         (("txn", {"then": [["w", "a"]]}, YES), "a command is"),
         (("scan", {"to": "z"}, []), "a scan asks"),
-        (("scan", "", [], "a"), "store of their own"),
+        (("scan", "", [], "a"), "separate key-value store"),
         (("delete-prefix", "", "two"), "a number of keys"),
     ],
 )

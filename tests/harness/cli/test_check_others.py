@@ -48,7 +48,7 @@ OVERDRAWN = "{:process 0 :type :ok :f :read :value {0 -1, 1 4}}"
         ([record(1, 1, 2**63 - 1, PUT), record(1, 3, 4, GET, EMPTY)], "", 0, ""),
         ([record(0, 1, 2, WRITE), record(1, 3, 4, CAS, {"Ok": False})], "", 1, "refused a cas"),
         ([record(0, 1, 2, WRITE), record(1, 3, 4, CAS, {"Ok": False, "Unknown": True})], "", 0, ""),
-        ([record(0, 1, 2, {})], "", 2, "begin with a capital"),
+        ([record(0, 1, 2, {})], "", 2, "with a capital letter"),
         (EVENTS, "", 1, ""),
         ([EVENTS[place] for place in (0, 2, 1, 3)], "", 0, ""),
         (EVENTS[1:], "", 2, "needs one call"),

@@ -88,7 +88,7 @@ def test_refused_where_there_is_no_leader(asked: list[Any], survey: Survey) -> N
 
 
 def test_a_node_that_cannot_serve_is_not_waited_for(asked: list[Any]) -> None:
-    with pytest.raises(Undecided, match="when a majority of the voters runs"):
+    with pytest.raises(Undecided, match="until a majority of the voters is running"):
         Scripted(LOST).start_named(["n2"])
     assert asked == [["n2"]]
 

@@ -111,7 +111,7 @@ def test_a_layout_outlives_a_restart_and_only_grows() -> None:
     kept = roster.decode(roster.encode(made)).layout.changed_by(UNSAID)
     assert kept.flags("n3") == ["--groups", "6", "--replicas", "3", "--zone", "a"]
     assert kept.changed_by(Layout(8)) == Layout(8, 3, ("a", "b"))
-    with pytest.raises(Refused, match="groups only grow"):
+    with pytest.raises(Refused, match="groups cannot be reduced"):
         kept.changed_by(Layout(2))
 
 

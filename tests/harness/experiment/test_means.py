@@ -53,7 +53,7 @@ def test_a_run_sets_one_of_the_two_clocks(faults: str, by_seed: list[list[str]])
         ("zookeeper", "clock-jump", None, "libfaketime cannot set the monotonic clock of zookeeper"),
         ("etcd", "partition", "nft is missing", "need network namespaces, but nft is missing"),
         ("dkv", "clients", "nft is missing", "need network namespaces, but nft is missing"),
-        ("dkv", "everything", "nft is missing", "name the other families"),
+        ("dkv", "everything", "nft is missing", "list the fault families"),
     ],
 )
 def test_a_refusal_says_why(system: str, faults: str, no_kernel: str | None, told: str) -> None:

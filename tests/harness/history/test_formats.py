@@ -364,7 +364,7 @@ REFUSED = {
     "\x1f\xe9 in another code": "UTF-8",
     '{"process":0,"type":"invoke","f":"read"}\n{"process":0,"ty\n{"process":1}': "line 2 is not valid JSON",
     "{:process 0 :type :maybe :f :read}": "line 1: .*not a type of event",
-    "{:type :ok :f :read :value 1}": "only ends",
+    "{:type :ok :f :read :value 1}": "only when operations ended",
     "{:process 0 :type :invoke :f :read} {:process 1 :type :ok :f :write :value 1}": "never began",
     "{:process 0 :type :invoke :f :read} {:process 0 :type :invoke :f :write}": "has not ended",
     "{:process 0 :type :invoke :f :read} {:process 0 :type :ok :f :write}": "had begun a read",

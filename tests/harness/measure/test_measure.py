@@ -97,9 +97,9 @@ def rows_in(out):
         ("--vary nodes", "a name and 1 to 12 values"),
         ("--vary nodes=1,,3", "a name and 1 to 12 values"),
         ("--vary nodes=1,x", "nodes cannot be 'x'"),
-        ("--vary nodes=1,100", "can be expected to hold"),
-        ("--vary nodes=1 --nodes 1", "fixes what --vary varies"),
-        ("--vary groups=1,65", "1 to 64 groups"),
+        ("--vary nodes=1,100", "as many as this machine can hold"),
+        ("--vary nodes=1 --nodes 1", "both as --nodes and in --vary"),
+        ("--vary groups=1,65", "groups must be 1 to 64"),
         ("--vary flush=2", "with its unit"),
         ("--vary flush=1ms,0.001s", "twice"),
         ("--vary read-share=90", "from 0 to 1"),
@@ -131,7 +131,7 @@ def test_fixed_factors_reach_every_variant():
     ("typed", "refusal"),
     [
         ({"dkv_level": "weak"}, "--dkv-level is set by `measure`"),
-        ({"host": "127.0.0.1:1"}, "clusters of its own"),
+        ({"host": "127.0.0.1:1"}, "starts its own clusters"),
         ({"dkv_events": "explode"}, "--dkv-events"),
         ({"dkv_rate": "5s:100"}, "no ramp"),
         ({"run_time": 3, "dkv_events": "add"}, "too short for the events"),
@@ -334,7 +334,7 @@ def test_real_workers_beside_a_locust_conf(tmp_path, monkeypatch):
     done = measure("out", "--vary", "flush=200ms", "--nodes", "1", "--rate", "20", "--rounds", "1", "--", "-t", "6s")
     assert done.exit_code == 0, done.output
     assert "--host from Locust's configuration" in done.stderr
-    assert "Locust gets 2 workers" in done.stderr
+    assert "Locust runs 2 worker processes" in done.stderr
     assert Path("out/flush-200ms/round-1/locust/result_stats.csv").exists()
     (row,) = rows_in(Path("out"))
     assert float(row["write_p50_ms"]) >= 199

@@ -31,7 +31,7 @@ def test_an_edited_rate_is_followed_and_noted() -> None:
         ({"dkv_rate": "50"}, "dkv_rate", "", "began with a rate"),
         ({}, "dkv_rate", "50", "began without a rate"),
         ({"dkv_rate": "50", "dkv_find_limit": True}, "dkv_rate", "60", "--dkv-find-limit chooses"),
-        ({"dkv_events": "churn"}, "dkv_rate", "60", "events compare"),
+        ({"dkv_events": "churn"}, "dkv_rate", "60", "needs the same rate"),
         ({}, "dkv_keys", 7, "needs a new test"),
     ],
 )

@@ -84,10 +84,10 @@ def chosen(clients: str, systems: Sequence[str]) -> tuple[str, ...]:
     """
     words = [word.strip() for word in clients.split(",") if word.strip() not in ("", "none")]
     if unknown := [word for word in words if word not in SYSTEM_OF]:
-        raise UsageError(f"--clients: there is no {unknown[0]!r}, only {', '.join(Via)} and none")
+        raise UsageError(f"--clients: there is no {unknown[0]!r}: choose from {', '.join(Via)} and none")
     others = [wording.ETCD_JSON if system == wording.ETCD_GRPC else system for system in systems if system != OURS]
     if not words and not others:
-        raise UsageError("nothing to measure: name --clients of dkv, or peers by --against")
+        raise UsageError("nothing to measure: choose dkv's clients with --clients, or other systems with --against")
     return tuple(dict.fromkeys([*(SYSTEM_OF[Via(word)] for word in words), *others]))
 
 
@@ -116,7 +116,9 @@ class EventRounds:
         planned = [(system, number) for number in range(1, rounds + 1) for system in in_turn(systems, number - 1)]
         left = [each for each in planned if (listed, *each) not in runner.files.taken_events]
         if len(left) < len(planned):
-            runner.progress.say(f"the run has {len(planned) - len(left)} of {len(planned)} rounds: skipping those")
+            runner.progress.say(
+                f"skipping {len(planned) - len(left)} of {len(planned)} rounds, which this run has already measured"
+            )
         with ExitStack() as stack:
             kernel = self.programs.hosts.kernel
             if kernel is None and self.has_kernel:

@@ -96,7 +96,9 @@ class AdaptedNodes(Contender):
             traffic = Traffic(requests, tuple(range(len(requests))))
             counted = await self._load([address], FILL_CONNECTIONS, FILL_CONNECTIONS, traffic, FILL_S, once=True)
             if (taken := sum(counted.latencies.values())) != len(requests):
-                raise HarnessError(f"{self.name} acknowledged only {taken} of {len(requests)} requests that load keys")
+                raise HarnessError(
+                    f"{self.name} acknowledged only {taken} of {len(requests)} requests that write the initial keys"
+                )
 
     def _fill_requests(self, first: int, pairs: Pairs, most: int) -> Iterable[Request]:
         """Build the requests that store ``pairs``, at most ``most`` in each. ``first`` is the first key's number."""

@@ -112,7 +112,10 @@ def adapter_of(system: str, programs: Programs) -> Adapter:
     except Refused as refusal:
         raise Refused(f"{refusal}; or --etcd PATH" if system in ROWS["etcd"] else str(refusal)) from None
     if isinstance(adapter, nats.Nats) and not adapter.can_sync:
-        raise Refused(f"{adapter.version()} cannot flush a write before its answer: put 2.10 or later first on PATH")
+        raise Refused(
+            f"{adapter.version()} cannot fsync a write before it acknowledges it: put nats-server 2.10 or later first "
+            "on PATH"
+        )
     return adapter
 
 

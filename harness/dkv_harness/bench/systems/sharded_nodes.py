@@ -90,7 +90,8 @@ class ShardedNodes(DkvNodes):
             last = groups
             await asyncio.sleep(POLL_S)
         raise Undecided(
-            f"{self.name} has not settled within {SETTLE_S:g} s; its logs are in {self.system.run_dir.path}"
+            f"{self.name} has not settled within {SETTLE_S:g} s: its Raft groups are still changing, or one has no "
+            f"leader; its logs are in {self.system.run_dir.path}"
         )
 
     @asynccontextmanager
@@ -113,7 +114,10 @@ class ShardedNodes(DkvNodes):
             await generator.start(clients)
         except TimeoutError:
             await generator.stop()
-            raise Undecided(f"{self.name} did not answer on all connections of {clients} clients in time") from None
+            raise Undecided(
+                f"timed out while {clients} benchmark clients were connecting to {self.name}: some connections got no "
+                "reply"
+            ) from None
         following = asyncio.create_task(self._follow(generator))
         try:
             await asyncio.sleep(WARM_S)
@@ -139,7 +143,7 @@ class ShardedNodes(DkvNodes):
         try:
             return {name: machine.own_cpu_s(pid) for name, pid in self.pids().items()}
         except OSError as error:
-            raise HarnessError(f"a node of {self.name} has ended; its log is in {self.system.run_dir.path}") from error
+            raise HarnessError(f"a node of {self.name} has exited; its log is in {self.system.run_dir.path}") from error
 
     async def measure(self, generator: RoutedLoad, meanwhile: Awaitable[object], *, ends: bool = True) -> RoutedBlock:
         """Count the generator's requests until ``meanwhile`` is done, and return the result.

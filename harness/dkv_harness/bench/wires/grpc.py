@@ -225,7 +225,7 @@ class GrpcWire(Wire[tuple[str, bytes]]):
             self._stream_window_bytes = window_bytes
             self._pending += frame(SETTINGS, ACK, 0)
         elif kind == GOAWAY:
-            raise ValueError(f"the server ends the connection with error {int.from_bytes(payload[4:8])}")
+            raise ValueError(f"the server closed the connection with error {int.from_bytes(payload[4:8])}")
 
 
 def _more_window(size_bytes: int) -> bytes:

@@ -128,7 +128,7 @@ class EpisodeRunner(SideClient):
     async def _run_step(self, step: Step) -> None:
         activity = ActivityRun.of(self._context, step, self._election_s()) if step.activity else None
         if step.activity and activity is None:
-            self._story.say(f"no {step.activity} is possible now")
+            self._story.say(f"skipped the planned activity ({step.activity}), which is not possible now")
         leader = self._view.leader(self._context.healthy)
         wanted: list[str] = []
         if activity is not None and step.obstacle is None:
@@ -157,7 +157,7 @@ class EpisodeRunner(SideClient):
         healthy = [node for node in self._context.healthy if node in self._view.known]
         if not majorities.is_majority(healthy, self._view.known):
             return
-        self._story.say(f"ended the cut; now {names(healthy)} must serve without any further help")
+        self._story.say(f"ended the full partition; now {names(healthy)} must serve without any further help")
         await self._injector.apply(Faults(self._injector.faults.nodes))
         await self._check_service(healthy)
 
@@ -185,7 +185,7 @@ class EpisodeRunner(SideClient):
         restarted = self._restarted(majority, step)
         begun = {node: fault for node, fault in faults.items() if node not in present.nodes}
         healed = present.nodes.keys() - faults.keys()
-        told = ["ended the cut"] if present.is_frozen else []
+        told = ["ended the full partition"] if present.is_frozen else []
         told += [f"healed {names(healed)}"] if healed else []
         told += actions(faults, begun)
         told += [f"restarted {names(restarted)}"] if restarted else []

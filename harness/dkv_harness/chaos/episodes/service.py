@@ -52,7 +52,7 @@ class Service:
             context.show()
             return False
         context.story.checks += 1
-        context.story.say(f"they served after {context.experiment.clock() - began_s:.2f} s")
+        context.story.say(f"the majority served after {context.experiment.clock() - began_s:.2f} s")
         await self._view.poll()
         self._check_voters(began_s)
         return True

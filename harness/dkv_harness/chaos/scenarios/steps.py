@@ -128,7 +128,7 @@ class Scenario:
         async for _ in self.polls():
             if (table := await self.system.table(await self.leader())) and table.version and table.settled:
                 return table
-        raise StepFailed(f"the groups did not settle within {WAIT_S:g} s")
+        raise StepFailed(f"the Raft groups did not finish rebalancing within {WAIT_S:g} s")
 
     async def start(self, name: str) -> None:
         """Start a node from its data, and wait for its ``/readyz``."""

@@ -89,7 +89,10 @@ def _crashes(options: dict[str, Any]) -> list[Crash]:
     roles = ROLES[options["on"]]
     crashes = findings.agenda(points, options["fsyncs"], roles, HOWS[options["power"]])
     if not crashes:
-        raise UsageError("this leaves nothing to sweep: only followers install snapshots, and --fsyncs is 0")
+        raise UsageError(
+            "these options leave nothing to sweep: --fsyncs is 0, and --points selects no crash point for this role "
+            "(only followers install snapshots)"
+        )
     return crashes
 
 

@@ -84,7 +84,8 @@ def chosen(words: str) -> tuple[str, ...]:
     for name in names:
         if name not in POINTS:
             raise UsageError(
-                f"no crash point is called {name!r}: there are {', '.join(POINTS)}; for fsyncs use --fsyncs"
+                f"no crash point is called {name!r}: choose from {', '.join(POINTS)}. To crash at an fsync, use "
+                "--fsyncs"
             )
     return names
 
@@ -97,9 +98,9 @@ def named(name: str) -> Crash:
     known = point in (FSYNC, *POINTS) and role in (LEADER, FOLLOWER) and how in (KILL, POWER, TORN)
     if not known or not kill_at.isdecimal() or int(kill_at) < 1:
         example = Crash(FSYNC, 7, LEADER, POWER).name
-        raise UsageError(f"no crash is called {name!r}: write it as a sweep does, {example}")
+        raise UsageError(f"no crash is called {name!r}: write POINT@N/ROLE/HOW, such as {example}")
     if point in INSTALL and role == LEADER:
-        raise UsageError(f"{name}: only followers install snapshots; write {FOLLOWER}")
+        raise UsageError(f"{name}: only followers install snapshots; write {FOLLOWER} instead of {LEADER}")
     return Crash(point, int(kill_at), role, how)
 
 

@@ -126,7 +126,8 @@ def footprints_of(model: Model, operations: Sequence[Operation]) -> Footprints:
             )
     elif model.name not in ("register", "transactions", "store"):
         raise HistoryError(
-            f"weaker consistency models can be checked only for registers and lists, and this is the {model.name} model"
+            "weaker consistency models can be checked only for registers and lists, but this history is checked with "
+            f"the {model.name} model"
         )
     return _Registers(model, operations).footprints()
 
@@ -141,7 +142,10 @@ def _stores(operations: Sequence[Operation]) -> dict[str | None, list[Operation]
 def _claim(owners: dict[Any, str | None], key: Any, operation: Operation) -> None:
     store = operation.key if operation.f in WIDE else None
     if owners.setdefault(key, store) != store:
-        raise HistoryError(f"two stores of this history have the key {shown(key)}: give their keys different names")
+        raise HistoryError(
+            f"the key {shown(key)} is used by operations with different `key` fields, which are checked as two stores "
+            "that share no data: rename it in one of them"
+        )
 
 
 class _Registers:
@@ -203,7 +207,10 @@ class _Registers:
         sources += [each for value in values for each in writers.get(value, ()) if each is not reader]
         self._compared += len(sources)
         if self._compared > SOURCES_MAX:
-            raise HistoryError("too many writes may be the source of each read: write each value once")
+            raise HistoryError(
+                "too many writes have the same value to tell which one each read saw: make the workload write each "
+                "value once"
+            )
         if sources or not reader.certain:
             return Read(key, sources, observer.words)
         for other, programs in self._programs.items():

@@ -28,7 +28,9 @@ class Layout:
 
     def __post_init__(self) -> None:
         if self.groups not in (None, AUTO, PER_NODE, *range(1, GROUPS_MAX + 1)):
-            raise UsageError(f"a cluster has 1 to {GROUPS_MAX} groups, {PER_NODE} or {AUTO}, not {self.groups!r}")
+            raise UsageError(
+                f"the number of groups must be 1 to {GROUPS_MAX}, {PER_NODE} or {AUTO}, not {self.groups!r}"
+            )
         if self.replicas is not None and not 1 <= self.replicas <= REPLICAS_MAX:
             raise UsageError(f"a group has 1 to {REPLICAS_MAX} replicas, not {self.replicas}")
         for zone in self.zones:
@@ -66,8 +68,8 @@ class Layout:
         """
         if isinstance(asked.groups, int) and asked.groups < self.groups_min:
             raise Refused(
-                f"this cluster was started with --groups {self.groups}, and groups only grow: `dkv-harness up` starts "
-                "it as it was, `clean` deletes it"
+                f"this cluster was started with --groups {self.groups}, and the number of groups cannot be reduced: "
+                "`dkv-harness up` starts it as it was, `clean` deletes it"
             )
         return Layout(asked.groups or self.groups, asked.replicas or self.replicas, asked.zones or self.zones)
 
@@ -80,5 +82,7 @@ def parse(groups: str | None, replicas: int | None, zones: str | None) -> Layout
     """Parse the options ``--groups``, ``--replicas`` and ``--zones``. Raises UsageError."""
     names = () if zones is None else tuple(name.strip() for name in zones.split(","))
     if len(names) == 1 and names[0].isdecimal():
-        raise UsageError(f"--zones takes names, as in a,b,c: {zones} would put every node into one zone of that name")
+        raise UsageError(
+            f"--zones takes names, as in a,b,c, not a count: {zones} would put every node into one zone of that name"
+        )
     return Layout(int(groups) if groups and groups.isdecimal() else groups, replicas, names)

@@ -125,7 +125,10 @@ def new_roster(
 def with_new_node(roster: Roster, offset: int, place: Place = HERE) -> tuple[Roster, Node]:
     """Return the roster with one more node, and that node. Its name has the next number that was never used."""
     if roster.next_number > NODES_MAX:
-        raise Refused(f"this run directory has used all {NODES_MAX} names; begin a new one")
+        raise Refused(
+            f"this run directory has used all {NODES_MAX} node names, and names are never reused: start a new cluster "
+            "in another directory"
+        )
     node = _node(roster, roster.next_number, offset, place)
     return replace(roster, nodes=(*roster.nodes, node), next_number=roster.next_number + 1), node
 
@@ -199,8 +202,8 @@ def decode(text: bytes | str) -> Roster:
     except (ValueError, TypeError, KeyError, AttributeError, UsageError) as error:
         why = str(error) if isinstance(error, ValueError | UsageError) else repr(error)
         raise Refused(
-            f"cluster.json is damaged ({why}), so the list of nodes is lost. Their data, in `nodes` beside it, is "
-            "not touched by that: put back a copy of the file, or `dkv-harness clean` deletes the cluster"
+            f"cluster.json is damaged ({why}), so the list of nodes is lost. Their data is still in the folder "
+            "`nodes` beside it. Restore a copy of the file, or delete the cluster with `dkv-harness clean`"
         ) from error
 
 

@@ -63,14 +63,14 @@ def parse_duration(text: str) -> float:
 def parse_share(text: str) -> float:
     """Parse ``10%`` into 0.1, or raise UsageError. The minimum is 1%, below which timer errors would dominate."""
     if not re.fullmatch(r"(100|[1-9][0-9]?)%", text):
-        raise UsageError(f"{text!r} is not a share of the time: write 1% to 100%")
+        raise UsageError(f"{text!r} is not a valid percentage of the time: write 1% to 100%")
     return int(text[:-1]) / 100
 
 
 def parse_probability(text: str) -> float:
     """Parse ``0.5%`` into 0.005, or raise UsageError."""
     if not re.fullmatch(r"[0-9]{1,3}(\.[0-9]{1,6})?%", text) or float(text[:-1]) > 100:
-        raise UsageError(f"{quoted(text)} is not a share of the messages: write 0% to 100%")
+        raise UsageError(f"{quoted(text)} is not a valid percentage of messages: write 0% to 100%")
     return float(text[:-1]) / 100
 
 

@@ -61,8 +61,8 @@ def parse(text: str) -> tuple[str, int]:
     found = re.fullmatch(rf"({'|'.join(KINDS)})(?: +([1-9][0-9]{{0,3}}))?", text.strip())
     if found is None or int(found[2] or 0) > IN_FLIGHT_MAX:
         raise UsageError(
-            f"{text!r} is not a flood: write one of {', '.join(KINDS)}, optionally followed by 1 to {IN_FLIGHT_MAX} "
-            "in flight"
+            f"invalid flood {text!r}: expected 'KIND' or 'KIND N', such as 'scans 128'. KIND is one of "
+            f"{', '.join(KINDS)}; N is the number of requests in flight, 1 to {IN_FLIGHT_MAX}"
         )
     return found[1], int(found[2] or IN_FLIGHT)
 
@@ -99,7 +99,7 @@ class Flood:
             self._child.receive(str)
         except HarnessError as error:
             self.end()
-            raise Refused(f"the flood did not start: {error}") from error
+            raise Refused(f"the client that floods the cluster with requests did not start: {error}") from error
 
     def begin(self) -> None:
         """Let the process send."""

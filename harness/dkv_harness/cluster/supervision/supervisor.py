@@ -365,7 +365,7 @@ def main() -> None:
     """Run the supervisor. It exits with 1 if the directory has a supervisor already."""
     parser = argparse.ArgumentParser(prog="dkv_harness.cluster.supervision.supervisor")
     parser.add_argument("--dir", required=True)
-    parser.add_argument("--parent", type=int, help="die with this process")
+    parser.add_argument("--parent", type=int, help="exit when the process with this pid exits")
     parser.add_argument("--temporary", action="store_true", help="delete the directory if the parent ends first")
     parser.add_argument("--allowed-hosts", default="", help="the names that nodes accept in the Host header")
     arguments = parser.parse_args()

@@ -181,7 +181,7 @@ def _votes(survey: Survey, name: str) -> bool:
 def _one(cluster: Cluster, selector: str) -> Member:
     chosen = cluster.choose(selector, lambda member: member.status is not None, cluster.survey_for(selector))
     if len(chosen) != 1:
-        raise Refused(f"one node at a time: {selector!r} selects {len(chosen)}")
+        raise Refused(f"this command works on one node at a time, but {selector!r} selects {len(chosen)}")
     if chosen[0].pid is None:
         raise Refused(
             f"{chosen[0].name} is not running, so it cannot leave by itself: `dkv-harness remove` takes it out"

@@ -63,7 +63,10 @@ def _require_sharded(cluster: Cluster, group: int) -> tuple[Survey, Table]:
     if survey.leader is None:
         raise Refused("there is no leader of group 1, which decides on moves; `dkv-harness status` shows why")
     if survey.table is None or not survey.groups:
-        raise Refused("this cluster has one group, so nothing can move: `down` and then `up --groups 6` shard it")
+        raise Refused(
+            "this cluster has one group, so nothing can move: to shard it, run `down` and then, for example, `up "
+            "--groups 6`"
+        )
     if group not in survey.groups:
         raise Refused(f"there is no group {group}: the groups are 1 to {len(survey.groups)}")
     return survey, survey.table

@@ -166,8 +166,8 @@ def _leave_for_a_hub() -> None:
         linux.unshare_network()
     except OSError as error:
         raise Refused(
-            f"this process may not make a network namespace ({error.strerror}). That needs no root if it is started "
-            "in a user namespace, as by `unshare -r pytest`"
+            f"this process may not make a network namespace ({error.strerror}). To allow that without root, start it "
+            "in a user namespace, as in `unshare -r pytest`"
         ) from error
 
 
@@ -255,7 +255,9 @@ class KernelNetwork:
         if for_this_thread:
             _leave_for_a_hub()
         elif not is_inside():
-            raise Refused("the kernel's network is changed inside a namespace only (enter_namespace)")
+            raise Refused(
+                "network faults through the kernel need a private network namespace: call enter_namespace() first"
+            )
         self._networks: dict[str, int] = {}
         self._relay: Relay | None = None
         self._cuts = frozenset[Link]()

@@ -62,8 +62,10 @@ async def victims(world: World, fault: Fault, wanted: Sequence[str], others: Seq
             return chosen
         if world.clock() > give_up:
             counted = ", ".join(sorted(world.damaged.counted))
-            beside = f" beside {counted}, which may still be damaged" if counted else ""
-            raise Refused(f"some group cannot spare a voter{beside}: nothing was damaged")
+            beside = f" in addition to {counted}, which may still be damaged" if counted else ""
+            raise Refused(
+                f"a Raft group would lose its healthy majority if a voter were damaged{beside}: nothing was damaged"
+            )
         await world.sleep(POLL_S)
 
 
@@ -122,7 +124,10 @@ class Corruption(Kind):
         again = [] if is_named else [name for name in world.survey.names if name in world.damaged.counted]
         names = await victims(world, fault, nodes, again)
         if is_named and len(names) < len(nodes):
-            raise Refused(f"{', '.join(nodes)} would not be a minority in some group: nothing was damaged")
+            raise Refused(
+                f"{', '.join(nodes)} cannot be damaged without costing a Raft group its healthy majority: nothing was "
+                "damaged"
+            )
         aim = Aim(DamageKind(self.name), fault.parameters.get("file"), fault.parameters.get("offset"), preferred)
         await (world.system.terminate if fault.parameters.get("stopped") else world.system.kill)(names)
         detail = await damage(world, names, aim, rng)  # It raises unless a file was seen to have changed.

@@ -254,7 +254,7 @@ class KillInMove(Kill):
             request = _draw_slot_move(world, table, rng)
             victim = world.survey.group_claimants.get(rng.choice((HOME, *request.groups)))
             if victim is None or victim in world.claims:
-                raise Refused("the chosen group has no known leader, or another fault has claimed its leader")
+                raise Refused("the chosen group has no known leader, or another fault is using its leader")
             world.claims[victim] = fault.number
             return table.node, request, victim
 

@@ -145,7 +145,7 @@ def from_json(data: bytes) -> Plan:
         if (episodes := plan.episodes) is not None:
             plan = with_episodes(plan, episodes)
     except (msgspec.DecodeError, NoText) as error:
-        raise UsageError(f"this is not a plan: {error}") from None
+        raise UsageError(f"this is not a valid plan of a chaos run: {error}") from None
     if (plan.format, plan.version) != (FORMAT, VERSION):
         raise UsageError(f"the plan has the format {plan.format} {plan.version}: this testbed reads {FORMAT} {VERSION}")
     if unknown := [name for name in plan.workloads if name not in WORKLOADS]:

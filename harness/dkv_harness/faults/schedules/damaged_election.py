@@ -51,7 +51,7 @@ class DamagedElection(Corruption):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.survey.names)):
-            raise Refused("another fault is using some nodes")
+            raise Refused("this fault cannot start, because another fault is using some nodes")
         (victim,) = await victims(world, fault, (), rng.sample(nodes, len(nodes)))
         followers = [name for name in nodes if name not in (victim, world.survey.claimant)]
         behind = rng.sample(followers, ClusterShape(len(nodes)).spare)

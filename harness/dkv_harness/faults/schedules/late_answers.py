@@ -51,7 +51,7 @@ class LateAnswers(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.survey.names)):
-            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
+            raise Refused(f"this fault needs more nodes than {', '.join(nodes)}, but another fault is using the others")
         first = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         witness, *others = rng.sample([name for name in nodes if name != first], len(nodes) - 1)
         was_held = await evidence.watch_links(world, [(witness, first)], HELD)
@@ -63,7 +63,7 @@ class LateAnswers(Kind):
         handing = asyncio.create_task(world.changes.transfer(first))
         try:
             if await leader_among(world, [first], before) is None:
-                raise Refused(f"{first} did not lead again")
+                raise Refused(f"{first} did not become the leader again")
             await world.links.shape(fault.number, behind)
             await poll_for(world, OBSERVE_S)
         finally:
@@ -87,7 +87,7 @@ class LateAnswers(Kind):
                 task.cancel()
         await world.links.cut(fault.number, ())
         if second is None:
-            raise Refused(f"no other node took over from {first}")
+            raise Refused(f"no other node took over from {first} as leader")
         return second
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

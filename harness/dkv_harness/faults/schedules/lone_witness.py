@@ -90,7 +90,7 @@ class LoneWitness(Kind):
             for task in pressing:
                 task.cancel()
         if second is None:
-            raise Refused(f"no other node took over from {first}")
+            raise Refused(f"no other node took over from {first} as leader")
         return second
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

@@ -77,7 +77,7 @@ class Overtaken(Kind):
         await world.links.shape(fault.number, dict.fromkeys(inwards, Shape(loss=1.0)))
         second = await leader_among(world, others, before)
         if second is None:
-            raise Refused(f"no other node took over from {first}")
+            raise Refused(f"no other node took over from {first} as leader")
         return second
 
     async def heal(self, world: World, fault: Fault, injection: Injection) -> None:

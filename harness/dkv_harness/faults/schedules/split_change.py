@@ -56,7 +56,7 @@ class SplitChange(MembersKind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < self.nodes_min:
-            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
+            raise Refused(f"this fault needs more nodes than {', '.join(nodes)}, but another fault is using the others")
         old = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = [name for name in nodes if name != old]
         was_cut = await evidence.watch_cuts(world, both_ways([old], others))

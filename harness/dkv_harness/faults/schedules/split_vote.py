@@ -52,7 +52,7 @@ class SplitVote(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.survey.names)):
-            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
+            raise Refused(f"this fault needs more nodes than {', '.join(nodes)}, but another fault is using the others")
         leader = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = rng.sample([name for name in nodes if name != leader], len(nodes) - 1)
         halves = others[::2], others[1::2]

@@ -72,7 +72,7 @@ class ThinMajority(Kind):
 
     async def inject(self, world: World, fault: Fault, nodes: tuple[str, ...], rng: random.Random) -> Injection:
         if len(nodes) < max(self.nodes_min, len(world.survey.names)):
-            raise Refused(f"it needs more nodes than {', '.join(nodes)}, and another fault is using the others")
+            raise Refused(f"this fault needs more nodes than {', '.join(nodes)}, but another fault is using the others")
         first = world.survey.claimant if world.survey.claimant in nodes else nodes[0]
         others = [name for name in nodes if name != first]
         away = rng.sample(others, ClusterShape(len(nodes)).spare)

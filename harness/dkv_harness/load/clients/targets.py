@@ -275,13 +275,15 @@ def _ask_for_members(address: str, access: Access) -> dict[str, Any]:
         reply = access.get(address, "/nodes", ASK_S)
         if reply.get("code") == "UNAUTHORIZED":
             raise NoCluster(
-                f"the node at {address} requires a valid token: name its file in DKV_TOKEN_FILE, and the node by "
-                "--host or DKV_NODES. A host that is typed into the page gets no token"
+                f"the node at {address} requires a valid token: name its file in DKV_TOKEN_FILE, and name the node "
+                "with --host or DKV_NODES. The token is not sent to a host that is typed into Locust's web UI"
             )
     except Unanswered as error:
         cause = error.__cause__
         if isinstance(cause, ssl.SSLError):
-            raise NoCluster(f"TLS with the node at {address} failed: {cause}; DKV_TLS_CA names its CA") from error
+            raise NoCluster(
+                f"TLS with the node at {address} failed: {cause}; set DKV_TLS_CA to the file of its CA certificate"
+            ) from error
         raise NoCluster(f"the node at {address} does not answer: {cause}") from error
     except UnicodeError as error:
         raise NoCluster(f"the node at {address} does not answer: {error}") from error

@@ -265,8 +265,9 @@ class UnderLoad(ABC):
         """Return the cluster's run directory, which events need. Raises NoCluster if the testbed does not run it."""
         if self.run_dir is None:
             raise NoCluster(
-                "--dkv-events: the testbed does not run the nodes of --host or DKV_NODES, so it cannot break them. "
-                "Name a cluster of `dkv-harness up` by --dkv-run-dir, or none for a temporary one"
+                "--dkv-events: the testbed does not run the nodes of --host or DKV_NODES, so it cannot inject faults "
+                "into them. Use --dkv-run-dir to name a cluster that `dkv-harness up` started, or name no cluster to "
+                "get a temporary one"
             )
         return self.run_dir
 

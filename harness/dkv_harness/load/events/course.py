@@ -75,7 +75,9 @@ class Course:
         run = self._run
         plan = self._run.plan
         if not plan.rate_per_s:
-            run.say("dkv: the events begin when all users run; -r starts them sooner")
+            run.say(
+                "dkv: --dkv-events begins when all users have been spawned; a higher spawn rate (-r) shortens the wait"
+            )
             self._wait_spawned()
             self._wait_quiet(began_s := self._begin())
             self._carry_out(began_s)

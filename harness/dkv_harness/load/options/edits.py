@@ -68,7 +68,9 @@ class Edits:
 
     def _change_rate(self, text: str) -> None:
         if self._fixed["events"]:
-            raise ValueError("--dkv-rate cannot change, because events compare windows at one rate")
+            raise ValueError(
+                "--dkv-rate cannot change, because --dkv-events needs the same rate before and after each event"
+            )
         if self._fixed["find_limit"]:
             raise ValueError("--dkv-rate cannot change, because --dkv-find-limit chooses the rates")
         if not self.rates[-1]:

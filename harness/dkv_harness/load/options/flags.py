@@ -209,7 +209,7 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     events = _events(options.dkv_events if listed is None else listed, options, terms)
     if not can_pace and (rate_per_s or options.dkv_find_limit):
         raise NeedsKvUser(
-            f"{NEEDS_KV_USER}, since other users keep their own waits: set their load by -u and wait_time"
+            f"{NEEDS_KV_USER}, since other user classes pace themselves: set their load with -u and wait_time"
         )
     if events and can_pace:
         rate_per_s = rate_per_s or EVENTS_RATE_PER_S
@@ -224,7 +224,7 @@ def plan_of(options: Any, *, can_pace: bool = True, listed: str | None = None) -
     if rate_per_s and options.dkv_ramp:
         raise ValueError(
             "--dkv-ramp changes the number of users, which has no effect at a fixed rate: leave out one of the two. "
-            "The rate is ramped by --dkv-rate 30s:1000,1m:1000"
+            "To ramp the rate, write --dkv-rate 30s:1000,1m:1000"
         )
     workload = _chosen_workload(options)
     value_bytes = _value_bytes(str(options.dkv_value_size).strip() or str(RECORD_BYTES if workload else VALUE_BYTES))
@@ -265,7 +265,9 @@ def _read_share(options: Any) -> float | None:
     if not text:
         return None
     if options.dkv_workload != NO_WORKLOAD or _has_tags(options):
-        raise ValueError("--dkv-read-share chooses the mix, as --dkv-workload and tags do: give only one of them")
+        raise ValueError(
+            "--dkv-read-share, --dkv-workload and tags each choose the mix of requests: give only one of them"
+        )
     return parse_read_share(text)
 
 
@@ -289,13 +291,21 @@ def _events(listed: str, options: Any, terms: tuple[Term, ...]) -> tuple[Event, 
     except ValueError as error:
         raise ValueError(f"--dkv-events: {error}") from error
     if beyond := [term.text for term in terms if (term.event or 0) > len(events)]:
-        raise ValueError(f"--dkv-require: {beyond[0]!r} is about an event that --dkv-events does not have")
+        raise ValueError(
+            f"--dkv-require: {beyond[0]!r} refers to an event that --dkv-events does not list: add the event, or "
+            "remove this condition"
+        )
     if options.dkv_find_limit and (of_events := [term.text for term in terms if term.event is not None]):
-        raise ValueError(f"--dkv-require: {of_events[0]!r} is about events, which --dkv-find-limit does not measure")
+        raise ValueError(
+            f"--dkv-require: {of_events[0]!r} is a condition on the faults of --dkv-events, which cannot be combined "
+            "with --dkv-find-limit: remove the condition or --dkv-find-limit"
+        )
     if not events:
         return ()
     if options.dkv_find_limit or options.dkv_ramp or ":" in str(options.dkv_rate):
-        raise ValueError("--dkv-events compares windows at one rate: leave out the ramp or --dkv-find-limit")
+        raise ValueError(
+            "--dkv-events needs the same rate before and after each event: leave out the ramp or --dkv-find-limit"
+        )
     return events
 
 
@@ -339,5 +349,5 @@ def _chosen_workload(options: Any) -> ycsb.Workload | None:
     if options.dkv_workload not in ycsb.WORKLOADS:
         raise ValueError(f"--dkv-workload {options.dkv_workload}: expected one of {', '.join(ycsb.WORKLOADS)}")
     if _has_tags(options):
-        raise ValueError("--dkv-workload has a mix of its own, so tags have no effect: leave out one of the two")
+        raise ValueError("--dkv-workload sets the mix of requests, so tags have no effect: leave out one of the two")
     return ycsb.WORKLOADS[options.dkv_workload]

@@ -125,7 +125,7 @@ def drop_idle_users(environment: Any, options: Any) -> None:
     busy = [user for user in environment.user_classes if any(map(stays, user.tasks))]
     if not busy and any(map(is_ours, environment.user_classes)):
         raise ValueError(
-            "no task matches the tags. The tags are read, write, get, set and delete; scan and txn if WideUser is "
-            "named; watch if WatchUser is named"
+            "no task matches the tags. The tags are read, write, get, set and delete. With the user class WideUser "
+            "there are also scan and txn, and with WatchUser there is watch"
         )
     environment.user_classes[:] = busy or environment.user_classes

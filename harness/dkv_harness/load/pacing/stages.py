@@ -32,7 +32,9 @@ def parse_stages(text: str, flag: str = "--dkv-ramp", what: str = "USERS") -> li
             )
         stages.append(Stage(duration_s, int(match[2])))
     if not mean_level(stages):
-        raise ValueError(f"{flag}: {text} makes no load; it needs some time above 0, as in 30s:100")
+        raise ValueError(
+            f"{flag}: {text} makes no load; at least one stage needs a duration and a target above 0, as in 30s:100"
+        )
     return stages
 
 

@@ -238,7 +238,10 @@ class CoordinatingRun(Run):
             self._events.watch_traffic(self.tasks)
         if plan.events:
             if plan.rate_per_s and not str(options.dkv_rate).strip():
-                self.say(f"dkv: events are measured at {plan.rate_per_s} requests per second; --dkv-rate changes that")
+                self.say(
+                    f"dkv: the impact of --dkv-events is measured at {plan.rate_per_s} requests per second; "
+                    "--dkv-rate changes that"
+                )
             self._events.prepare(plan.events, options.dkv_system)
         if not self.is_running:  # It was stopped meanwhile.
             raise GreenletExit

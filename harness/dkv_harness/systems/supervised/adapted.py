@@ -289,7 +289,7 @@ class AdaptedSystem(Supervised):
         due_s = time.monotonic() + SAY_EVERY_S
         while not deadline.is_over:
             if self._awaited and time.monotonic() >= due_s:
-                self.say(f"waiting, for {SERVE_S:g} s at most, since {self._awaited}")
+                self.say(f"waiting up to {SERVE_S:g} s for the cluster to serve, because {self._awaited}")
                 due_s = time.monotonic() + SAY_EVERY_S
             await asyncio.sleep(POLL_S)
 

@@ -124,7 +124,9 @@ class AdaptedCluster(Cluster):
         survey = self.wait(lambda now: is_ready(now) or not quorum_runs(now), bound_s, ", ".join(names), names)
         self.raise_if_dead(survey, names)
         if not is_ready(survey):
-            raise Undecided(f"{', '.join(names)} started, and was not waited for, since most nodes do not run")
+            raise Undecided(
+                f"{', '.join(names)} started, but may not serve yet, because a majority of the nodes is not running"
+            )
         return [f"started {name} (pid {survey.member(name).pid})" for name in names]
 
     def _advice(self) -> str:

@@ -212,7 +212,7 @@ class Supervised:
         """Prepare for changing a node's files from outside: raise Refused unless it is stopped, and flush its disk."""
         await self.refresh()
         if name not in self._facts or self._facts[name]["running"]:
-            raise Refused("the node is running again, or is no longer a member")
+            raise Refused("the node's files cannot be changed, because it is running again, or is no longer a member")
         await self._flush_disk(name)
 
     async def _flush_disk(self, name: str) -> None:

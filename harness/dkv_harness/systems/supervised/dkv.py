@@ -114,10 +114,14 @@ class DkvSystem(Supervised):
             self.first_write_s = serving.first_write_s
             if serving.all_voters_s is None:
                 raise Undecided(
-                    "the cluster serves, but not every node is a voter: the machine is too busy, or something is wrong"
+                    "the cluster accepts writes, but not every node became a Raft voter in time. The machine may be "
+                    "overloaded; if it is not, check the nodes' logs"
                 )
             if serving.settled_s is None:
-                raise Undecided(f"the cluster serves, but its groups have not settled within {moves.SETTLE_S:g} s")
+                raise Undecided(
+                    "the cluster serves, but its Raft groups have not settled (finished rebalancing) within "
+                    f"{moves.SETTLE_S:g} s"
+                )
             self.user = security.client_credentials(self.run_dir, plan.roster)
 
         await self._serving(wait)
@@ -169,7 +173,7 @@ class DkvSystem(Supervised):
             async with self.session([name], CHANGE_S) as client:
                 found = {item.key: str(item.value) async for item in client.scan()}
         except DkvError as error:
-            raise Undecided(f"{name} does not list its keys: {error}") from error
+            raise Undecided(f"{name} could not list its keys: {error}") from error
         found.pop(startup.PROBE_KEY, None)
         return found
 

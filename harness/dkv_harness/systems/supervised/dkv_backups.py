@@ -64,7 +64,7 @@ class DkvBackups:
             if examine is not None:
                 await examine(system)
         except NodeDied as death:
-            raise Unrestorable(f"the restored node ended: {' '.join(death.log_lines[-1:])}") from death
+            raise Unrestorable(f"the restored node exited: {' '.join(death.log_lines[-1:])}") from death
         finally:
             await system.stop()
         await asyncio.to_thread(shutil.rmtree, run_dir.path)

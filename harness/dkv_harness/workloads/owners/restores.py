@@ -91,4 +91,4 @@ async def _whole_listing(reader: Reader, level: Level, prefix: str) -> Listing:
         if pages and pages[-1]["next"] is None:
             return listing_of(pages, query, is_complete=True)
         await asyncio.sleep(SCAN_PAUSE_S)
-    raise HarnessError(f"the new cluster answered none of {SCANS_MAX} scans of {prefix!r} to the end")
+    raise HarnessError(f"a scan of {prefix!r} on the restored cluster did not complete in {SCANS_MAX} attempts")

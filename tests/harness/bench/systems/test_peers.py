@@ -71,4 +71,4 @@ def test_a_nats_that_cannot_flush_is_left_out(release: str, is_measured: bool, m
     monkeypatch.setattr(Nats, "program", ("sh", "-c", f"echo nats-server: v{release}"))
     here, missing = lineup.present(("nats",), Programs())
     assert here == ("nats",) * is_measured
-    assert ["NATS 2.9.10 cannot flush" in sentence for sentence in missing] == [True] * (not is_measured)
+    assert ["NATS 2.9.10 cannot fsync" in sentence for sentence in missing] == [True] * (not is_measured)

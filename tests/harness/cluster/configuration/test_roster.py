@@ -78,7 +78,7 @@ def test_a_python_that_somebody_chose_stays() -> None:
     "text", ["", "[]", "{}", '{"format": 2, "nodes": 3}', '{"format": "1"}', b"\xff{}", b"\0" * 400, "nan", "1e999"]
 )
 def test_a_damaged_file_is_refused(text: bytes | str) -> None:
-    with pytest.raises(Refused, match=r"cluster\.json is damaged .* data, in `nodes` beside it, is not touched"):
+    with pytest.raises(Refused, match=r"cluster\.json is damaged .* data is still in the folder `nodes` beside it"):
         roster.decode(text)
 
 

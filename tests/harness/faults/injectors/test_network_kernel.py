@@ -73,7 +73,7 @@ async def test_cuts_of_real_connections_or_the_substitute(
 
 def test_outside_of_a_namespace_nothing_is_touched() -> None:
     assert not network_kernel.is_inside()
-    with pytest.raises(Refused, match="inside a namespace only"):
+    with pytest.raises(Refused, match="need a private network namespace"):
         KernelNetwork()
 
 

@@ -147,7 +147,7 @@ def test_a_plan_is_what_it_was_however_it_was_saved(save: Callable[[bytes], byte
 
 @pytest.mark.parametrize("content", [b"", b"{}", b"[1]", b'{"format":"dkv-plan"'])
 def test_what_is_no_plan_is_refused(content: bytes) -> None:
-    with pytest.raises(UsageError, match="not a plan"):
+    with pytest.raises(UsageError, match="not a valid plan"):
         from_json(content)
 
 
