@@ -163,7 +163,9 @@ def _each(parse: Callable[[str], str]) -> Callable[[str, Any], tuple[str, ...]]:
 def _port(where: str, value: Any) -> int:
     text = str(value).strip()
     if not re.fullmatch(r"[0-9]{1,5}", text) or int(text) > 65535:
-        raise StartupError(f"{where} {quoted(text)}: expected a port without a host: it is open on 127.0.0.1 only.")
+        raise StartupError(
+            f"{where} {quoted(text)}: expected a port number without a host; the node opens it on 127.0.0.1 only."
+        )
     return int(text)
 
 

@@ -27,7 +27,10 @@ def address_setting(where: str, value: Any) -> Address:
 def rpc_address(where: str, value: Any) -> Address:
     address = address_setting(where, value)
     if is_wildcard(address.host):
-        raise StartupError(f"{where} {address}: anyone who reaches it can remove this node, so it must name one host.")
+        raise StartupError(
+            f"{where} {address}: a wildcard address is not allowed, because anyone who reaches this port can remove "
+            "the node. Use one host, such as 127.0.0.1."
+        )
     return address
 
 
@@ -37,7 +40,9 @@ def advertised_address(where: str, value: Any) -> Address:
     host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
     address = address_setting(where, text if ":" in host and is_name(host) else str(Address(host, 0)))
     if is_wildcard(address.host):
-        raise StartupError(f"{where} {text}: other nodes dial this address, so it must name one host.")
+        raise StartupError(
+            f"{where} {text}: other nodes connect to this address, so it must name one host, not a wildcard."
+        )
     if is_name(address.host) and not HOST_NAME.fullmatch(address.host):
         raise StartupError(f"{where} {quoted(text)}: that is neither a host name nor an IP address.")
     return address

@@ -30,8 +30,8 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
     if _holds_files(literal):
         if _holds_files(meant) and os.path.realpath(meant) != os.path.realpath(literal):
             raise StartupError(
-                f"{where} {text}: both {meant} and {literal} hold files. Earlier versions took '~' for a folder's "
-                "name, and used the second. Nothing was changed; give the full path of the one that is meant."
+                f"{where} {text}: both {meant} and {literal} hold files. Earlier versions of dkv did not expand '~', "
+                "and used the second path. Nothing was changed; give the full path of the one that is meant."
             )
         return literal
     if meant == literal:
@@ -41,8 +41,8 @@ def data_directory(where: str, text: str, config_file: Path | None = None) -> Pa
         for start in (*beside, Path(os.path.expanduser("~")), Path("/")):
             if _holds_files(start / text):
                 raise StartupError(
-                    f"{where} {text}: {meant} has no data, but {start / text} has, since earlier versions took '~' for "
-                    "a folder's name. Nothing was changed; move the data, or give the full path of the one that is "
+                    f"{where} {text}: {meant} has no data, but {start / text} has, because earlier versions of dkv "
+                    "did not expand '~'. Nothing was changed; move the data, or give the full path of the one that is "
                     "meant."
                 )
     return meant

@@ -209,13 +209,14 @@ class Config:
         """Check the constraints between settings. Raises ``StartupError``."""
         self._validate_addresses()
         if self.initial_members and not self.join:
-            raise StartupError("--initial-members requires --join as well, which says where to look for them.")
+            raise StartupError("--initial-members requires --join as well, with the gossip addresses of those members.")
         if self.token_file is None and self.probes == "token":
             raise StartupError("--probes token requires --token-file: without it there are no tokens to ask for.")
         if self.token_file is None and self.anonymous != "allow" and is_wildcard(self.rest.host):
             raise StartupError(
-                f"--rest {self.rest} lets every network of this machine read and change all keys. Give --token-file "
-                "(`dkv token generate` prints a token), or --anonymous allow if that is what you want."
+                f"--rest {self.rest} listens on all interfaces without authentication, so anyone who reaches it could "
+                "read and change all keys. Give --token-file (`dkv token generate` prints a token), or --anonymous "
+                "allow if that is what you want."
             )
         if self.gossip_rpc_auth is not None and self.gossip_rpc is None:
             raise StartupError("--gossip-rpc-auth is for --gossip-rpc, which is not given.")
@@ -233,13 +234,13 @@ class Config:
         for service, (listen, advertised) in self.endpoints.items():
             if is_wildcard(advertised.host):
                 raise StartupError(
-                    f"--{service} {listen} listens everywhere, but what others dial must name one host: add "
-                    f"--advertise HOST, or --advertise-{service} HOST:PORT."
+                    f"--{service} {listen} listens on all interfaces, so the node needs a specific address to "
+                    f"advertise: add --advertise HOST, or --advertise-{service} HOST:PORT."
                 )
             if listen.host == "0.0.0.0" and ":" in advertised.host:
                 raise StartupError(
-                    f"--{service} {listen} listens for IPv4 only, and others are told {advertised.host}: write "
-                    f"--{service} [::]:{listen.port}."
+                    f"--{service} {listen} listens for IPv4 only, but the advertised address {advertised.host} is "
+                    f"IPv6: write --{service} [::]:{listen.port}."
                 )
         _check_apart([(f"--advertise-{name}", each.told(each.listen.port)) for name, each in self.endpoints.items()])
 
@@ -264,8 +265,8 @@ class Config:
                 "name the allowed origins instead"
             )
         found += [
-            f"--{service} {listen} is reached from this machine only, and others are told {advertised.host}: "
-            f"unless a proxy stands there, write --{service} 0.0.0.0:{listen.port}"
+            f"--{service} {listen} is reachable from this machine only, but the node advertises {advertised.host}: "
+            f"unless a proxy listens there, write --{service} 0.0.0.0:{listen.port}"
             for service, (listen, advertised) in self.endpoints.items()
             if is_loopback(listen.host) and not is_loopback(advertised.host)
         ]

@@ -61,7 +61,7 @@ def test_a_second_name_is_in_its_commands_help() -> None:
 
 
 def test_keep_ttl_tells_of_a_missing_key() -> None:
-    assert re.search(r"--keep-ttl .* missing key.* permanent", " ".join(help_of("dkv set").split()))
+    assert re.search(r"--keep-ttl .* key is absent.* without a TTL", " ".join(help_of("dkv set").split()))
 
 
 TIMES = {"3500ms": 3.5, "30s": 30, "5m": 300, ".5h": 1800, "7.5": 7.5, "1e1": 10, "1m30s": 90, ".01d": 864}

@@ -64,8 +64,8 @@ def of_write(if_match: str | None, if_none_match: str | None, *, deletes: bool) 
         if _tags("If-None-Match", if_none_match) == {ANY}:
             return 0
         raise BadRequest(
-            "If-None-Match of a write can only be *, which means: only if the key has no value. "
-            'For "only if it is still at this revision" send If-Match: "REVISION".'
+            "In a write, If-None-Match must be *, which writes only if the key is absent. To write only if the key is "
+            'at a given revision, send If-Match: "REVISION".'
         )
     if if_none_match is not None:
         raise BadRequest("If-Match and If-None-Match exclude each other in a write; send one of them.")
@@ -74,11 +74,11 @@ def of_write(if_match: str | None, if_none_match: str | None, *, deletes: bool) 
         if deletes:
             return None
         raise BadRequest(
-            'If-Match: * is not possible in a PUT; name the revision that GET returns: If-Match: "REVISION".'
+            'PUT does not support If-Match: *. Send If-Match: "REVISION", with the revision that GET returns.'
         )
     revisions = _revisions(tags)
     if len(revisions) > 1:
-        raise BadRequest("If-Match of a write can name one revision only; GET returns the current one as ETag.")
+        raise BadRequest("In a write, If-Match can name one revision only; GET returns the current one as ETag.")
     return revisions.pop() if revisions else NEVER
 
 

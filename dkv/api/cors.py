@@ -86,7 +86,7 @@ class Cors:
         host = host_in(header)
         if host and host not in self._hosts and is_name(host):
             raise Forbidden(
-                f"This node is not known by the name {host[:100]!r} (Host). Nothing was done; ask it by its IP "
+                f"The Host header {host[:100]!r} is not allowed at this node. Nothing was done; use the node's IP "
                 "address, or add that name to its --allowed-hosts."
             )
         self._good_host = header
@@ -102,8 +102,8 @@ class Cors:
         is_own = _is_of_host(origin, exchange.headers.get(HOST, "")) if site is None else site in _OWN
         if not is_own and not self.admits(exchange):
             raise Forbidden(
-                f"A web page of another origin ({origin[:100]!r}) may change nothing here. Nothing was done; a node "
-                "that is started with that origin in --cors-origin serves the page."
+                f"A web page of another origin ({origin[:100]!r}) is not allowed to make changes. Nothing was done; "
+                "to allow it, start the node with that origin in --cors-origin."
             )
 
     def add_headers(self, exchange: Exchange, response: Response) -> None:

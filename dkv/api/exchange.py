@@ -464,7 +464,7 @@ class StreamedExchange(Exchange):
             await self._read_into(body)
         except TimeoutError:
             raise SlowRequest(
-                f"The body's next {BODY_PART_BYTES // 1024} KiB, or its end, did not arrive within "
+                f"The request body is arriving too slowly: less than {BODY_PART_BYTES // 1024} KiB in "
                 f"{self._limits.body_timeout_s:g} s ({len(body)} bytes received so far). Nothing was done."
             ) from None
         except web.RequestPayloadError as error:

@@ -89,7 +89,7 @@ class FaultPort:
         part = request.path.removeprefix(_PREFIX)
         if part not in self._faults.parts:
             known = ", ".join(f"{_PREFIX}{name}" for name in self._faults.parts)
-            raise RouteNotFound(f"There is nothing at {request.path[:200]!r}; there are /faults, {known}.")
+            raise RouteNotFound(f"There is nothing at {request.path[:200]!r}; the valid paths are /faults, {known}.")
         if request.method != "PUT":
             raise MethodNotAllowed(f"{request.path} supports only PUT; GET /faults shows the active faults.")
         self._faults.set(part, await _body(request))

@@ -108,7 +108,7 @@ class Guard:
             if self._policy.allows_anonymous:
                 return ANYBODY
             raise Unauthorized(
-                "This cluster asks for a token, and the request has none. Nothing was done; send the header "
+                "This cluster requires a token, and the request has none. Nothing was done; send the header "
                 "Authorization: Bearer TOKEN, or give dkv --token-file."
             )
         digest = hash_of(token)
@@ -128,7 +128,7 @@ class Guard:
         if self._has_tls and exchange.scheme != "https":
             if not self._policy.allows_plain_http:
                 raise TlsRequired(
-                    "This node serves HTTPS only. Nothing was done; write https://, or give dkv --tls-ca."
+                    "This node serves HTTPS only. Nothing was done; use an https:// URL, or run dkv with --tls-ca."
                 )
             self._metrics.plain_requests += 1
         headers = exchange.headers

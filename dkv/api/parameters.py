@@ -54,8 +54,8 @@ def parse_query(raw: str, allowed: frozenset[str]) -> Parameters:
         if name not in allowed and name != FORWARD:
             known = ", ".join(sorted({*allowed, FORWARD}))
             raise BadRequest(
-                f"Unknown query parameter {name[:100]!r}; this resource knows: {known}. "
-                "A key goes into the path, as /v1/kv/KEY, where a ? of its own is written %3F."
+                f"Unknown query parameter {name[:100]!r}; this endpoint accepts: {known}. A key goes into the path, "
+                "as /v1/kv/KEY; write a ? in a key as %3F."
             )
         if name in found:
             raise BadRequest(f"Query parameter {name!r} is given twice.")
@@ -81,8 +81,8 @@ def parse_key(raw: str) -> str:
     broken = _NO_ESCAPE.search(raw)
     if broken is not None:
         raise BadRequest(
-            f"{broken[0]!r} in the path is not a percent-encoding, which is % and two hexadecimal digits. "
-            "A % of the key itself is written %25."
+            f"{broken[0]!r} in the path is not a percent-encoding, which is % and two hexadecimal digits. Write a % "
+            "in a key as %25."
         )
     try:
         return unquote_to_bytes(raw).decode("utf-8")

@@ -103,4 +103,4 @@ class Routes:
                 exchange.argument = path[len(prefix) :]
                 return route
         keys = "A key goes into the path, as /v1/kv/KEY. " if path.startswith("/v1") else ""
-        raise RouteNotFound(f"There is nothing at {path[:200]!r}. {keys}GET / lists what there is.")
+        raise RouteNotFound(f"There is nothing at {path[:200]!r}. {keys}GET / lists the endpoints.")

@@ -110,8 +110,8 @@ class WriteIds:
     def _refuse_early(self, level: int) -> None:
         self._store.keys.check_leader()
         raise NoLeader(
-            f"This node has not yet reached feature level {level}, which the request's X-DKV-Mark needs. Nothing was "
-            "done; retry in a moment, or try another node.",
+            f"The request's X-DKV-Mark header needs cluster feature level {level}, which this node has not reached "
+            "yet. Nothing was done; retry in a moment, or try another node.",
             retry_after_s=0.05,
         )
 
@@ -121,8 +121,8 @@ class WriteIds:
         mark = marks.parse(header)
         if mark is None:
             raise BadRequest(
-                f"{marks.HEADER} is {header[:40]!r}; it must be the number that a reply had in this header before the "
-                "call began. Nothing was done."
+                f"{marks.HEADER} is {header[:40]!r}; it must be a number, copied from the same header of a reply "
+                "received before the request's first attempt. Nothing was done."
             )
         if mark != marks.EARLIEST and not self._takes_marks:
             # The request has a real mark, but this node has not applied the feature level for marks yet. Ignoring the

@@ -88,7 +88,9 @@ def stopped_node(directory: Path, progress: Progress, files: Files = OS_FILES) -
     Raises ``StartupError``, ``DiskFull`` or ``OSError``.
     """
     if (directory / set_aside.PLAN).exists():
-        raise StartupError(f"the node of {directory} was about to join another cluster: start it once to let it finish")
+        raise StartupError(
+            f"the node that uses {directory} was about to join another cluster: start it once to let it finish"
+        )
     source = _source_of(directory)
     if not log_paths(source) and not any(source.glob("checkpoint-*")):
         raise StartupError(

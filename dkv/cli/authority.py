@@ -59,7 +59,7 @@ class Authority:
         if not isinstance(
             signer, ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey | ed25519.Ed25519PrivateKey | ed448.Ed448PrivateKey
         ):
-            raise ValueError("the key is none of ECDSA, RSA, Ed25519 and Ed448")
+            raise ValueError("the key's type is not supported: it must be ECDSA, RSA, Ed25519 or Ed448")
         known.sort(key=lambda each: each.not_valid_after_utc, reverse=True)  # Prefer the newest if it was renewed.
         own = next((each for each in known if _has_key(each, signer.public_key())), None)
         if own is None:

@@ -79,7 +79,11 @@ def working() -> Iterator[StatusLine]:
 @client_command("backup", timeout_help="The timeout of the whole backup, such as 10m. By default there is none.")
 @click.argument("file", type=click.Path(dir_okay=False, readable=False, allow_dash=True))
 @click.option("--check", is_flag=True, help="Only verify FILE, without contacting a node.")
-@click.option("--direct", is_flag=True, help="Try --nodes in order, instead of finding a follower.")
+@click.option(
+    "--direct",
+    is_flag=True,
+    help="Take the backup from the first of --nodes that can serve it, instead of preferring a follower.",
+)
 def _backup(options: Options, file: str, check: bool, direct: bool) -> None:
     """Save the state of a running cluster in FILE, for "dkv restore".
 
@@ -124,7 +128,9 @@ def _save(options: Options, file: Path | None, direct: bool) -> Checked:
     if file is None and sys.stdout is not None and sys.stdout.isatty():
         raise click.UsageError("a backup is binary, and standard output is a terminal: redirect it, or name a file")
     if file is not None and os.path.exists(file) and not os.path.isfile(file):
-        raise click.UsageError(f"{file} is not a regular file. For a pipe, give - and redirect it; nothing was saved")
+        raise click.UsageError(
+            f"{file} is not a regular file. To write to a pipe, use `dkv backup - | COMMAND`; nothing was saved"
+        )
 
     def failed(error: DkvError) -> None:
         line.say("")

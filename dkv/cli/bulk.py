@@ -69,7 +69,9 @@ class Progress:
 @click.option("--keys", is_flag=True, help="Without the values.")
 @click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="The maximum number of keys.")
 @click.option("--after", default="", metavar="KEY", help="Only keys after this one.")
-@click.option("--snapshot", is_flag=True, help="Read one consistent state, even beyond a thousand keys.")
+@click.option(
+    "--snapshot", is_flag=True, help="Read all keys from one consistent snapshot, even if there are more than 1000."
+)
 @level_option
 def _scan(
     options: Options, prefix: str, keys: bool, limit: int | None, after: str, snapshot: bool, level: ReadLevel

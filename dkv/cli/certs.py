@@ -39,7 +39,7 @@ def _parse_nodes(context: click.Context, parameter: click.Parameter, texts: Sequ
         name, _, hosts = text.partition("=")
         if not _NODE.fullmatch(name):
             raise click.BadParameter(
-                f"{quoted(name)} is not a valid node name; write hosts after it, as in n1=db1.example."
+                f"{quoted(name)} is not a valid node name. Write NAME or NAME=HOST, as in n1=db1.example."
             )
         if name == "ca" or name.endswith("-key"):
             raise click.BadParameter(f"{name}.pem would be mistaken for the CA or a key; choose another name.")
@@ -74,7 +74,9 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
       dkv certs tls n1=db1.example,192.0.2.1 n2=db2.example --days 90
     """
     if not 0 < days <= DAYS_MAX:
-        raise click.BadParameter(f"{days:g} is not a number above 0, at most {DAYS_MAX}.", param_hint="'--days'")
+        raise click.BadParameter(
+            f"{days:g} is out of range: it must be above 0 and at most {DAYS_MAX}.", param_hint="'--days'"
+        )
     nodes = {name: hosts or _former_hosts(directory, name) for name, hosts in nodes.items()}
     try:
         pairs = _issue(directory, nodes, days)

@@ -511,8 +511,8 @@ level_option = click.option(
     type=click.Choice(LEVELS),
     default="linearizable",
     show_default=True,
-    help="linearizable: the newest value, from any node. weak: the leader's. none: this node's, maybe old. "
-    "strong: through the log.",
+    help="Read consistency. linearizable: always the newest value. weak: the leader's value, without a quorum check. "
+    "none: the contacted node's value, which may be stale. strong: the read goes through the Raft log.",
 )
 
 

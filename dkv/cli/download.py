@@ -211,7 +211,7 @@ class Download:
             briefly = replace(self._options, nodes=[node], timeout=self._left_s(TIMEOUT_S))
             with briefly.client(retry=Retry(max_attempts=1)) as client:
                 client.status(node)
-        raise TimeoutError(f"it was silent for {PREPARE_S_MAX:g} s")
+        raise TimeoutError(f"it sent no data for {PREPARE_S_MAX:g} s")
 
 
 class _Reader(io.RawIOBase):

@@ -204,7 +204,7 @@ class Importer:
             if line.encoding is not None:
                 _add_encoding(command, line)
             elif line.type == "bytes":
-                raise ValueError('its type is bytes, which need "encoding": "base64"')
+                raise ValueError('it has "type": "bytes" but lacks "encoding": "base64", which a binary value requires')
             if line.ttl is not None:
                 command["ttl"] = arguments.ttl("ttl", line.ttl)
         except (ValueError, DkvError) as error:  # msgspec's errors, and UnicodeDecodeError

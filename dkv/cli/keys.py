@@ -78,8 +78,8 @@ def _get(options: Options, key: str, level: arguments.ReadLevel, meta: bool) -> 
 @click.option(
     "--keep-ttl",
     is_flag=True,
-    help="Keep the key's current expiry time. A missing key, also one that has just expired, is made permanent: add "
-    "--cas to prevent that.",
+    help="Keep the key's current expiry time. If the key is absent or has just expired, it is created without a TTL; "
+    "add --cas to prevent that.",
 )
 def _set(options: Options, key: str, value: str, cas: int | None, ttl: float | None, keep_ttl: bool) -> None:
     """Write VALUE to KEY.
@@ -206,7 +206,7 @@ def _wait(options: Options, key: str, gone: bool, revision: int | None) -> None:
       dkv wait config --revision 41 -o json
     """
     if gone and revision is not None:
-        raise click.UsageError("--gone and --revision both say what to wait for; give one of them")
+        raise click.UsageError("--gone and --revision cannot be combined; give one of them")
     with replace(options, timeout=TIMEOUT_S).client() as client:
         row = client.wait(key, "gone" if gone else None, revision=revision, timeout=options.timeout)
     if options.json:

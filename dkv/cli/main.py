@@ -108,10 +108,16 @@ def program() -> None:
 
 @program.command(cls=_Serve, epilog=exit_codes("dkv serve"))
 @click.option("--id", metavar="NAME", help="The node's name: letters, digits, '_' and '-'.")
-@click.option("--rest", metavar="HOST:PORT", help="HTTP listen address; port 0: any. [127.0.0.1:30000]")
-@click.option("--gossip", metavar="HOST:PORT", help="Gossip listen address; port 0: any. [127.0.0.1:40000]")
-@click.option("--raft", metavar="HOST:PORT", help="Peer listen address; port 0: any. [127.0.0.1:50000]")
-@click.option("--advertise", metavar="HOST", help="The advertised host; required with 0.0.0.0 and [::].")
+@click.option("--rest", metavar="HOST:PORT", help="HTTP listen address; port 0 picks a free port. [127.0.0.1:30000]")
+@click.option(
+    "--gossip", metavar="HOST:PORT", help="Gossip listen address; port 0 picks a free port. [127.0.0.1:40000]"
+)
+@click.option("--raft", metavar="HOST:PORT", help="Peer listen address; port 0 picks a free port. [127.0.0.1:50000]")
+@click.option(
+    "--advertise",
+    metavar="HOST",
+    help="The host at which others reach this node; required when listening on 0.0.0.0 or [::].",
+)
 @click.option("--advertise-rest", metavar="HOST[:PORT]", help="The advertised address of --rest; used in redirects.")
 @click.option("--advertise-gossip", metavar="HOST[:PORT]", help="The advertised address of --gossip.")
 @click.option("--advertise-raft", metavar="HOST[:PORT]", help="The advertised address of --raft.")
@@ -120,7 +126,8 @@ def program() -> None:
 @click.option(
     "--initial-members",
     metavar="NAME,...",
-    help="With --join on all nodes: the first of these bootstraps the cluster once all are running and empty.",
+    help="The nodes of a new cluster, as in n1,n2,n3. The first one bootstraps it once all are running and have no "
+    "data. Requires --join.",
 )
 @click.option(
     "--cluster-size",
@@ -137,14 +144,24 @@ def program() -> None:
 )
 @click.option("--gossip-rpc-auth", metavar="FILE", help="The token that clients of --gossip-rpc must send.")
 @click.option("--on-follower", metavar="redirect|forward", help="What a follower does with a write. [redirect]")
-@click.option("--shutdown-delay", metavar="TIME", help="Fail /readyz but keep serving before shutdown. [0]")
-@click.option("--connections-max", metavar="COUNT", help="Maximum number of client connections. [10000]")
-@click.option("--on-damage", metavar="mend|stop", help="With damaged data: repair it from peers, or exit. [mend]")
 @click.option(
-    "--on-slow-leader", metavar="transfer|stay", help="What a leader does if it is much slower than others. [transfer]"
+    "--shutdown-delay", metavar="TIME", help="After SIGTERM, keep serving for this long while /readyz fails. [0]"
+)
+@click.option("--connections-max", metavar="COUNT", help="Maximum number of client connections. [10000]")
+@click.option(
+    "--on-damage",
+    metavar="mend|stop",
+    help="If this node's data is damaged, mend restores it from peers, and stop exits. [mend]",
 )
 @click.option(
-    "--on-cut-link", metavar="transfer|stay", help="What a leader does if it cannot reach a running node. [transfer]"
+    "--on-slow-leader",
+    metavar="transfer|stay",
+    help="Whether a leader that is much slower than its followers transfers leadership. [transfer]",
+)
+@click.option(
+    "--on-cut-link",
+    metavar="transfer|stay",
+    help="Whether a leader that cannot reach a running node transfers leadership. [transfer]",
 )
 @click.option("--value-bytes-max", metavar="BYTES", help="Maximum value size, cluster-wide. [1048576]")
 @click.option(
@@ -163,9 +180,9 @@ def program() -> None:
     "--trusted-proxies",
     metavar="ADDRESS,...",
     multiple=True,
-    help="IP addresses or networks of load balancers whose X-Forwarded-For is logged. It grants nothing. [none]",
+    help="IP addresses or networks of load balancers whose X-Forwarded-For header is trusted, for logging only. [none]",
 )
-@click.option("--tls-cert", metavar="FILE", help="This node's certificate, in PEM: HTTPS, and TLS between nodes.")
+@click.option("--tls-cert", metavar="FILE", help="This node's PEM certificate. Enables HTTPS, and TLS between nodes.")
 @click.option("--tls-key", metavar="FILE", help="The certificate's key.")
 @click.option("--tls-ca", metavar="FILE", help="The CA certificates used to verify other nodes.")
 @click.option(
@@ -180,22 +197,31 @@ def program() -> None:
 @click.option(
     "--anonymous",
     metavar="allow|refuse",
-    help="Whether to accept requests without a token, while tokens are introduced. [refuse]",
+    help="Whether to accept requests that have no token. Use allow while you roll out tokens to existing clients. "
+    "[refuse]",
 )
 @click.option("--probes", metavar="open|token", help="Whether /livez, /readyz and /metrics need a token. [open]")
 @click.option(
     "--state-bytes-max",
     metavar="SIZE|SHARE%",
-    help="Memory quota for the data, such as 2GiB or 33%. Sets are rejected above it. [33%]",
+    help="Memory quota for the data, such as 2GiB or 33%. Above it, writes of values are rejected. [33%]",
 )
 @click.option(
     "--groups",
     metavar="N|per-node|auto",
-    help="Spread the keys over N Raft groups. per-node: one for each node, also as nodes join. "
-    "auto: 6, or 12 beyond six nodes.",
+    help="Spread the keys over N Raft groups. per-node keeps one group per node as the cluster grows. auto uses 6 "
+    "groups, or 12 with more than six nodes.",
 )
-@click.option("--replicas", metavar="N", help="Voters of each group, when the cluster is sharded; 3 is faster. [5]")
-@click.option("--zone", metavar="NAME", help="This node's host or rack: a group's replicas go to different ones.")
+@click.option(
+    "--replicas",
+    metavar="N",
+    help="Voters per Raft group in a sharded cluster. With 3, writes are faster, but only one node may fail. [5]",
+)
+@click.option(
+    "--zone",
+    metavar="NAME",
+    help="This node's failure domain, such as a host or rack. Each group's replicas are spread across zones.",
+)
 @click.option("--log-level", metavar="LEVEL", help="debug, info, warning or error. [info]")
 @click.option("--fault-port", metavar="PORT", help="For tests only: a port on 127.0.0.1 that injects faults.")
 @click.option("--link-delay", metavar="TIME", help="For tests only: a delay added to each message from another node.")

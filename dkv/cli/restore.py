@@ -54,7 +54,8 @@ _above = click.option(
     type=click.IntRange(min=0),
     default=0,
     metavar="REVISION",
-    help="Start new revisions and fencing tokens above this number. They skip a billion or more in any case.",
+    help="Start new revisions and fencing tokens above this number. Even without this option, they jump ahead by at "
+    "least a billion.",
 )
 _partial = click.option("--partial", is_flag=True, help="Continue even if keys or log entries may be missing.")
 
@@ -129,11 +130,15 @@ def _restore(
     required=True,
     multiple=True,
     metavar="DIR",
-    help="A stopped survivor's directory; repeatable. The first gets the data of all.",
+    help="The data directory of a stopped, surviving node; repeatable. The recovered data is written to the first one.",
 )
 @click.option("--dry-run", is_flag=True, help="Only say what the survivors have, and what may be lost.")
 @click.option("--yes", "-y", is_flag=True, help="Skip the confirmation prompt.")
-@click.option("--force", is_flag=True, help="Continue even if a majority, or another cluster, seems to run.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="Continue even if a majority of the old cluster, or another cluster, seems to be running.",
+)
 @_partial
 @_above
 @output_option
@@ -179,7 +184,7 @@ def _recover(
         elif dry_run or not yes:
             print_json(report)
         if objection and not force:
-            raise StartupError(f"{objection}. If you know better, add --force.")
+            raise StartupError(f"{objection}. To recover anyway, add --force.")
         if dry_run:
             return
         _require_whole(found, partial)

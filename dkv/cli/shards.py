@@ -173,8 +173,8 @@ def _parse_groups(context: click.Context, parameter: click.Parameter, text: str 
     "--groups",
     metavar="COUNT|per-node|auto",
     callback=_parse_groups,
-    help="The number of Raft groups. per-node: one for each node, also as nodes join. auto: 6, and 12 beyond six "
-    "nodes.",
+    help="The number of Raft groups. per-node keeps one group per node as the cluster grows. auto uses 6 groups, or "
+    "12 with more than six nodes.",
 )
 @click.option(
     "--replicas",
@@ -205,7 +205,7 @@ def _set(options: Options, groups: int | str | None, replicas: int | None, balan
             balance=None if balance is None else balance == "on",
             timeout=options.change_timeout,
         )
-    options.say('ok, "dkv shards" shows what moves', table)
+    options.say('ok, run "dkv shards" to follow the rebalancing', table)
 
 
 def _parse_slots(context: click.Context, parameter: click.Parameter, text: str) -> list[int]:

@@ -78,8 +78,8 @@ def _words(text: str) -> list[str]:
             words += shlex.split(typed)
         else:
             raise click.UsageError(
-                f"{quoted(text)} cannot be read from {rest!r:.40} on: a quote is not closed, or it is unclear whether "
-                "a quote or backslash belongs to the word. Put the whole word in single quotes, as in 'C:\\dir', or in "
+                f"{quoted(text)} cannot be parsed at {rest!r:.40}: a quote is not closed, or it is unclear whether a "
+                "quote or backslash belongs to the word. Put the whole word in single quotes, as in 'C:\\dir', or in "
                 "double quotes if it has an apostrophe. Nothing was sent."
             )
         rest = rest[len(typed) :].lstrip(_BLANKS)

@@ -30,8 +30,13 @@ POLL_INTERVAL_S = 0.5
 
 @client_command("watch", timeout_help="How long to watch. [forever]")
 @click.argument("prefix", default="")
-@click.option("--from", "token", metavar="TOKEN", help="Begin after this token instead of now.")
-@click.option("--key", "is_key", is_flag=True, help="Only the key that equals PREFIX.")
+@click.option(
+    "--from",
+    "token",
+    metavar="TOKEN",
+    help="Resume after this token, taken from an earlier event or scan, instead of watching from now.",
+)
+@click.option("--key", "is_key", is_flag=True, help="Treat PREFIX as one exact key.")
 def watch_command(options: Options, prefix: str, token: str | None, is_key: bool) -> None:
     """Print every change of the keys that begin with PREFIX, one per line.
 

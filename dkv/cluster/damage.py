@@ -61,7 +61,10 @@ def open_storage(
         raise Damaged(recorded(directory / VERDICT))
     trace = min((name for name in names if name.startswith(TRACES)), default=None)
     if trace is not None and DATABASE not in names and JOURNAL not in names:
-        raise Damaged(f"{directory} has {trace}, so its node was a member, but its log is missing")
+        raise Damaged(
+            f"the Raft log in {directory} is missing, although the file {trace} shows that the node was a cluster "
+            "member"
+        )
     storage = Storage(
         directory,
         faults=faults,
@@ -71,7 +74,9 @@ def open_storage(
     )
     if trace is not None and (storage.identity is None or HOME not in storage.groups):
         storage.close()
-        raise Damaged(f"{directory} has {trace}, so its node was a member, but its log is empty")
+        raise Damaged(
+            f"the Raft log in {directory} is empty, although the file {trace} shows that the node was a cluster member"
+        )
     return storage
 
 

@@ -183,11 +183,13 @@ class Membership:
                 advice = "A restore makes a cluster of its own. Run dkv status on all nodes to see which of them serve."
             elif self._directory.named(each.member.name):
                 advice = (
-                    "It has the name of a member of ours. If it lost its data it comes back by itself, unless others "
-                    "have joined it: then stop it, move its --data-dir away, and start it with --join."
+                    "It has the same name as one of our members. If it lost its data, it rejoins automatically, "
+                    "unless other nodes have joined its cluster. In that case stop it, move its --data-dir away, and "
+                    "start it with --join."
                 )
             log.warning(
-                "%s, at %s, belongs to another cluster (%s, ours is %s): it shares our gossip and nothing else. %s",
+                "%s, at %s, belongs to another cluster (%s, ours is %s): it takes part in our gossip, but shares no "
+                "data with us. %s",
                 *(each.member.name, each.member.rest, each.cluster, self._cluster, advice),
             )
 

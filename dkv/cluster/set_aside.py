@@ -97,7 +97,9 @@ def finish(data_dir: Path, files: Files = OS_FILES) -> None:
         files.fsync_directory(folder)
         files.fsync_directory(data_dir)
     except OSError as error:
-        raise StartupError(f"{data_dir}: its data cannot be moved into a folder of their own ({error}).") from None
+        raise StartupError(
+            f"{data_dir}: the node's old data cannot be moved aside into a subdirectory ({error})."
+        ) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise StartupError(f"{path} cannot be read: {error}. Nothing was changed.") from None
     if plan.damage:

@@ -40,8 +40,8 @@ def check_version(name: str, version: str, level: int) -> None:
     """Raise ``MembershipRefused`` unless a node of ``version`` may join a cluster of feature level ``level``."""
     if features.spoken_by(version) < level:
         raise MembershipRefused(
-            f"{name} runs dkv {version[:40]}, which does not read all that this cluster writes (feature level "
-            f"{level}). Nothing was changed; start it with the version that the members run."
+            f"{name} runs dkv {version[:40]}, which is too old for this cluster's data (feature level {level}). "
+            "Nothing was changed; start it with the version that the members run."
         )
 
 

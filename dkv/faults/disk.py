@@ -479,9 +479,13 @@ class DiskFaults:
         try:
             state = msgspec.convert(document, DiskState)
         except msgspec.ValidationError as error:
-            raise ValueError(f"{error}; a disk has: {', '.join(DiskState.__struct_fields__)}") from None
+            raise ValueError(
+                f"{error}; the fields of a disk fault are: {', '.join(DiskState.__struct_fields__)}"
+            ) from None
         if state.torn and not state.volatile:
-            raise ValueError("torn says what a power loss leaves of unflushed writes: set volatile as well")
+            raise ValueError(
+                '"torn" requires "volatile": true, because only unflushed writes are torn by a simulated power loss'
+            )
         with self.lock:
             self.is_sound = False
             self.state = state

@@ -89,8 +89,8 @@ class Points:
 
 def _kill_at(name: str, order: object) -> int:
     if name not in POINTS:
-        raise ValueError(f"there is no point {name!r}; known are: {', '.join(POINTS)}")
+        raise ValueError(f"there is no crash point {name!r}; the crash points are: {', '.join(POINTS)}")
     k = order.get("kill_at") if isinstance(order, Mapping) and len(order) == 1 else None
     if not isinstance(k, int) or isinstance(k, bool) or k < 1:
-        raise ValueError(f'{name}: say {{"kill_at": k}} with k = 1, 2, 3, …, not {order!r:.100}')
+        raise ValueError(f'{name}: expected {{"kill_at": N}} with a whole number N of at least 1, got {order!r:.100}')
     return k

@@ -164,7 +164,7 @@ def claimant(command: Command) -> str:
 def validate_name(name: str) -> None:
     """Raise ``BadRequest`` or ``TooLarge`` for an invalid name of a lock."""
     if not name:
-        raise BadRequest("The lock has no name; one goes into the path, as /v1/locks/NAME.")
+        raise BadRequest("The lock's name is missing; put it in the path, as /v1/locks/NAME.")
     if name.startswith(SYSTEM_PREFIX):
         raise BadRequest("The name of the lock begins with a NUL character; such names belong to dkv itself.")
     if _size("name", name) > NAME_BYTES_MAX:
@@ -246,7 +246,7 @@ class Locks:
         if command.op is Op.REVOKE_LOCK:
             return self._revoke(command, index, clock_ms)
         if not isinstance(command.value, str):
-            raise BadBatch("an id of a lock's holder that is not text")
+            raise BadBatch("the id of the lock's holder is not text")
         if command.op is Op.RENEW_LOCK:
             return self._renew(command, clock_ms)
         return self._release(command, index, clock_ms)
@@ -255,7 +255,7 @@ class Locks:
         try:
             request = _decode_request(command.value)  # type: ignore[arg-type]
         except (*UNREADABLE, TypeError) as error:
-            raise BadBatch(f"a lock's claim that cannot be read: {error}") from None
+            raise BadBatch(f"the lock request cannot be decoded: {error}") from None
         name = command.key
         lock = self._locks.get(command.key)
         claim = Claim(request.id, request.label, command.ttl_ms, clock_ms + request.wait_ms)

@@ -289,7 +289,7 @@ class KeyValue:
             assert command.op in ON_LOCKS, f"entry {self.applied_index} has a {command.op.name}, which nothing executes"
             return self.locks.execute(command, self.applied_index, self.clock_ms)
         except BadBatch as error:
-            raise FatalError(f"Log entry {self.applied_index} holds {error}: the log is corrupted.") from None
+            raise FatalError(f"Log entry {self.applied_index} is invalid ({error}): the log is corrupted.") from None
 
     def _own_shard(self) -> Shard:
         if self.shard is None:
@@ -306,7 +306,7 @@ class KeyValue:
         try:
             transaction = transactions.transaction_of(command)
         except BadBatch as error:
-            raise FatalError(f"Log entry {self.applied_index} holds {error}: the log is corrupted.") from None
+            raise FatalError(f"Log entry {self.applied_index} is invalid ({error}): the log is corrupted.") from None
         failed = transactions.first_failure(transaction.compares, self.get)
         branch = transaction.then if failed is None else transaction.otherwise
         if branch is None:

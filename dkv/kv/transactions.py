@@ -85,11 +85,11 @@ def command_of(transaction: Transaction, command_id: str = "", commands_max: int
 def transaction_of(command: Command) -> Transaction:
     """Decode the transaction in a ``TXN`` command. Raises ``BadBatch``."""
     if not isinstance(command.value, bytes):
-        raise BadBatch("a transaction that is encoded as text instead of bytes")
+        raise BadBatch("the transaction is encoded as text instead of bytes")
     try:
         return _decode(command.value)
     except UNREADABLE as error:
-        raise BadBatch(f"a transaction that cannot be read: {error}") from None
+        raise BadBatch(f"the transaction cannot be decoded: {error}") from None
 
 
 def keys_written(command: Command) -> Sequence[str]:

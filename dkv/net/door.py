@@ -205,7 +205,7 @@ class Listener:
             self._log_refusal(link)
         elif self.inbound.get(link.peer) is link:
             del self.inbound[link.peer]
-            log.info("inbound link of %s lost: %s", link.peer, link.ended)
+            log.info("inbound link from %s lost: %s", link.peer, link.ended)
             if link.reset:
                 self._on_inbound_lost(link.peer)
 

@@ -103,7 +103,7 @@ class OlderClusterFinder:
                 if set(heard.values()) <= {older.cluster for older in judged}:
                     return None
                 if self._clock.now() > give_up:
-                    log.warning("cluster %s is unreachable: bootstrapping another", ", ".join({*heard.values()}))
+                    log.warning("cluster %s is unreachable: bootstrapping a new cluster", ", ".join({*heard.values()}))
                     return None
             await asyncio.sleep(POLL_INTERVAL_S if self._clock.now() < give_up else WATCH_S)
             heard |= await callers()

@@ -52,5 +52,5 @@ async def apply_flags(config: Config, sharding: Sharding) -> None:
                     await sharding.balancer.configure(order, routing.clock.now() + WRITE_S)
         except DkvError as error:
             if reminders.is_due(error.message, routing.clock.now()):
-                log.warning("--groups has to wait: %s", error)
+                log.warning("--groups cannot be applied yet, and will be retried: %s", error)
         await asyncio.sleep(POLL_INTERVAL_S)

@@ -206,7 +206,9 @@ def _troubles(node: Condition) -> Iterator[Trouble]:
         text = f"has {node.files} of {node.files_max} file descriptors open: clients may be turned away"
         yield Trouble("few_files", f"{node.name} {text}")
     if node.loses_log_lines:
-        yield Trouble("log_blocked", f"{node.name} loses lines of its log: nobody reads them, or its disk is full")
+        yield Trouble(
+            "log_blocked", f"{node.name} is dropping log messages: nothing reads its log output, or its disk is full"
+        )
 
 
 def _group_troubles(name: str, groups: Sequence[GroupFigures]) -> Iterator[Trouble]:

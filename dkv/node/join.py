@@ -206,12 +206,12 @@ class Joiner:
                     refused = refused + 1
                     refuser = (target,)
                     if refused >= REFUSED_MAX and not returns:
-                        raise StartupError(f"{target} does not let this node in: {error.message}") from None
+                        raise StartupError(f"{target} refused this node's join request: {error.message}") from None
                     problem = error.message
                     break  # The leader refused, and the other members would only redirect to it.
                 except DkvError as error:
                     if not error.retryable and error.outcome is Outcome.NOT_APPLIED:
-                        raise StartupError(f"{target} does not let this node in: {error.message}") from None
+                        raise StartupError(f"{target} refused this node's join request: {error.message}") from None
                     problem = error.message
             warnings.make(f"not admitted yet, retrying: {problem}")
             await _pause(
@@ -302,7 +302,7 @@ class Joiner:
                 await self._ask(member.rest)
                 return
             except DkvError as error:
-                log.info("%s does not let this node in yet: %s", member.name, error)
+                log.info("the join request to %s has not succeeded yet: %s", member.name, error)
 
     async def _is_listed(self, components: Components) -> bool | None:
         """Return whether this node is a member, or None if no other member has a list that it can confirm.

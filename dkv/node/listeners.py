@@ -99,7 +99,7 @@ async def _bindable(host: str) -> str:
     ips = await ips_of(host)
     local = [ip for ip in ips if is_local(ip)]
     if not local:
-        raise NotFound(f"it leads to {', '.join(ips)}, which is not this machine")
+        raise NotFound(f"it resolves to {', '.join(ips)}, which is not this machine")
     return host if local == ips else local[0]
 
 
@@ -112,7 +112,12 @@ async def _gossip_address(endpoint: Endpoint, bound: GossipAddress) -> GossipAdd
 
     ip = bound.host if host == endpoint.listen.host else await _with_retries(f"the advertised name {host}", own)
     if is_loopback(ip) and not is_loopback(host):
-        log.warning("%s is %s here, which no other host can reach: give --advertise-gossip an IP address", host, ip)
+        log.warning(
+            "%s resolves to the loopback address %s, which no other host can reach: give --advertise-gossip an IP "
+            "address",
+            host,
+            ip,
+        )
     return GossipAddress(ip, port)
 
 
@@ -126,8 +131,8 @@ async def _with_retries(what: str, look_up: Callable[[], Awaitable[str]]) -> str
         except NotFound as error:
             if loop.time() >= give_up:
                 raise StartupError(
-                    f"{what}: {error}, also after {NAME_TIMEOUT_S:g} s. The data are untouched; correct the name, or "
-                    "give an IP address."
+                    f"{what}: {error} (retried for {NAME_TIMEOUT_S:g} s). The data are untouched; correct the name, "
+                    "or give an IP address."
                 ) from None
             if not has_warned:
                 log.warning("%s: %s; waiting for it, up to %g s", what, error, NAME_TIMEOUT_S)

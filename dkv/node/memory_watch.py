@@ -52,7 +52,9 @@ class MemoryWatch:
         if quota.is_full != was_full:
             news = "is full, so sets are refused" if quota.is_full else "has room again"
             sizes = map(format_size, (quota.used_bytes, quota.limit.size_bytes))
-            log.warning("the store %s: it takes %s of the %s that %s allows", news, *sizes, quota.limit.node)
+            log.warning(
+                "the store %s: it uses %s of the %s memory quota set by node %s", news, *sizes, quota.limit.node
+            )
 
     def _smallest_limit(self) -> Limit:
         """Return the smallest limit of any member. A member that is down counts: the state must fit on its return."""

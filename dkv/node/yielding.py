@@ -145,7 +145,7 @@ class Yielding:
             log.error("%s", why)
         else:
             why = ""
-            log.warning("this restored node serves again, because cluster %s does not", before)
+            log.warning("this restored node serves requests again, because cluster %s has stopped serving them", before)
         self._on_change(why)
 
     def _note_related(self) -> None:

@@ -44,13 +44,15 @@ def settings_after(table: Table, order: SettingsOrder) -> Settings:
     """Return the settings that result from ``order``. Raises ``BadRequest``."""
     if isinstance(order.groups, int) and 0 < order.groups < len(table.groups):
         raise BadRequest(
-            f"The cluster has {len(table.groups)} groups, and their number only grows. Nothing was changed."
+            f"The cluster has {len(table.groups)} groups, and the number of groups cannot be reduced. Nothing was "
+            "changed."
         )
     given = {name: value for name, value in msgspec.structs.asdict(order).items() if value is not None}
     settings = msgspec.structs.replace(table.settings, **given)
     if not table.version and settings.groups == 1 and settings != table.settings:
         raise BadRequest(
-            "The cluster has one group, in which every node votes. Nothing was changed; set the number of groups too."
+            "This setting applies only to a sharded cluster, and this cluster has one group. Nothing was changed; set "
+            "the number of groups too."
         )
     return settings
 
@@ -58,13 +60,20 @@ def settings_after(table: Table, order: SettingsOrder) -> Settings:
 def check(table: Table, order: MoveOrder) -> None:
     """Raise ``BadRequest`` unless ``order`` names exactly one kind of move, for a group to which it can apply."""
     if sum(map(bool, (order.slots, order.source, order.leader))) != 1 or bool(order.source) != bool(order.target):
-        raise BadRequest("A move names a group, and one of: slots; from and to; leader. Nothing was changed.")
+        raise BadRequest(
+            'A move needs "group" and exactly one of: "slots" (to move slots), "from" with "to" (to move a replica), '
+            'or "leader" (to transfer leadership). Nothing was changed.'
+        )
     if not table.version:
         raise BadRequest("The cluster is not sharded, so nothing can move. Give it more groups first: see dkv shards.")
     if order.group not in table.groups:
-        raise BadRequest(f"There is no group {order.group}; they are 1 to {len(table.groups)}. Nothing was changed.")
+        raise BadRequest(
+            f"There is no group {order.group}; the groups are 1 to {len(table.groups)}. Nothing was changed."
+        )
     if order.source and order.group == HOME:
-        raise BadRequest(f"Every node has a replica of group {HOME}. Nothing was changed.")
+        raise BadRequest(
+            f"Every node has a replica of group {HOME}, so its replicas cannot be moved. Nothing was changed."
+        )
 
 
 def shift_of(table: Table, picture: ClusterReport, order: MoveOrder) -> Shift:

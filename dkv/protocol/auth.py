@@ -133,7 +133,7 @@ def validate_name(name: str) -> None:
     """Raise ``BadRequest`` if the name is invalid or reserved."""
     if not _NAME.fullmatch(name) or name in (ROOT.name, ANYBODY.name):
         raise BadRequest(
-            f"{name[:100]!r} cannot name a token. A name has up to 128 letters, digits and _.@- and begins with a "
-            "letter or digit; anonymous is taken, and so is root, which is changed in the nodes' --token-file. Nothing "
-            "was done."
+            f"{name[:100]!r} is not a valid token name. A name has up to 128 letters, digits and _.@- and begins with "
+            "a letter or digit. The names anonymous and root are reserved; to change the root token, edit the nodes' "
+            "--token-file. Nothing was done."
         )

@@ -162,7 +162,7 @@ def _read_head(read: Callable[[int], bytes]) -> tuple[int, Manifest, bytes]:
     if not prologue:
         raise BadBackup("it is empty")
     if not MAGIC.startswith(prologue[: len(MAGIC)]):
-        raise BadBackup("it does not begin as a backup of dkv does")
+        raise BadBackup("it does not begin with the header of a dkv backup")
     if len(crc) < _CRC.size:
         raise BadBackup("it is cut short within its first bytes")
     _, version, length = _PROLOGUE.unpack(prologue)

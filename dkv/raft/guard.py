@@ -83,7 +83,7 @@ class Guard:
         if message.acknowledged_index > log.last_index or (message.acknowledged_index and term < message.term):
             raise Damaged(
                 f"it has acknowledged entry {message.acknowledged_index} in term {message.term}, but its log ends at "
-                f"entry {log.last_index} and term {term}: its files were put back to an earlier state"
+                f"entry {log.last_index} and term {term}: its files were rolled back to an earlier state"
             )
 
     def judge_append(self, message: AppendEntries, log: LogView, commit_index: int) -> Judged:

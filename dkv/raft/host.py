@@ -385,7 +385,9 @@ class Host:
 
     def _refuse_frame(self, reason: str, what: str) -> None:
         if reason not in self.refused_frames:
-            log.warning("frame refused (%s) %s; further ones are only counted", reason, what)
+            log.warning(
+                "Raft message rejected (%s) %s; further ones of this kind are counted, but not logged", reason, what
+            )
         self.refused_frames[reason] = self.refused_frames.get(reason, 0) + 1
 
     def peer_up(self, node: NodeId) -> None:
@@ -705,7 +707,7 @@ class Host:
 
     def _stall(self, error: DiskFull) -> None:
         if not self.space.full:
-            log.error("the disk is full: this node neither sends nor answers until there is room (%s)", error)
+            log.error("the disk is full: this node stops taking part in Raft until space is freed (%s)", error)
         self._phase = Phase.STALLED
         self.space.full = True
         for hosted in self._groups.values():

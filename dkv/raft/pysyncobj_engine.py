@@ -55,8 +55,8 @@ def check_pin() -> None:
     source = inspect.getsource(engine).encode()
     if VERSION != _PINNED_VERSION or hashlib.sha256(source).hexdigest() != _PINNED_SHA256:
         raise FatalError(
-            f"pysyncobj {VERSION} is not the audited {_PINNED_VERSION}; "
-            f"dkv's safety rests on that very code: install pysyncobj=={_PINNED_VERSION}"
+            f"pysyncobj {VERSION} is not the audited {_PINNED_VERSION}; dkv's safety depends on exactly that code: "
+            f"install pysyncobj=={_PINNED_VERSION}"
         )
 
 

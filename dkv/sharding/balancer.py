@@ -114,7 +114,7 @@ class Balancer:
                 try:
                     await self._poll_unsharded()
                 except DkvError as error:
-                    log.info("the leadership was not moved away from a cut link: %s", error)
+                    log.info("could not transfer leadership to work around a broken link between nodes: %s", error)
             await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _poll_unsharded(self) -> None:
@@ -212,8 +212,8 @@ class Balancer:
                 return
             if settings.groups == tables.PER_NODE and replica.machine.feature_level < features.GROUPS_PER_NODE:
                 raise UpgradePending(
-                    "A group for each node needs version 0.7 at every member. Nothing was changed; GET /status lists "
-                    "the older members."
+                    "--groups per-node needs version 0.7 at every member. Nothing was changed; GET /status lists the "
+                    "older members."
                 )
             table = replace(table, settings=settings, settled_for=())
             if table.version:
@@ -247,7 +247,9 @@ class Balancer:
             shift.target not in routing.table.groups[group].hosts
             or shift.source in routing.table.groups[group].replicas
         ):
-            raise MembershipRefused(f"The replica has not stayed at {order.target}; dkv shards says why.")
+            raise MembershipRefused(
+                f"The move of the replica to {order.target} was abandoned or undone; run dkv shards to see why."
+            )
 
     async def _move_slots(self, slots: list[int], group: int, deadline: float, progress: Progress) -> None:
         routing = self._routing

@@ -117,7 +117,8 @@ class Comparer:
         known = self._dissenting.get(group, frozenset())
         if found.contradicted_at is not None:
             raise Damaged(
-                f"its state of group {group} at entry {found.contradicted_at} is not the majority's ({names})"
+                f"its state of group {group} at entry {found.contradicted_at} differs from that of the majority "
+                f"({names})"
             )
         if found.dissenting - known:
             log.error("in group %d this node has different data at the same log index than %s", group, names)

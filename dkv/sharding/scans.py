@@ -251,7 +251,9 @@ class ShardedScans:
         try:
             return await _filled(read, query, len(holds))
         except NoLeader:
-            raise Compacted(f"A replica that kept a part of this scan's state is gone. {AGAIN}") from None
+            raise Compacted(
+                f"A replica that held part of this scan's snapshot is no longer available. {AGAIN}"
+            ) from None
 
     def _release(self, holds: Holds) -> None:
         for group, held in holds.items():

@@ -92,11 +92,11 @@ def decode_cursor(text: str, cluster: str) -> Cursor:
         token = _decode(urlsafe_b64decode(text.encode("ascii") + b"=" * (-len(text) % 4)))
     except (ValueError, *UNREADABLE):  # binascii.Error and UnicodeEncodeError are ValueErrors
         raise BadRequest(
-            f"{text[:40]!r} is not a page token; send one as it came from this cluster, or none."
+            f"{text[:40]!r} is not a page token; send a token exactly as this cluster returned it, or omit it."
         ) from None
     if token.cluster != fingerprint(cluster):
         raise BadRequest(
-            "The token is from another cluster: that one was replaced (restored, recovered or recreated), or this "
-            "address is not its own. What was read there may not hold here; read the keys again, without a token."
+            "The token is from another cluster: either the cluster was restored, recovered or recreated since, or "
+            "this is the wrong address. Earlier reads may be out of date; read the keys again, without a token."
         )
     return token

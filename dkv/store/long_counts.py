@@ -44,8 +44,8 @@ class LongCounts:
                         return count, version
         except TimeoutError:
             raise Timeout(
-                "The count did not end in time: it examines each key while slots move or many keys have just expired. "
-                "Nothing was changed; try again, or allow more time.",
+                "The count timed out. Counting is slow while slots are moving or after many keys have expired, "
+                "because it must then examine each key. Nothing was changed; try again, or allow more time.",
                 outcome=Outcome.NOT_APPLIED,
             ) from None
 

@@ -272,15 +272,25 @@ def query_of(scan: Scan, token: Cursor | None) -> Query:
     if token is None:
         return Query(scan.prefix or "", scan.after, scan.limit, scan.keys_only, scan.delimiter)
     if token.after is None:
-        raise BadRequest("This token tells a watch where to begin. For the next page, send the field next as token.")
+        raise BadRequest(
+            "This is a token for starting a watch, not a page token. For the next page, send the reply's field "
+            '"next" as ?token=.'
+        )
     prefix = token.after[: token.prefix_chars]
     if scan.held and token.held is None:
-        raise BadRequest("The token is from a scan without snapshot; ask for snapshot from the first page on.")
+        raise BadRequest(
+            "The token is from a scan without snapshot; to read a snapshot, restart the scan with the parameter "
+            "snapshot."
+        )
     if scan.prefix not in (None, prefix):
-        raise BadRequest(f"The token is from a scan of {prefix[:100]!r}, and prefix is {scan.prefix!r:.100}.")
+        raise BadRequest(
+            f"The token is from a scan of {prefix[:100]!r}, but this request's prefix is {scan.prefix!r:.100}."
+        )
     delimiter = token.delimiter if isinstance(token, FolderCursor) else ""
     if scan.delimiter not in ("", delimiter):
-        raise BadRequest("The token is from a scan without this delimiter; send it from the first page on.")
+        raise BadRequest(
+            "The token is from a scan without this delimiter; to use the delimiter, restart the scan with it."
+        )
     return Query(prefix, token.after, scan.limit, scan.keys_only, delimiter)
 
 

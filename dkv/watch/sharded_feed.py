@@ -186,8 +186,8 @@ class ShardedFeed:
         self._revocation.check()
         if NO_CUT in places and (slot := places[NO_CUT].index) != SLOTS and slots_under(prefix) != [slot]:
             raise BadRequest(
-                "The token is from a scan of the keys with one {tag}, and says nothing of other keys. Watch the "
-                "scan's prefix, or scan the prefix that you want to watch."
+                "The token is from a scan of the keys with one hash tag ({tag}), so it cannot start a watch of other "
+                "keys. Watch the scan's prefix, or scan the prefix that you want to watch."
             )
         self._tasks.spawn(self._begin(dict(places), deadline), ticket)
 
@@ -240,7 +240,9 @@ class ShardedFeed:
         if not is_cut or not places.keys() <= self._routing.table.groups.keys():
             await self._routing.confirm(deadline)
             if not places.keys() <= self._routing.table.groups.keys():
-                raise BadRequest("The token names a group that this cluster does not have; begin again without one.")
+                raise BadRequest(
+                    "The token names a group that this cluster does not have; start the watch again without a token."
+                )
         if not is_cut:
             places = dict(enumerate(await self._completed(places, deadline), HOME))
         places = {group: places.get(group, START) for group in sorted(self._routing.table.groups)}

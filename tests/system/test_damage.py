@@ -245,7 +245,7 @@ def test_a_directory_that_was_put_back_is_exposed_by_the_leader(start: Start, tm
     (tmp_path / "yesterday").rename(directory)
 
     back = start(follower.name, *patient, wait=False).wait_damaged()
-    assert "put back" in back.ready["what"]
+    assert "rolled back" in back.ready["what"]
     assert back.wait_ready().ready["identity"] != peer
     assert_whole(back)
 
@@ -331,7 +331,7 @@ def test_a_leader_that_a_majority_contradicts_stops_and_mends_itself(start: Star
     assert wrong.settled("POST", "/leader", {"target": "n2"}).status == 200
     with urlopen(f"http://{wrong.ready['rest']}/v1/watch", timeout=PATIENCE_S) as watch:
         start("n3", "--join", second.ready["gossip"], *brisk)
-        assert "is not the majority's (n2, n3)" in wrong.wait_damaged().ready["what"]
+        assert "differs from that of the majority (n2, n3)" in wrong.wait_damaged().ready["what"]
         assert b"event: end" in watch.read(), "a damaged node tells its watchers"
     assert wrong.wait_ready().ready["identity"] != former
     assert wrong.get("answer") == "right"

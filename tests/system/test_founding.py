@@ -154,7 +154,7 @@ def test_two_clusters_of_several_stay_apart(hand: Hand) -> None:
     hand.start("n2", wait=False)
     hand.start("n3")
     hand.nodes["n2"].wait_ready()
-    eventually(said(hand.nodes["n3"], "n1, at", "belongs to another cluster", "unless others have joined it"), True)
+    eventually(said(hand.nodes["n3"], "n1, at", "belongs to another cluster", "unless other nodes have joined"), True)
     eventually(said(fourth, "n3, at", "belongs to another cluster"), True)
     hand.nodes["n3"].put("late", "3")
     again.put("young", "3")

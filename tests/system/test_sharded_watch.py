@@ -109,7 +109,7 @@ def test_every_change_once_through_sharding_moves_and_a_lost_group(start: Start)
         eventually(lambda: stories(late), since)
         assert stories(islice(watch(nodes[2], "k", whole), len(late))) == since
         assert [event.val for event in islice(watch(nodes[0], "k{t}", tagged), 10)] == since["k{t}"]
-        with pytest.raises(BadRequest, match="says nothing of other keys"):
+        with pytest.raises(BadRequest, match="cannot start a watch of other keys"):
             watch(nodes[0], "k", tagged)
 
         table, others = shards(victim), [node for node in nodes if node is not victim]

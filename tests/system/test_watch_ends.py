@@ -79,7 +79,7 @@ def test_a_watch_says_that_its_cluster_was_replaced(start: Start, tmp_path: Path
         with pytest.raises(ClusterReplaced):
             next(events)
         refusal = other.ask("GET", f"/v1/watch?from={events.token}")
-        assert (refusal.status, "was replaced" in refusal.json["error"]) == (400, True)
+        assert (refusal.status, "from another cluster" in refusal.json["error"]) == (400, True)
 
 
 def example(page: str, language: str, word: str) -> str:

@@ -163,8 +163,8 @@ class Admission:
         """Reserve room for a large body. Raises ``Busy``."""
         if self.body_bytes + size_bytes > self._limits.in_flight_body_bytes_max:
             raise Busy(
-                f"The request bodies that this node holds come to {self.body_bytes} bytes already. "
-                "Nothing was done; retry in a moment.",
+                f"This node has reached its memory limit for request bodies ({self.body_bytes} bytes in use). Nothing "
+                "was done; retry in a moment.",
                 retry_after_s=1.0,
             )
         self.body_bytes += size_bytes

@@ -64,8 +64,8 @@ class Relay:
         except (OSError, ValueError) as error:
             why = not_connected(error).reason
         raise NotReady(
-            f"Only {self._source.id} keeps the changes after your last id, and it does not send them now ({why}). "
-            "Nothing is lost yet; reconnect with the last id."
+            f"Only {self._source.id} still has the changes after this watch's last event, and fetching them from it "
+            f"failed ({why}). Nothing is lost yet; reconnect with the id of the last event."
         )
 
     async def _open(self, streams: ExitStack) -> tuple[Stream, int]:

@@ -118,7 +118,9 @@ class AdminRoutes:
     async def greeting(self, exchange: Exchange) -> Response:
         """``GET /``: lists the endpoints, and gives a ready-to-run command with the address that the client used."""
         if _KEY_IN_QUERY.search(exchange.query):
-            raise BadRequest("A key goes into the path: GET /v1/kv/KEY reads it. GET / alone lists what there is.")
+            raise BadRequest(
+                "A key goes into the path: GET /v1/kv/KEY reads it. GET / without a query lists the endpoints."
+            )
         command = '{"cmd": "set", "key": "a", "val": "b"}'
         hint = f"curl -sSL {shlex.quote(f'{exchange.scheme}://{exchange.reached_at()}/')} -d '{command}'"
         document = {"dkv": "a replicated key-value store", "try": hint, "endpoints": ENDPOINTS}

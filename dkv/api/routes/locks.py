@@ -218,7 +218,8 @@ class LockRoutes:
         limit = exchange.integer("limit")
         if limit is not None and not 1 <= limit <= PAGE_LOCKS_MAX:
             raise BadRequest(
-                f"limit is {limit}; a reply has 1 to {PAGE_LOCKS_MAX} locks. For more, continue with after=NAME."
+                f"limit is {limit}; it must be 1 to {PAGE_LOCKS_MAX}. To list more locks, ask again with after=NAME, "
+                "the last name in the reply."
             )
         inspected = await self._store.keys.inspect(
             lambda machine: machine.locks.page(prefix, after, limit or PAGE_LOCKS_MAX, machine.clock_ms),
@@ -307,7 +308,10 @@ class LockRoutes:
         deadline = exchange.deadline(self._timeout_s)
         if token is not None:
             if wait_s or "label" in exchange.parameters:
-                raise BadRequest("token renews a lock that you hold; wait and label are only for asking for one.")
+                raise BadRequest(
+                    "token cannot be combined with wait or label: token renews a lock that you hold, and wait and "
+                    "label are for acquiring one."
+                )
             result = await self._write(exchange, locks.renew_lock(name, id, ttl_ms, token, command_id), deadline)
             return self._held(exchange, name, self._renewed(name, token, result), submitted_at)
         queue_ms = int((wait_s + PLACE_S) * 1000) if wait_s else 0

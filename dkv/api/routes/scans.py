@@ -164,12 +164,12 @@ def plan_scan(exchange: Exchange) -> Scan:
     limit = exchange.integer("limit")
     if limit is not None and not 1 <= limit <= PAGE_KEYS_MAX:
         raise BadRequest(
-            f"limit is {limit}; a page has 1 to {PAGE_KEYS_MAX} keys. For more, continue with the next of each page "
-            "as token."
+            f'limit is {limit}; it must be 1 to {PAGE_KEYS_MAX}. To get more keys, send the reply\'s field "next" as '
+            "?token= in another request."
         )
     token = parameters.get("token")
     if token is not None and "after" in parameters:
-        raise BadRequest("token and after both say where the page begins; send one of them.")
+        raise BadRequest("The parameters token and after cannot be combined; send one of them.")
     level = exchange.level()
     delimiter = parameters.get("delimiter", "")
     if len(delimiter) > DELIMITER_CHARS_MAX:

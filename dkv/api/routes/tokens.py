@@ -113,7 +113,9 @@ class TokenRoutes:
         # Without ``cas``, this write could bring back a token that was revoked a moment ago.
         command = _put(name, row, cas=system[ROW_PREFIX + name].revision)
         if row != before and (await self._write(exchange, command)).code is Code.CAS_MISMATCH:
-            raise CasMismatch(f"Token {name} was changed or revoked just now. Nothing was changed; look at it again.")
+            raise CasMismatch(
+                f"Token {name} was changed or revoked just now. Nothing was changed; read the token again, then retry."
+            )
         return self._envelope.json(exchange, _shown(name, row))
 
     async def _revoke(self, exchange: Exchange) -> Response:
@@ -146,8 +148,8 @@ def _refuse_anonymous(exchange: Exchange) -> None:
     exchange.parse_parameters(frozenset())
     if exchange.grant is ANYBODY:
         raise Forbidden(
-            "Tokens are managed with an admin's token. Nothing was done; start all nodes with --token-file, and show "
-            "the root token that is in it."
+            "Tokens are managed with an admin's token. Nothing was done; start all nodes with --token-file, and send "
+            "the root token from that file with the request."
         )
 
 
@@ -167,7 +169,10 @@ def _parse(body: bytes, kind: type[R]) -> R:
         ) from None
     prefixes = (*rights.read, *rights.write)
     if len(prefixes) > PREFIXES_MAX or len(body) > BODY_BYTES_MAX:
-        raise TooLarge(f"A token has at most {PREFIXES_MAX} prefixes in {BODY_BYTES_MAX} bytes. Nothing was done.")
+        raise TooLarge(
+            f"A token's rights are limited to {PREFIXES_MAX} prefixes and {BODY_BYTES_MAX} bytes of JSON. Nothing was "
+            "done."
+        )
     refuse_repeated_fields(body)
     for prefix in filter(None, prefixes):
         validate_key(prefix)

@@ -98,7 +98,7 @@ def parse_txn(body: bytes, key_in_header: str = "", has_replies: bool = True) ->
         raise BadRequest(f"The body is not a transaction: {why_no_json(error, body)}. Example: {EXAMPLE}") from None
     refuse_repeated_fields(body, _strings_in(asked))
     if not asked.then and not asked.otherwise:
-        raise BadRequest(f"The transaction does nothing: it needs commands in then, or in else. Example: {EXAMPLE}")
+        raise BadRequest(f'The transaction does nothing: it needs commands in "then" or "else". Example: {EXAMPLE}')
     transaction = Transaction(
         [_compare(each) for each in asked.compare],
         [to_command(each) for each in asked.then],
@@ -124,8 +124,8 @@ def _compare(body: CompareBody) -> Compare:
     given = [name for name in ("val", "revision", "created", "exists") if getattr(body, name) is not None]
     if len(given) != 1:
         raise BadRequest(
-            f"The comparison of key {quoted(body.key)} has {' and '.join(given) or 'nothing to compare'}; "
-            "it needs one of val, revision, created and exists."
+            f"The comparison of key {quoted(body.key)} has {' and '.join(given) or 'nothing to compare'}; it needs "
+            "exactly one of val, revision, created and exists."
         )
     relation = RELATIONS.get(body.op)
     if relation is None:

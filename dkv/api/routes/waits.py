@@ -96,6 +96,6 @@ def _condition(exchange: Exchange) -> Callable[[Row | None], bool]:
         case "changed" | None, int():
             return lambda row: _revision(row) != revision
     raise BadRequest(
-        f"until is {quoted(until)}. "
-        "Wait with until=exists, with until=gone, or with revision=N until the key is at another one."
+        f"until is {quoted(until)}. Send exactly one of until=exists, until=gone and revision=N, which waits until "
+        "the key's revision is no longer N."
     )

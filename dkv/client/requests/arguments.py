@@ -70,8 +70,8 @@ def revision(name: str, value: object) -> int:
         number = -1
     if not 0 <= number <= REVISION_MAX:
         raise BadArgument(
-            f"{name} is {_shown(value)}; it must be a revision as set and get_row return it, or 0: only if the "
-            "key is absent. Nothing was sent."
+            f"{name} is {_shown(value)}; it must be a revision, as returned by set() or get_row(), or 0 for an absent "
+            "key. Nothing was sent."
         )
     return number
 

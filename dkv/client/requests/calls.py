@@ -463,7 +463,8 @@ def json_body(document: Any) -> bytes:
         return msgspec.json.encode(document)
     except UnicodeEncodeError as error:
         raise BadArgument(
-            "A key or value holds half a character (a lone surrogate, from bytes that are not UTF-8); nothing was sent."
+            "A key or value is not valid Unicode (it has a lone surrogate, from bytes that are not UTF-8); nothing "
+            "was sent."
         ) from error
     # Only fields that ``arguments`` does not know can cause these.
     except (TypeError, ValueError, OverflowError, RecursionError) as error:

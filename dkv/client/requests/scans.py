@@ -131,7 +131,7 @@ def _query(**parameters: str | int) -> str:
     try:
         return urlencode(parameters, errors="strict")
     except UnicodeEncodeError as error:
-        raise BadArgument("The prefix holds half a character (a lone surrogate); nothing was sent.") from error
+        raise BadArgument("The prefix is not valid Unicode (it has a lone surrogate); nothing was sent.") from error
 
 
 class Paging(Generic[T]):

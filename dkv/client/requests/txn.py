@@ -94,7 +94,9 @@ class Txn(Generic[R]):
         given = {"val": value, "revision": revision, "created": created, "exists": exists}
         named = {name: each for name, each in given.items() if each is not None}
         if len(named) != 1:
-            raise BadArgument("compare takes one of value, revision, created and exists; call it again for another.")
+            raise BadArgument(
+                "compare() takes exactly one of value, revision, created and exists; call it once for each condition."
+            )
         return replace(self, compares=(*self.compares, {"key": key, "op": op, **named}))
 
     def then(self, *commands: Command) -> Txn[R]:

@@ -79,5 +79,5 @@ def choose_own(ips: Sequence[str], bound: str, current: str = "", is_ours: Calla
     """
     usable = [ip for ip in ips if bound == "::" or (":" in ip) == (":" in bound)]
     if not usable:
-        raise NotFound(f"it has no {'IPv6' if ':' in bound else 'IPv4'} address, which {bound} needs")
+        raise NotFound(f"it has no {'IPv6' if ':' in bound else 'IPv4'} address, but the node listens on {bound}")
     return min(usable, key=lambda ip: (ip != bound, is_loopback(ip), not is_ours(ip), ip != current))

@@ -186,7 +186,7 @@ class RequestReader:
             if (request := self._take(fields)) is not None:
                 requests.append(request)
         if len(self._data) > STRUCT_BYTES_MAX:
-            raise BadPacket(f"a request of more than {STRUCT_BYTES_MAX} bytes")
+            raise BadPacket(f"the request exceeds {STRUCT_BYTES_MAX} bytes")
         return requests
 
     def _take(self, fields: Fields) -> Request | None:

@@ -49,7 +49,7 @@ def read_name(value: Value) -> str:
     """Read a member's name, which must not be empty. The result is safe to log and print."""
     name = read_name_or_nothing(value)
     if not name:
-        raise BadPacket("a member without a name")
+        raise BadPacket("a member's name is empty")
     return name
 
 

@@ -77,9 +77,11 @@ class Header(msgspec.Struct, frozen=True):
 def encode(exchange: PushPull) -> bytes:
     """Encode a push/pull, including its type byte. Raises ``TooLarge``."""
     if len(exchange.nodes) > NODES_MAX:
-        raise TooLarge(f"a push/pull of {len(exchange.nodes)} members, the limit is {NODES_MAX}")
+        raise TooLarge(f"the push/pull message has {len(exchange.nodes)} members, the limit is {NODES_MAX}")
     if len(exchange.user_state) > USER_STATE_BYTES_MAX:
-        raise TooLarge(f"a user state of {len(exchange.user_state)} bytes, the limit is {USER_STATE_BYTES_MAX}")
+        raise TooLarge(
+            f"the push/pull user state has {len(exchange.user_state)} bytes, the limit is {USER_STATE_BYTES_MAX}"
+        )
     header = {
         "Join": boolean(exchange.join),
         "Nodes": integer(len(exchange.nodes)),

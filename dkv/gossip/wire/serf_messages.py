@@ -203,7 +203,7 @@ def encode(message: SerfMessage) -> bytes:
 def decode(payload: bytes) -> SerfMessage:
     """Decode the payload of a ``messages.User``. Raises ``BadPacket``."""
     if not payload:
-        raise BadPacket("an empty Serf message")
+        raise BadPacket("the Serf message is empty")
     kind = payload[0]
     if kind != SerfType.RELAY and kind not in _READERS:
         raise BadPacket(f"unknown or unexpected Serf message type {kind}")

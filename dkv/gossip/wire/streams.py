@@ -58,7 +58,7 @@ def encode_stream(message: StreamMessage, envelope: Envelope = PLAIN, *, diallin
     """
     data = _encode(message)
     if len(data) > STREAM_BYTES_MAX:
-        raise TooLarge(f"a message of {len(data)} bytes over TCP, the limit is {STREAM_BYTES_MAX}")
+        raise TooLarge(f"the TCP message has {len(data)} bytes, the limit is {STREAM_BYTES_MAX}")
     return wrap_stream(data, envelope, dialling=dialling, nonce=nonce)
 
 

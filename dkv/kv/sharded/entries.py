@@ -341,7 +341,7 @@ def step_of(command: Command) -> Step:
     try:
         return _decoder.decode(command.value)
     except UNREADABLE as error:
-        raise BadBatch(f"a step between groups that cannot be read: {error}") from None
+        raise BadBatch(f"the SHARD command cannot be decoded: {error}") from None
 
 
 def needs(step: Step) -> KeySet | None:

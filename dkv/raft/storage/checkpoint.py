@@ -166,7 +166,7 @@ def check_prologue(data: bytes) -> int:
         raise CheckpointCorrupt("it is not a checkpoint")
     version: int = PROLOGUE.unpack(data[: PROLOGUE.size])[1]
     if version > FORMAT_OF_SEED:
-        raise CheckpointCorrupt(f"it has format {version}, and this dkv knows {FORMAT_OF_SEED}")
+        raise CheckpointCorrupt(f"it has format {version}, and this dkv reads formats up to {FORMAT_OF_SEED}")
     if version < FORMAT:
         raise CheckpointCorrupt(f"unknown checkpoint format {version}")
     return version
@@ -186,7 +186,10 @@ def decode_header(data: bytes) -> CheckpointHeader:
     except (msgspec.MsgspecError, ValueError) as error:
         raise CheckpointCorrupt(f"its header cannot be read ({error})") from error
     if header.previous.index + 1 != header.last.index:
-        raise CheckpointCorrupt(f"its base is {header.previous.index}, {header.last.index}")
+        raise CheckpointCorrupt(
+            f"its header is invalid: its last two log indexes, {header.previous.index} and {header.last.index}, are "
+            "not consecutive"
+        )
     return header
 
 
@@ -267,7 +270,10 @@ class FileCheckpoints:
             raise CheckpointCorrupt(f"{self.path(index)} is missing") from None
         if (file.header.group, file.header.last.index) != (self._group, index):
             file.close()
-            raise CheckpointCorrupt(f"{self.path(index)} is of group {file.header.group}, at {file.header.last.index}")
+            raise CheckpointCorrupt(
+                f"{self.path(index)} holds the wrong checkpoint: that of group {file.header.group} at index "
+                f"{file.header.last.index}"
+            )
         if file.header.cluster != self._cluster:
             file.close()
             raise CheckpointCorrupt(f"{self.path(index)} belongs to another cluster ({file.header.cluster})")
@@ -330,7 +336,9 @@ class FileCheckpoints:
     def _admit(self, header: CheckpointHeader) -> Path:
         """Return the path for a new checkpoint, after renaming any file of another cluster that is there."""
         if (header.cluster, header.group) != (self._cluster, self._group):
-            raise CheckpointCorrupt(f"a snapshot of group {header.group} of cluster {header.cluster}, not of ours")
+            raise CheckpointCorrupt(
+                f"the snapshot belongs to another group or cluster (group {header.group} of cluster {header.cluster})"
+            )
         path = self.path(header.last.index)
         if self._is_foreign(header.last.index):
             with disk_errors(path):
@@ -390,7 +398,7 @@ class OpenCheckpoint:
                 digest.add_block(*record)
                 yield record[1]
             if digest.footer() != self._footer:
-                raise CheckpointCorrupt("its blocks are not those that were written")
+                raise CheckpointCorrupt("its blocks do not match the checksum in its footer")
 
     def close(self) -> None:
         """Close the file, which frees its disk space if it has been unlinked."""

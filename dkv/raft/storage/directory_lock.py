@@ -100,9 +100,9 @@ class DirectoryLock:
         try:
             if not is_named(directory, self._directory_status):
                 raise ForeignFiles(
-                    f"the data directory {directory} was covered by a mount, moved, deleted or swapped while this node "
-                    "ran. Nothing was changed in what is at that path now; all that this node has acknowledged is in "
-                    "the directory that was there at its start. Put the right one in place, and start the node again"
+                    f"the data directory {directory} was covered by a mount, moved, deleted or swapped while this "
+                    "node ran. The directory now at that path was not changed; all acknowledged writes are in the "
+                    "original one. Put the original back, and start the node again"
                 )
             if not is_named(LOCK, self._file_status, self._directory_fd):
                 self._lock_file_again()

@@ -51,7 +51,7 @@ class Excerpt:
         self._offset += len(chunk)
         is_whole = self._records.count == self.block_count and not self._records.pending_bytes
         if not chunk or not (self.has_blocks or is_whole):
-            raise CheckpointCorrupt("its blocks are not those that were written")
+            raise CheckpointCorrupt("its blocks do not match the expected count or size")
 
     def log(self, size_bytes: int) -> Iterator[bytes]:
         """Yield the entries' records, in chunks of at most ``size_bytes``."""

@@ -71,7 +71,10 @@ def prepare(directory: Path, files: Files) -> bool:
             raise disk_full(directory / JOURNAL)
         return False
     _create(directory, files, identity, logs, FIRST_FORMAT, JOURNAL_BYTES, merged.database if wal else None)
-    log.info("%s is converted to a journal, which versions before 0.6 refuse", directory / DATABASE)
+    log.info(
+        "converted the Raft log %s to the journal format, which dkv versions before 0.6 cannot read",
+        directory / DATABASE,
+    )
     return True
 
 

@@ -338,7 +338,11 @@ class Storage:
                 log_creation.delete_wal(self._directory, self._files)
                 replace_file(self._files, self._directory / DATABASE, marker)
             except OSError as error:
-                log.warning("%s, which keeps older versions out, cannot be written: %s", DATABASE, error)
+                log.warning(
+                    "cannot write %s, the marker that stops older dkv versions from opening this directory: %s",
+                    DATABASE,
+                    error,
+                )
 
 
 def marked_identity(directory: Path, files: Files) -> bytes | None:

@@ -203,7 +203,7 @@ async def test_neither_a_burst_of_clients_nor_a_slow_body_keeps_a_probe_out(star
             reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
             with closing(writer):
                 writer.write(b"POST /leader HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n{")
-                assert b"did not arrive within 1 s" in await reader.read()
+                assert b"KiB in 1 s" in await reader.read()
 
 
 @pytest.mark.asyncio

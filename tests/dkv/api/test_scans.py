@@ -97,7 +97,7 @@ async def test_pages_of_one_state(start_edge: Any) -> None:
 @pytest.mark.parametrize(
     ("query", "says"),
     [
-        ("limit=1000000", "limit is 1000000; a page has 1 to 1000 keys. For more, continue"),
+        ("limit=1000000", "limit is 1000000; it must be 1 to 1000. To get more keys"),
         ("limit=0", "1 to 1000"),
         ("limit=x", "limit is 'x'"),
         ("token=abc", "'abc' is not a page token"),
@@ -124,7 +124,7 @@ async def test_tokens_that_mean_something_else(start_edge: Any) -> None:
             await edge.ask("GET", f"/v1/kv?prefix=b&token={page['next']}"),
             await edge.ask("GET", f"/v1/kv?snapshot&token={page['next']}"),
         ]
-    for answer, says in zip(refused, ("tells a watch", "is from a scan of ''", "from the first"), strict=True):
+    for answer, says in zip(refused, ("starting a watch", "is from a scan of ''", "restart the scan"), strict=True):
         assert (answer.status, says in answer.body["error"]) == (400, True), answer.body
 
 

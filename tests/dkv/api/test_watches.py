@@ -223,7 +223,7 @@ async def test_an_event_source_is_put_off_by_a_stream_and_refused_by_a_status(
         assert await put_off(f"?from={watched.feed.token((Place(10_000),))}", X_DKV_Timeout="50ms") == "TIMEOUT"
         other = Feed(watched.inside.host, watched.inside.replica, watched.inside.store, "c2")  # type: ignore[arg-type]
         answer = await edge.ask("GET", "/v1/watch", Accept=EVENTS, Last_Event_ID=other.token((Place(1),)))
-        assert (answer.status, "was replaced" in answer.body["error"]) == (400, True)
+        assert (answer.status, "from another cluster" in answer.body["error"]) == (400, True)
         watched.store.close("This node is damaged.")
         assert await put_off() == "NOT_READY"
         assert (await edge.ask("GET", "/v1/watch")).status == 503

@@ -456,7 +456,7 @@ def test_patience_is_a_finite_number_of_seconds(connect: Connect, timeout: Any) 
 
 
 def test_half_a_character_is_refused_here(node: Any, connect: Connect) -> None:
-    with pytest.raises(DkvError, match="half a character"):
+    with pytest.raises(DkvError, match="lone surrogate"):
         connect(node.address, timeout=PATIENT_S)("set", "k", "\ud800")
     assert node.seen == []
 

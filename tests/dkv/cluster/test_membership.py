@@ -443,7 +443,7 @@ async def test_a_leader_whose_disk_is_nearly_full_hands_over_to_a_voter_with_roo
 async def test_one_older_member_holds_the_feature_level_back_and_none_comes_in_after_it(cluster: Cluster) -> None:
     machine = cluster.replica.machine
     assert machine.feature_level == features.LATEST  # n1 was alone, and the others came with this version
-    with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which does not read"):
+    with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which is too old"):
         await cluster.join(N4, version="0.1.0")
     machine.feature_level = features.FIRST
     cluster.gossip.see(N3, version="0.1.0")

@@ -65,7 +65,7 @@ def test_who_holds_the_cluster_back(others, why):
 def test_a_node_that_does_not_read_what_is_written_is_not_let_in():
     check_version("n4", "0.1.0", features.FIRST)
     check_version("n4", dkv.__version__, features.LATEST)
-    with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which does not read"):
+    with pytest.raises(MembershipRefused, match=r"n4 runs dkv 0\.1\.0, which is too old"):
         check_version("n4", "0.1.0", features.LATEST)
 
 

@@ -24,7 +24,7 @@ HEALTHY = {"full": False, "io_error": False, "fsync_delay_s": 0.0, "volatile": F
         ({"fsync_delay_s": 61}, r"<= 60.*fsync_delay_s"),
         ({"fsync_delay_s": float("nan")}, "fsync_delay_s"),
         ({"fsync_delay_s": "1"}, "fsync_delay_s"),
-        ({"torn": True}, "set volatile as well"),
+        ({"torn": True}, 'requires "volatile"'),
     ],
 )
 def test_a_document_that_makes_no_sense_changes_nothing(faults, document, complaint):

@@ -53,14 +53,14 @@ def test_arming_replaces_what_was_armed(points, deaths):
 @pytest.mark.parametrize(
     ("wanted", "complaint"),
     [
-        ({"fsnyc": {"kill_at": 1}}, r"no point 'fsnyc'; known are: fsync, append\.before_commit, .*apply\.after"),
-        ({"fsync": {"kill_at": 0}}, r"fsync: say \{\"kill_at\": k\}"),
-        ({"fsync": {"kill_at": True}}, "fsync: say"),
-        ({"fsync": {"kill_at": 1.5}}, "fsync: say"),
-        ({"fsync": {"kill_at": 1, "twice": True}}, "fsync: say"),
-        ({"fsync": {}}, "fsync: say"),
-        ({"fsync": 3}, "fsync: say"),
-        ({"fsync": {"kill_at": 1}, "apply": {"kill_at": 1}}, "no point 'apply'"),
+        ({"fsnyc": {"kill_at": 1}}, r"no crash point 'fsnyc'; .* are: fsync, append\.before_commit, .*apply\.after"),
+        ({"fsync": {"kill_at": 0}}, r"fsync: expected \{\"kill_at\": N\}"),
+        ({"fsync": {"kill_at": True}}, "fsync: expected"),
+        ({"fsync": {"kill_at": 1.5}}, "fsync: expected"),
+        ({"fsync": {"kill_at": 1, "twice": True}}, "fsync: expected"),
+        ({"fsync": {}}, "fsync: expected"),
+        ({"fsync": 3}, "fsync: expected"),
+        ({"fsync": {"kill_at": 1}, "apply": {"kill_at": 1}}, "no crash point 'apply'"),
     ],
 )
 def test_an_order_that_makes_no_sense_changes_nothing(points, deaths, wanted, complaint):

@@ -167,5 +167,5 @@ def test_requests_cut_and_flipped(vector: Vector) -> None:
 def test_a_request_that_never_ends() -> None:
     reader = RequestReader()
     assert reader.feed(b"\x81\xa7Command\xdb\xff\xff\xff\xff") == []
-    with pytest.raises(BadPacket, match="more than"):
+    with pytest.raises(BadPacket, match="the request exceeds"):
         reader.feed(bytes(STRUCT_BYTES_MAX))

@@ -41,7 +41,7 @@ DAY_S = 86_400
         ({"overloaded_by": "10.0.0.7"}, "overloaded", None, "n1 gets large requests faster than it can serve"),
         ({"refuses_connections": True}, "connections_full", None, "n1 has reached its connection limit"),
         ({"files": 250, "files_max": 256}, "few_files", None, "n1 has 250 of 256 file descriptors open"),
-        ({"loses_log_lines": True}, "log_blocked", None, "n1 loses lines of its log"),
+        ({"loses_log_lines": True}, "log_blocked", None, "n1 is dropping log messages"),
         ({"memory": Memory(800, 1000, "n2", False)}, "memory_nearly_full", None, "n1's store is nearly full, with 800"),
         ({"memory": Memory(960, 1000, "n2", True)}, "memory_full", None, "n1's store is full, with 960 B of the 1000"),
         ({"certificate": Certificate(13 * DAY_S, 365 * DAY_S)}, "certificate_expiring", None, "n1's certificate"),

@@ -114,7 +114,7 @@ async def test_a_joiner_waits_until_gossip_shows_a_member_and_says_what_it_waits
 @pytest.mark.asyncio
 async def test_a_refusal_ends_the_start(monkeypatch: pytest.MonkeyPatch, error: Exception) -> None:
     monkeypatch.setattr(residence_module, "RETRY_S", 0.0)
-    with pytest.raises(StartupError, match=f"does not let this node in: {error}"):
+    with pytest.raises(StartupError, match=f"refused this node's join request: {error}"):
         await join(Members(p1=[error]), A)
 
 

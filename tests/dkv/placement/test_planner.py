@@ -318,7 +318,7 @@ def test_orders_that_cannot_be_carried_out(order, error, words):
 
 def test_groups_only_grow_and_flags_undo_nothing():
     table = Cluster(3).table
-    with pytest.raises(BadRequest, match="only grows"):
+    with pytest.raises(BadRequest, match="cannot be reduced"):
         orders.settings_after(table, SettingsOrder(groups=5))
     assert [order_of(groups, 5, table) for groups in (None, 1, AUTO, 6, 7)] == [None] * 4 + [SettingsOrder(7)]
     assert order_of(AUTO, 3, tables.unsharded(["n1"], "n1")) == SettingsOrder(AUTO, 3)

@@ -220,5 +220,5 @@ def test_with_the_guard_before_it_the_library_does_what_figure_2_says(history):
 )
 def test_a_log_must_bear_out_what_the_leader_remembers(acknowledged_index, term, is_damaged):
     message = AppendEntries(TERM, 7, TERM, 0, [], acknowledged_index=acknowledged_index)
-    with pytest.raises(Damaged, match="put back") if is_damaged else nullcontext():
+    with pytest.raises(Damaged, match="rolled back") if is_damaged else nullcontext():
         Guard(A).check_memory(message, WHOLE, term)

@@ -228,7 +228,7 @@ async def test_long_counts_wait_for_a_place_and_leave_no_view(expiring: Any, mon
     monkeypatch.setattr(long_counts, "PAUSE_S", 60.0)
     cancelled = [await begin_count(expiring) for _ in range(long_counts.AT_ONCE_MAX)]
     last = asyncio.create_task(expiring.store.count(count_of_jobs(), deadline=expiring.soon(60)))
-    with pytest.raises(Timeout, match="examines each key"):
+    with pytest.raises(Timeout, match="examine each key"):
         await expiring.store.count(count_of_jobs(), deadline=expiring.soon(0.05))
     assert len(expiring.replica.machine._rows.views) == long_counts.AT_ONCE_MAX
     monkeypatch.setattr(long_counts, "PAUSE_S", 0.0)

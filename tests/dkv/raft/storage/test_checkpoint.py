@@ -177,7 +177,7 @@ def test_a_snapshot_of_something_else_is_refused(store, tmp_path, cluster, group
     (tmp_path / "there").mkdir()
     sink = FileCheckpoints(tmp_path / "there", cluster, group).receive()
     send(store, 50, sink)
-    with pytest.raises(CheckpointCorrupt, match="not of ours"):
+    with pytest.raises(CheckpointCorrupt, match="belongs to another group or cluster"):
         sink.finish()
     assert os.listdir(tmp_path / "there") == []
 
@@ -222,7 +222,7 @@ def test_blocks_in_another_order_are_found_at_the_end(store, tmp_path):
     file = store.open(50)
     blocks = file.blocks()
     assert [next(blocks), next(blocks)] == [b"two--", b"one--"]
-    with pytest.raises(CheckpointCorrupt, match="not those that were written"):
+    with pytest.raises(CheckpointCorrupt, match="do not match the checksum"):
         next(blocks)
     file.close()
 
