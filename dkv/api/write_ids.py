@@ -121,8 +121,8 @@ class WriteIds:
         mark = marks.parse(header)
         if mark is None:
             raise BadRequest(
-                f"{marks.HEADER} is {header[:40]!r}; it must be a number, copied from the same header of a reply "
-                "received before the request's first attempt. Nothing was done."
+                f"{marks.HEADER} is {header[:40]!r}; it must be a number. Copy it from this header of an earlier "
+                "reply, and keep it unchanged in retries. Nothing was done."
             )
         if mark != marks.EARLIEST and not self._takes_marks:
             # The request has a real mark, but this node has not applied the feature level for marks yet. Ignoring the

@@ -54,8 +54,8 @@ _above = click.option(
     type=click.IntRange(min=0),
     default=0,
     metavar="REVISION",
-    help="Start new revisions and fencing tokens above this number. Even without this option, they jump ahead by at "
-    "least a billion.",
+    help="Start new revisions and fencing tokens above this number. They always start at least a billion above "
+    "the old ones, so that none is used twice.",
 )
 _partial = click.option("--partial", is_flag=True, help="Continue even if keys or log entries may be missing.")
 

@@ -117,7 +117,7 @@ class _LogJournal(Journal):
         self.log.truncate_from(self.log.first_index + offset)
 
     def deleteEntriesTo(self, offset: int) -> None:
-        raise FatalError("unexpected call: pysyncobj must not trim the log")
+        raise FatalError("bug in dkv: its Raft library tried to trim the log. Nothing was trimmed; restart the node")
 
     def _destroy(self) -> None:
         pass

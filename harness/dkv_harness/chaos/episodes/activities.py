@@ -188,7 +188,7 @@ class ActivityRun:
         if faulty:
             context.story.missed[str(self._step.activity)] += 1
         if faulty and self._step.trims_log and (leader := self._view.leader(context.healthy)):
-            context.story.say(f"sent writes to {leader} until it trims that change from its log")
+            context.story.say(f"sent writes to {leader} so that {names(faulty)} will need a snapshot")
             await self._fill_log(leader)
         context.show()
 

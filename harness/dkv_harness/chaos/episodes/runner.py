@@ -157,7 +157,7 @@ class EpisodeRunner(SideClient):
         healthy = [node for node in self._context.healthy if node in self._view.known]
         if not majorities.is_majority(healthy, self._view.known):
             return
-        self._story.say(f"ended the full partition; now {names(healthy)} must serve without any further help")
+        self._story.say(f"ended the cut of all links; now {names(healthy)} must serve without any further help")
         await self._injector.apply(Faults(self._injector.faults.nodes))
         await self._check_service(healthy)
 
@@ -185,7 +185,7 @@ class EpisodeRunner(SideClient):
         restarted = self._restarted(majority, step)
         begun = {node: fault for node, fault in faults.items() if node not in present.nodes}
         healed = present.nodes.keys() - faults.keys()
-        told = ["ended the full partition"] if present.is_frozen else []
+        told = ["ended the cut of all links"] if present.is_frozen else []
         told += [f"healed {names(healed)}"] if healed else []
         told += actions(faults, begun)
         told += [f"restarted {names(restarted)}"] if restarted else []

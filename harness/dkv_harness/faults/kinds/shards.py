@@ -156,7 +156,7 @@ class MoveReplica(Moves):
         group = rng.choice([group for group in table.groups if group.id != HOME])
         free = [name for name in world.survey.statuses if name not in group.replicas]
         if not free or not group.replicas:
-            raise Refused(f"every node that answers has a replica of group {group.id}")
+            raise Refused(f"no replica of group {group.id} can move, because every reachable node has one already")
         source = rng.choice(group.replicas)
         target = rng.choice(free)
         body = {"group": group.id, "from": source, "to": target}
