@@ -31,7 +31,7 @@ def verdict_of(path, steps, node_command=None):
     cluster = ClusterSpec(node_command=node_command)
     options = {"seed": 1, "duration_s": 3, "nodes": 3, "kinds": (), "workload": "register", "clients": 1, "rate": 1}
     drawn, operations = plan.with_clients(draw(settings=episode_settings(1, cluster), **options), ())
-    limits = small_limits(1, cluster, (), has_load=False)
+    limits = small_limits(1, cluster, {}, has_load=False)
     episodes = Episodes(kinds=usable(KINDS, is_dkv=True), steps=steps, is_timed=False, limits=limits)
     setting = Setting(kernel=None, network="hook", as_json=True, cluster=cluster)
     return execute((plan.with_episodes(drawn, episodes), operations), path, setting)

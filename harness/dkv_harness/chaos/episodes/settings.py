@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Collection
+from collections.abc import Mapping
 
 from dkv_harness.cluster.configuration.spec import ClusterSpec
 
@@ -30,8 +30,6 @@ LOAD_FACTOR = 16
 SNAPSHOT_IDLE_ELECTIONS = (4, 20)
 """The choices for how long an unused snapshot is kept, in election timeouts."""
 SCRUB_INTERVALS_S = (1, 3)
-FLOW_SETTINGS = ("append_bytes", "window_bytes")
-"""A node refuses a window that is smaller than an append, so these are drawn only together."""
 
 
 def episode_settings(seed: int, cluster: ClusterSpec) -> dict[str, int | str]:
@@ -54,20 +52,25 @@ def episode_settings(seed: int, cluster: ClusterSpec) -> dict[str, int | str]:
     return {**{name: f"{time_s:.3f}" for name, time_s in times_s.items()}, **sizes}
 
 
-def small_limits(seed: int, cluster: ClusterSpec, given: Collection[str], *, has_load: bool) -> dict[str, int | str]:
+def small_limits(
+    seed: int, cluster: ClusterSpec, given: Mapping[str, int | str], *, has_load: bool
+) -> dict[str, int | str]:
     """Draw limits with which a few writes take the paths of a large store: full windows, new segments, scrubs.
 
-    The settings in ``given`` are the user's, and are left out.
+    The settings in ``given`` are the user's, and are left out. A node refuses a window that is smaller than an append,
+    so if only one of the two is given, the other is fitted to it.
     """
     rng = random.Random(f"dkv-episodes {seed} limits")
     factor = LOAD_FACTOR if has_load else 1
-    limits: dict[str, int | str] = {name: factor * rng.choice(choices) for name, choices in SIZES_BYTES.items()}
+    sizes = {name: factor * rng.choice(choices) for name, choices in SIZES_BYTES.items()}
+    if "window_bytes" in given:
+        sizes["append_bytes"] = min(sizes["append_bytes"], int(given["window_bytes"]))
+    if "append_bytes" in given:
+        sizes["window_bytes"] = max(sizes["window_bytes"], int(given["append_bytes"]))
+    limits: dict[str, int | str] = {**sizes}
     limits["snapshot_idle_s"] = f"{rng.choice(SNAPSHOT_IDLE_ELECTIONS) * _election_s(cluster):.3f}"
     limits["scrub_interval_s"] = rng.choice(SCRUB_INTERVALS_S)
-    left_out = set(given)
-    if not left_out.isdisjoint(FLOW_SETTINGS):
-        left_out.update(FLOW_SETTINGS)
-    return {name: value for name, value in limits.items() if name not in left_out}
+    return {name: value for name, value in limits.items() if name not in given}
 
 
 def _election_s(cluster: ClusterSpec) -> float:

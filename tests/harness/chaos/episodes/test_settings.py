@@ -17,7 +17,7 @@ def config_of(path, settings):
 
 @pytest.mark.parametrize("has_load", [False, True])
 def test_a_node_takes_every_drawn_limit_unchanged(tmp_path, has_load):
-    drawn = [small_limits(seed, ClusterSpec(), (), has_load=has_load) for seed in range(20)]
+    drawn = [small_limits(seed, ClusterSpec(), {}, has_load=has_load) for seed in range(20)]
     for limits in drawn:
         config = config_of(tmp_path, episode_settings(1, ClusterSpec()) | limits)
         for name, value in limits.items():
@@ -26,8 +26,13 @@ def test_a_node_takes_every_drawn_limit_unchanged(tmp_path, has_load):
     assert all(len({limits[name] for limits in drawn}) > 1 for name in drawn[0])
 
 
-@pytest.mark.parametrize("given", [{"append_bytes": 4_000_000}, {"window_bytes": 9_000_000}, {"keep_bytes": 7}])
-def test_a_setting_of_the_user_is_kept_and_conflicts_with_no_limit(tmp_path, given):
-    limits = small_limits(1, ClusterSpec(), given, has_load=False)
-    options = config_of(tmp_path, given | limits).raft_options
-    assert {name: getattr(options, name) for name in given} == given
+@pytest.mark.parametrize("name", ["append_bytes", "window_bytes", "keep_bytes"])
+@pytest.mark.parametrize("value", [7, 512, 4_000_000])
+def test_a_setting_of_the_user_is_kept_and_conflicts_with_no_limit(tmp_path, name, value):
+    for seed in range(8):
+        limits = small_limits(seed, ClusterSpec(), {name: value}, has_load=False)
+        assert getattr(config_of(tmp_path, {name: value} | limits).raft_options, name) == value
+
+
+def test_the_window_stays_small_if_the_user_sets_a_small_append():
+    assert small_limits(1, ClusterSpec(), {"append_bytes": 100}, has_load=False)["window_bytes"] <= 1024
