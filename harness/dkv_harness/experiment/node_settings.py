@@ -32,19 +32,28 @@ def settings_of(plan: Plan, node_command: str | None) -> dict[str, int | str]:
 
 @cache
 def accepts_small_limits(node_command: str) -> bool:
-    """Start a node with an unknown setting. Every version refuses that with a list of the settings that it knows."""
+    """Start a node with an unknown setting. Every version refuses that with a list of the settings that it knows.
+
+    The data directory is a file, so that no node starts even if a wrapper replaces the configuration with its own.
+    """
     with tempfile.TemporaryDirectory() as folder:
         command = configured(Path(folder), node_command, {"unknown": 0})
-        words = [*words_of(command), "--id", "probe", "--data-dir", str(Path(folder, "data"))]
+        words = [*words_of(command), "--id", "probe", "--data-dir", str(Path(folder, CONFIGURATION))]
         try:
             refusal = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, timeout=PROBE_S)
         except (OSError, subprocess.TimeoutExpired):
             return False  # The cluster's start fails in the same way, and reports why.
-    accepts = NEWEST_LIMIT.encode() in refusal.stderr + refusal.stdout
+    output = refusal.stderr + refusal.stdout
+    accepts = NEWEST_LIMIT.encode() in output
     if not accepts:
+        reason = (
+            f"this version of dkv lacks the setting {NEWEST_LIMIT}"
+            if b"unknown setting" in output
+            else "the node command did not report which settings it knows"
+        )
         print(
-            f"WARNING: this version of dkv lacks the setting {NEWEST_LIMIT}, so --episodes cannot lower its log and "
-            "message size limits. The run is less likely to test snapshots, flow control and new log segments",
+            f"WARNING: {reason}, so --episodes cannot lower its log and message size limits. "
+            "The run is less likely to test snapshots, flow control and new log segments",
             file=sys.stderr,
         )
     return accepts

@@ -1,0 +1,19 @@
+"""The probe that asks a node command whether it accepts small limits."""
+
+import shlex
+import sys
+
+from dkv_harness.experiment import node_settings
+
+
+def test_the_probe_starts_no_node_if_a_wrapper_passes_its_own_configuration(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(node_settings, "PROBE_S", 20.0)
+    own = tmp_path / "own.toml"
+    own.write_text('rest = "127.0.0.1:0"\ngossip = "127.0.0.1:0"\nraft = "127.0.0.1:0"\n')
+    output = tmp_path / "output"
+    node = shlex.join([sys.executable, "-m", "dkv", "serve"])
+    script = f'exec {node} "$@" --config {shlex.quote(str(own))} >{shlex.quote(str(output))} 2>&1'
+
+    assert not node_settings.accepts_small_limits(shlex.join(["sh", "-c", script, "wrapper"]))
+    assert "not a directory" in output.read_text()
+    assert "did not report which settings it knows" in capsys.readouterr().err
