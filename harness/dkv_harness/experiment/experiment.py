@@ -118,8 +118,8 @@ class Experiment:
         self._divergence: divergence.Divergence | None = None
         self._violated = asyncio.Event()
         self._violated_at_s: float | None = None
-        self.crash_seen_s: float | None = None
-        """When a poll first found that a node has crashed."""
+        self.crashes_seen_s: dict[str, float] = {}
+        """When a poll first found each crash, by its sentence."""
 
     def clock(self) -> float:
         """Return the seconds since the workload began, excluding any time in which the testbed was suspended."""
@@ -324,13 +324,13 @@ class Experiment:
     def _on_poll(self) -> None:
         self.files.flush()
         if self._checker is not None:  # Without an online checker, nothing is judged before the end.
-            has_crashed = self.observer.polls % CRASHES_EVERY == 0 and self.target.system.crashes()
-            if has_crashed and self.crash_seen_s is None:
-                self.crash_seen_s = self.clock()
+            crashes = self.target.system.crashes() if self.observer.polls % CRASHES_EVERY == 0 else ()
+            for sentence in crashes:
+                self.crashes_seen_s.setdefault(sentence, self.clock())
             # If a disk was damaged, a violation of DURABLE (a node forgot its term, vote or log) is reported but does
             # not stop the run. The rest of the run then shows which data is lost as a result.
             excepted = DURABLE if self.world.damaged.hit else ""
-            if has_crashed or any(check.name != excepted for check in self.violations()):
+            if crashes or any(check.name != excepted for check in self.violations()):
                 self.note_violation()
         self.on_progress()
 

@@ -302,20 +302,24 @@ class EpisodeRunner(SideClient):
         for check in made:
             if check.validity is not Validity.INVALID:
                 continue
-            time_s = self._time_of(check)
-            first_s = min(first_s, time_s)
-            if check not in self._violations.values():
-                states = States.at(time_s, self._experiment.files.samples())
-                self._story.note_violation(time_s, f"{check.name}: {check.sentence}", states)
+            for time_s, sentence in self._occurrences(check):
+                first_s = min(first_s, time_s)
+                if check not in self._violations.values():
+                    states = States.at(time_s, self._experiment.files.samples())
+                    self._story.note_violation(time_s, f"{check.name}: {sentence}", states)
         self._write_story()
         return {LAST_STEP: self._last_step, STEPS: self._story.lines_since(first_s)}
 
-    def _time_of(self, violation: Check) -> float:
-        if violation.time_s is not None:
-            return violation.time_s
-        if violation.name == checks.CRASHES and self._experiment.crash_seen_s is not None:
-            return self._experiment.crash_seen_s
-        return self._experiment.clock()
+    def _occurrences(self, violation: Check) -> list[tuple[float, str]]:
+        """Return the violation's time and sentence, or those of each crash that it names."""
+        now_s = self._experiment.clock()
+        if violation.name != checks.CRASHES:
+            return [(now_s if violation.time_s is None else violation.time_s, violation.sentence)]
+        crashes = violation.detail["all"]
+        seen_s = self._experiment.crashes_seen_s
+        # A crash's sentence changes if the node exits only after a poll has found its traceback.
+        reworded_s = min((time_s for sentence, time_s in seen_s.items() if sentence not in crashes), default=now_s)
+        return [(seen_s.get(sentence, reworded_s), sentence) for sentence in crashes[: checks.SHOWN_MAX]]
 
 
 def _held(name: str, what: str, count: int, otherwise: Validity) -> Check:

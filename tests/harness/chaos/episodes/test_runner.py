@@ -157,6 +157,17 @@ def test_the_steps_show_a_crash_where_it_happened_with_the_states_of_the_nodes(t
     assert lines[place] in (tmp_path / "episodes.txt").read_text()
 
 
+def test_the_steps_show_each_of_two_crashes_at_its_own_time(tmp_path):
+    def target(system):
+        asyncio.get_running_loop().call_later(7, system.wrong.append, "n1 ended with exit code 70")
+        return crashing_after(3)(system)
+
+    pair = planned(draw_episodes(1, ISOLATION, 10), 10)
+    lines = summary.steps(executed(tmp_path, pair, target=target, keep_going=True))
+    times_s = {line.split(": ")[-1][:2]: float(line.split()[0]) for line in lines if "VIOLATION: crashes" in line}
+    assert times_s == pytest.approx({"n2": 3, "n1": 7}, abs=1)
+
+
 def test_the_steps_show_a_violation_in_the_history(tmp_path):
     verdict = executed(tmp_path, planned(draw_episodes(1, PORTABLE, 20), 20), ["lost write"])
     violated = [check.name for check in verdict.checks if check.validity == "invalid"]
