@@ -53,7 +53,7 @@ BROAD_EXCEPT = {
     "harness/dkv_harness/cli/check.py": "becomes the verdict unknown: Python would exit with 1, another verdict",
     "harness/dkv_harness/exits.py": "becomes trouble with the testbed, for the same reason",
     "harness/dkv_harness/load/patches/raised.py": "fails the load test as dkv's defect, and not as the locustfile's",
-    "dkv/cli/slow_requests.py": "a thread hands its error to whoever waits for its request",
+    "dkv/runtime/daemon_thread.py": "a thread hands its error to whoever waits for its request",
 }
 """File → why it may catch everything."""
 

@@ -32,7 +32,7 @@ def test_a_node_that_is_damaged_by_hand_waits_for_a_healthy_majority_and_joins_a
     testbed.up(3)
     former = harness.node("n3")["identity"]
     running = harness.run("corrupt", "n3")
-    assert (running.code, "n3 runs" in running.err) == (1, True), running
+    assert (running.code, "n3 is running" in running.err) == (1, True), running
     testbed.verb("kill", "n2,n3")
     told = testbed.verb("corrupt", "n3", "--kind", "cut-file", "--file", "journal", "--offset", "100")
     assert told.startswith("n3: cut journal from ")

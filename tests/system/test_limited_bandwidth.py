@@ -19,8 +19,8 @@ from dkv_harness.errors import Undecided
 from dkv.cli import commands
 from dkv.cli.cluster import _leave, _remove
 from dkv.client import Client
+from tests.system.commands import SMALL_FILE, dkv
 from tests.system.processes import eventually
-from tests.system.test_slow_links import SMALL_FILE, dkv
 from tests.system.testbed import PATIENCE_S
 
 pytestmark = pytest.mark.slow
@@ -42,8 +42,7 @@ def test_an_import_that_takes_seconds_to_replicate_causes_no_election(testbed):
     testbed.verb("bandwidth", "all", "300kB/s")
     leader = testbed.healthy()
     began = time.monotonic()
-    result = dkv(leader.rest, "import", lines=SMALL_FILE)
-    assert result.returncode == 0, result.stderr
+    dkv("import", "--nodes", leader.rest, stdin=SMALL_FILE.encode())
     assert time.monotonic() - began > 3, "the limit had no effect"
     assert testbed.survey().term == leader.status.term
 

@@ -19,6 +19,7 @@ from dkv.cli.slow_requests import SLOW_TIMEOUT_S
 from dkv.client import Client
 from dkv.errors import ClientExit
 from dkv.slots import slot_of
+from tests.system.commands import SMALL_FILE
 from tests.system.processes import PATIENCE_S, cluster, eventually, leading
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,6 @@ pytestmark = pytest.mark.slow
 BYTES_PER_S = 125_000
 VALUE = "v" * int(BYTES_PER_S * (TIMEOUT_S + 1))
 LINE = json.dumps({"key": "k", "val": VALUE}) + "\n"
-SMALL_FILE = "".join(json.dumps({"key": str(number), "val": "v" * 1000}) + "\n" for number in range(900))
 
 
 def relay(source, target, is_slow, copy=None):

@@ -140,7 +140,7 @@ async def test_parameters_are_those_that_the_routes_know(start_edge: Any) -> Non
         for place, about in OPERATIONS.items():
             method, path = place.split()
             answer = await edge.ask(method, f"{re.sub('{.*', 'x', path)}?nonsense=1", b"{}" if about.body else None)
-            known = re.search("this resource knows: ([a-z_, ]+)", str(answer.body))
+            known = re.search("this endpoint accepts: ([a-z_, ]+)", str(answer.body))
             if known is not None:
                 checked += 1
                 assert set(known[1].split(", ")) == {*about.parameters, "forward"}, place

@@ -18,7 +18,7 @@ HEALTHY = {"full": False, "io_error": False, "fsync_delay_s": 0.0, "volatile": F
 @pytest.mark.parametrize(
     ("document", "complaint"),
     [
-        ({"fulll": True}, "fulll.*a disk has: full, io_error, fsync_delay_s, volatile, torn"),
+        ({"fulll": True}, "fulll.*a disk fault are: full, io_error, fsync_delay_s, volatile, torn"),
         ({"full": 1}, r"Expected `bool`.*\$.full"),
         ({"fsync_delay_s": -1}, r">= 0.*fsync_delay_s"),
         ({"fsync_delay_s": 61}, r"<= 60.*fsync_delay_s"),

@@ -96,7 +96,7 @@ def test_a_possessive_group_keeps_nothing_of_a_failed_repetition(pattern: re.Pat
 
 
 def test_an_endless_number_is_refused() -> None:
-    with pytest.raises(HistoryError, match="line 1: a number of more than 4,300 characters"):
+    with pytest.raises(HistoryError, match="line 1: a number has more than 4,300 characters"):
         files.parse((FORMATS["EDN"] % ("1" * 5000)).encode())
 
 
