@@ -171,9 +171,10 @@ def offered(interface):
     return [name for name in EFFECTS if interface not in commands.BY_NAME[name].absent]
 
 
-def last_probe(cluster):
-    lines = (cluster.cluster.run_dir.path.parent / "faults.jsonl").read_text().splitlines()
-    return [record for record in map(json.loads, lines) if record["phase"] == "probe"][-1]
+def probes(cluster):
+    """The file is flushed only at the next poll of the nodes, and its last line may be incomplete."""
+    lines = (cluster.cluster.run_dir.path.parent / "faults.jsonl").read_text().split("\n")[:-1]
+    return [record for record in map(json.loads, lines) if record["phase"] == "probe"]
 
 
 def test_every_fault_is_measured():
@@ -186,8 +187,10 @@ def test_every_fault_is_measured():
 @pytest.mark.parametrize("name", offered(Interface.FIXTURE))
 def test_a_block_has_its_effect(cluster, name):
     measure, _, keywords = EFFECTS[name]
+    earlier = len(probes(cluster))
     measure(cluster, lambda *nodes: getattr(cluster, name.replace("-", "_"))(*nodes, **keywords))
-    assert last_probe(cluster)["fired"]
+    eventually(lambda: len(probes(cluster)), earlier + 1)
+    assert probes(cluster)[-1]["fired"]
 
 
 @pytest.mark.parametrize("name", offered(Interface.EVENT))

@@ -168,12 +168,20 @@ async def disks_were_hit(world: World, names: Sequence[str], faults: Mapping[str
 async def _disk_was_hit(world: World, name: str, faults: Mapping[str, Any]) -> bool | None:
     with suppress(HarnessError):
         count = (await world.ports.state(name)).get("disk_effects")
+        if count == 0 and faults.get("full"):
+            return await _refuses_writes(world, name)
         return None if count is None else count > 0  # The fault hooks of older dkv versions report no count.
     if await world.dead([name]):
         return bool(faults.get("io_error") or faults.get("full")) or None  # These make a node exit.
     # A node answers between two flushes, and needs several turns of its event loop for that.
     is_stuck_in_flush: bool = faults.get("fsync_delay_s", 0.0) >= FAULT_S / 2
     return is_stuck_in_flush or None
+
+
+async def _refuses_writes(world: World, name: str) -> bool:
+    """A node that sees no free space refuses writes before they reach its disk, which then counts no failure."""
+    status = (await world.system.survey()).statuses.get(name)
+    return status is not None and any(trouble.check == "disk" for trouble in status.troubles)
 
 
 async def watch_clocks(world: World, names: Sequence[str], which: str, setting: Mapping[str, float]) -> Evidence:
