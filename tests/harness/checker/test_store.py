@@ -102,7 +102,7 @@ def test_sentences(rows, size, sentence):
     ("row", "complaint"),
     [
         (("txn", {"if": []}, YES), "event 3: .* then and else, not if"),
-        (("txn", SEAT, None), "ends with"),
+        (("txn", SEAT, None), "the result of a transaction must be"),
         (("txn", SEAT, {**YES, "results": []}), "a result for each command"),
         (("txn", {"compare": [["a", "~", 1]]}, YES), "a comparison is"),
         (("txn", {"compare": [["a", "<", "x"]]}, YES), "cannot be compared"),
