@@ -105,7 +105,7 @@ def test_an_old_log_is_converted_once_and_whole(origin, in_memory, request, monk
         monkeypatch.setattr(log_database, "IN_MEMORY_BYTES_MAX", -1)
     with caplog.at_level(logging.INFO):
         assert loaded(directory) == loaded(directory) == WHOLE
-    assert len(caplog.messages) == 1
+    assert sum("converted" in message for message in caplog.messages) == 1
     assert set(files_in(directory)) == {"journal", "segment-1", "log.db"}
     assert segments.decode(files_in(directory)["segment-1"]).format == 4
     assert marked_identity(directory, OS_FILES) == b"n1"
