@@ -128,7 +128,8 @@ class Guard:
         if self._has_tls and exchange.scheme != "https":
             if not self._policy.allows_plain_http:
                 raise TlsRequired(
-                    "This node serves HTTPS only. Nothing was done; use an https:// URL, or run dkv with --tls-ca."
+                    "This node serves HTTPS only. Nothing was done; use an https:// URL, or give the CA certificate: "
+                    "--tls-ca for dkv, or ca= in Python."
                 )
             self._metrics.plain_requests += 1
         headers = exchange.headers

@@ -264,11 +264,11 @@ def test_entries_that_cannot_be_are_refused(entries: list[Entry]) -> None:
     stage.reckon()
 
 
-def test_a_command_that_the_library_would_cut_in_pieces_is_refused() -> None:
+def test_a_command_that_is_larger_than_an_append_is_replicated_whole() -> None:
     stage = led_by_a(B, C)
-    stage.write(A, "x", padding=400)
-    with pytest.raises(AssertionError, match="fragmented"):
-        stage.turn(A)
+    write = stage.write(A, "x", padding=4000)
+    stage.reckon()
+    assert write.succeeded
 
 
 # ---- who comes back

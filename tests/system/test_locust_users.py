@@ -100,10 +100,10 @@ def test_gets_read_values_of_the_named_size_or_a_warning_says_why_not(testbed: T
     table, _ = run_until("kv:set", tmp_path, "--dkv-read-share 0 --dkv-keys 1100", DKV_RUN_DIR=run_dir)
     assert set(re.findall(r"kv:\w+", table)) == {"kv:set"}
 
-    flags = "--dkv-read-share 100% --dkv-value-size 10000"
-    table, _ = run_until("kv:get", tmp_path, f"{flags} --dkv-keys 20000", DKV_RUN_DIR=run_dir)
-    assert "WARNING: values read may not have 10,000 bytes" in table
+    table, _ = run_until("kv:get", tmp_path, "--dkv-read-share 100% --dkv-value-size 20000", DKV_RUN_DIR=run_dir)
+    assert "WARNING: values read may not have 20,000 bytes" in table
 
+    flags = "--dkv-read-share 100% --dkv-value-size 10000"
     table, _ = run_until(
         "kv:get", tmp_path, f"{flags} --dkv-keys 1100 --json-file {tmp_path}/large", DKV_RUN_DIR=run_dir
     )
