@@ -128,8 +128,7 @@ class Guard:
         if self._has_tls and exchange.scheme != "https":
             if not self._policy.allows_plain_http:
                 raise TlsRequired(
-                    "This node serves HTTPS only. Nothing was done; use an https:// URL, or give the CA certificate: "
-                    "--tls-ca for dkv, or ca= in Python."
+                    "This node serves HTTPS only. Nothing was done; write https://, or give dkv --tls-ca."
                 )
             self._metrics.plain_requests += 1
         headers = exchange.headers

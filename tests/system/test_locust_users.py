@@ -101,7 +101,7 @@ def test_gets_read_values_of_the_named_size_or_a_warning_says_why_not(testbed: T
     assert set(re.findall(r"kv:\w+", table)) == {"kv:set"}
 
     table, _ = run_until("kv:get", tmp_path, "--dkv-read-share 100% --dkv-value-size 20000", DKV_RUN_DIR=run_dir)
-    assert "WARNING: values read may not have 20,000 bytes" in table
+    assert re.search(r"WARNING: the store held [\d,]+ keys at the start, as the test's keys were not filled", table)
 
     flags = "--dkv-read-share 100% --dkv-value-size 10000"
     table, _ = run_until(
@@ -109,4 +109,4 @@ def test_gets_read_values_of_the_named_size_or_a_warning_says_why_not(testbed: T
     )
     (gets,) = json.loads((tmp_path / "large.json").read_text())
     assert gets["total_content_length"] / gets["num_requests"] > 10_000
-    assert "WARNING: values" not in table
+    assert "were not filled" not in table
