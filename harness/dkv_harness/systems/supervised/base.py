@@ -57,6 +57,11 @@ class OperatedNetwork:
         with suppress(Unreached):  # Other faults have stopped all nodes, which are told again when they start.
             await asyncio.wrap_future(self._thread.submit(change, Broken(cuts, shapes)))
 
+    async def end_thread(self) -> None:
+        """End the thread until the next change. While it lives, a test that imports Locust would hang in gevent."""
+        former, self._thread = self._thread, ThreadPoolExecutor(1, "links")
+        await asyncio.to_thread(former.shutdown)
+
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         return await asyncio.to_thread(self._operator.links.passes, links)
 

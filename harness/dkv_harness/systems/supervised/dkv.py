@@ -129,6 +129,7 @@ class DkvSystem(Supervised):
     async def stop(self) -> None:
         """End all processes, and close the pooled connections."""
         await super().stop()
+        await self.network.end_thread()
         if self._kept is not None:
             self._kept.close()
 
