@@ -1,5 +1,6 @@
 """A load test measures what was asked for: with many keys, for long, under old faults, and while the clock steps."""
 
+import shlex
 import sys
 
 import pytest
@@ -79,7 +80,8 @@ def load(testbed, name, *words, script="", **environ):
 
 
 def test_given_keys_are_preloaded_if_they_fit(testbed):
-    testbed.verb("up", "1", "-d", "--node-command", f"{sys.executable} -m dkv serve --state-bytes-max 48MiB")
+    command = shlex.join([sys.executable, "-m", "dkv", "serve", "--state-bytes-max", "48MiB"])
+    testbed.verb("up", "1", "-d", "--node-command", command)
     reading = ("-t", "1s", "--dkv-rate", "20", "--dkv-read-share", "1")
     _, out, kept = load(testbed, "fits", *reading, "--dkv-keys", "120000")
     assert kept.results[0].stored_keys == 120_000, out
