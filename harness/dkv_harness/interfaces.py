@@ -248,7 +248,8 @@ class Network(Protocol):
     the nodes' own transport does.
     """
 
-    name: str
+    @property
+    def name(self) -> str: ...
 
     async def set_links(
         self, verb: str, names: Sequence[str], cuts: frozenset[Link], shapes: Mapping[Link, Shape]

@@ -44,7 +44,6 @@ from dkv_harness.systems.clients.dkv_txn import TxnClient
 from dkv_harness.systems.maelstrom import Maelstrom
 from dkv_harness.systems.maelstrom_links import CarriedLinks
 from dkv_harness.systems.supervised.adapted import AdaptedSystem
-from dkv_harness.systems.supervised.base import OperatedNetwork
 from dkv_harness.systems.supervised.dkv import DkvSystem
 from dkv_harness.systems.supervised.dkv_backups import DkvBackups
 from dkv_harness.workloads.pipelines import MakePipeliner
@@ -315,7 +314,7 @@ def adapted_target(system: AdaptedSystem, network: KernelNetwork | None, workloa
     return Target(
         system,
         lambda node, timeout_s: for_workload(system.client_at(node, timeout_s)),
-        OperatedNetwork(system.operator) if network else None,
+        system.network if network else None,
         for_workload=for_workload,
         hear_start=partial(setattr, system, "say"),
         watch=lambda: nullcontext(AdaptedWatches(adapter, system.layout)),

@@ -47,8 +47,11 @@ class OperatedNetwork:
 
     def __init__(self, operator: Operator) -> None:
         self._operator = operator
-        self.name = operator.links.name
         self._thread = ThreadPoolExecutor(1, "links")  # One, so that no change overtakes one that was cancelled.
+
+    @property
+    def name(self) -> str:
+        return self._operator.links.name
 
     async def set_links(
         self, verb: str, names: Sequence[str], cuts: frozenset[Link], shapes: Mapping[Link, Shape]
@@ -80,6 +83,7 @@ class Supervised:
         self.run_dir = run_dir
         self.spec = spec
         self.operator = Operator(run_dir)
+        self.network = OperatedNetwork(self.operator)
         self.writeback_s = spec.writeback_s or math.inf
         self._mounts: dict[str, Mount] = {}
         self.operator.disks = self._mounts
@@ -106,6 +110,7 @@ class Supervised:
         supervisor, self._supervisor = self._supervisor, None
         if supervisor is not None or self._mounts:
             await asyncio.to_thread(self._end, supervisor)
+        await self.network.end_thread()
 
     async def kill(self, names: Sequence[str]) -> None:
         """Send SIGKILL to all these nodes at once, and return when they have exited."""

@@ -49,7 +49,7 @@ from dkv_harness.survey.survey import Survey
 from dkv_harness.systems.clients.dkv_client import DkvClient, MakeClient
 from dkv_harness.systems.clients.dkv_default_clients import DefaultClients
 from dkv_harness.systems.clients.dkv_pipeline import DkvPipeliner
-from dkv_harness.systems.supervised.base import OperatedNetwork, Supervised
+from dkv_harness.systems.supervised.base import Supervised
 
 CHANGE_S = 15.0
 """The timeout of a membership change. It is half the command line's, because a chaos run cannot wait that long."""
@@ -100,7 +100,6 @@ class DkvSystem(Supervised):
             ports.within = lambda name, call: network_kernel.inside(kernel.network(name), call)
             self.operator.links = SplitNetwork(kernel, ports.set_links)
         self.ports = DkvHooks(ports, self.arm, run_dir)
-        self.network = OperatedNetwork(self.operator)
 
     async def start(self) -> None:
         """Start a new cluster, and wait until a write is acknowledged and every node votes. Raises HarnessError."""
@@ -129,7 +128,6 @@ class DkvSystem(Supervised):
     async def stop(self) -> None:
         """End all processes, and close the pooled connections."""
         await super().stop()
-        await self.network.end_thread()
         if self._kept is not None:
             self._kept.close()
 

@@ -15,6 +15,7 @@ from dkv_harness.faults.injectors.dkv_hooks import DkvHooks
 from dkv_harness.faults.injectors.split_network import SplitNetwork
 from dkv_harness.faults.links import Links
 from dkv_harness.interfaces import CLIENTS, Shape
+from dkv_harness.systems.supervised.base import Supervised
 from dkv_harness.systems.supervised.dkv import DkvSystem
 
 from tests.harness.fake_fault_port import fresh
@@ -124,6 +125,17 @@ async def test_a_heal_waits_for_a_cut_that_was_cancelled(ports, system):
     may_go_on.set()
     await healing
     assert (early, ports.current()) == (set(), Broken())
+
+
+@pytest.mark.asyncio
+async def test_stopping_any_system_ends_the_thread_that_changes_links(tmp_path, ports):
+    system = Supervised(RunDir(tmp_path), ClusterSpec(nodes=3), sign=lambda line: False)
+    system.operator.links = ports
+    before = set(threading.enumerate())
+    await Links(system.network).cut(1, CUT)
+    (thread,) = (each for each in set(threading.enumerate()) - before if each.name.startswith("links"))
+    await system.stop()
+    assert not thread.is_alive()
 
 
 def test_a_split_network_tells_the_nodes_their_shapes_unless_only_cuts_change(ports):
