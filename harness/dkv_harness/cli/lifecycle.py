@@ -144,7 +144,7 @@ def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool)
     try:
         with view.progress() as cluster.say:
             version = cluster.wait_serving(supervisor)
-        began = "restarted from the data in" if plan.resumed else "new in"
+        began = "restarted from the data in" if plan.resumed else "started as a new cluster in"
         sentences = [f"{counted(len(plan.roster.nodes), 'node')} of {version}, {began} {run_dir.path}"]
         survey = cluster.survey(detailed=True)
         view.done([*sentences, *startup.passed_over(plan, spec.port_offset, None)], survey, resumed=plan.resumed)
@@ -173,11 +173,11 @@ def _present(
 ) -> None:
     survey = serving.survey
     names = plan.roster.names
-    began = "restarted from the data in" if plan.resumed else "new in"
+    began = "restarted from the data in" if plan.resumed else "started as a new cluster in"
     sentences = [f"{counted(len(names), 'node')}, {began} {run_dir.path}"]
-    sentences.append(f"first write after {serving.first_write_s:.2f} s")
+    sentences.append(f"the first write succeeded after {serving.first_write_s:.2f} s")
     if serving.all_voters_s is not None:
-        sentences[-1] += f", all voters after {serving.all_voters_s:.2f} s"
+        sentences[-1] += f", all nodes were voters after {serving.all_voters_s:.2f} s"
         if serving.settled_s is None:
             sentences.append(f"WARNING: the groups have not settled within {moves.SETTLE_S:g} s")
         elif survey.groups:

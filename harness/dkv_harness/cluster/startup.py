@@ -260,7 +260,7 @@ def wait_serving(cluster: Cluster, supervisor: subprocess.Popen[bytes], began: f
         voters = started.intersection(survey.voters)
         if not deadline.progress:
             counts = f"{len(names)} nodes: {len(started)} running, {len(voters)} voting"
-            cluster.say(f"first write after {first_write_s:.2f} s; {counts}")
+            cluster.say(f"the first write succeeded after {first_write_s:.2f} s; {counts}")
         return len(voters) == len(names)
 
     all_voters_s = settled_s = None
