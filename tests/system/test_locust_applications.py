@@ -394,7 +394,7 @@ def test_a_locustfile_without_any_host_finds_the_cluster_in_locusts(
 ) -> None:
     (tmp_path / "locustfile.py").write_text(READS_HOST + AFTER % "not env.runner.user_count")
     code, out = run(tmp_path, *LOCUST, "--headless", *workers.split(), DKV_NODES=one_node.addresses[0])
-    assert (code, out.count("dkv: loading 1 node"), "AssertionError" in out) == (0, 1, False), out
+    assert (code, out.count("dkv: targeting 1 node"), "AssertionError" in out) == (0, 1, False), out
 
 
 def test_a_ramp_resets_only_while_it_rises(shop: Shop, tmp_path: Path) -> None:

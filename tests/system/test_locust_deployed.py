@@ -176,5 +176,5 @@ def test_each_write_begins_at_the_named_proxy_even_if_it_is_redirected(testbed: 
     port, _ = free_pair()
     proxy = PROXY % (follower.partition(":")[2], port)
     _, out = load(tmp_path, f"-H 127.0.0.1:{port} --dkv-read-share 0", proxy + AFTER % "sum(passed) > 20")
-    assert f"loading 2 nodes behind --host: 127.0.0.1:{port}\n" in out
+    assert f"targeting 2 nodes behind --host: 127.0.0.1:{port}\n" in out
     assert f"requests around 127.0.0.1:{port}: start the nodes with DKV_ON_FOLLOWER=forward" in out

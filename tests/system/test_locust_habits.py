@@ -90,7 +90,7 @@ def test_files_and_variables_name_users_and_nodes_and_a_warm_up_is_left_out(node
     (tmp_path / "locust.conf").write_text(f"locustfile = {files}\n{settings}\n")
     code, out = run(tmp_path, *LOCUST, DKV_NODES=node, LOCUST_USER_CLASSES="WideUser")
     assert code == 0, out
-    assert out.startswith(f"dkv: loading 1 node of DKV_NODES: {node}\n")
+    assert out.startswith(f"dkv: targeting 1 node of DKV_NODES: {node}\n")
     assert "Resetting stats" in out
     ours = sum(map(int, re.findall(r"^kv:\w+ +(\d+)", out, re.MULTILINE)))
     assert ours == int(re.search(r"Aggregated +(\d+)", out)[1]) > 0
@@ -227,7 +227,7 @@ def test_workers_share_a_rate_on_a_temporary_cluster_and_a_miss_fails_the_build(
     assert code == 1, out
     assert "requirement held: failures=0 (was 0)\n" in out
     assert "\nrequirement MISSED: scan.p50<1us (was " in out
-    assert not Path(re.match(r"dkv: loading 1 node of a temporary cluster in (\S+):", out)[1]).exists()
+    assert not Path(re.match(r"dkv: targeting 1 node of a temporary cluster in (\S+):", out)[1]).exists()
     seconds = float(re.search(r"1 node, ([\d.]+) s", out)[1])
     assert sum(map(int, re.findall(r"^kv:\w+ +(\d+)", out, re.MULTILINE))) < 1.5 * 100 * seconds, "each sent it all"
     kept = recording.read(tmp_path / "out")

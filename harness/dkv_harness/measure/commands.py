@@ -77,7 +77,7 @@ def measure(
         print("", *map(clean, tables.text(curve).splitlines()), sep="\n", flush=True)
     results.write_csv(out, curve)
     results.write_page(out, curve, facts)
-    say(f"plots: {out / PAGE}; figures: {out / CSV}")
+    say(f"plots: {out / PAGE}; data: {out / CSV}")
     return code
 
 

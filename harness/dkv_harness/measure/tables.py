@@ -133,7 +133,7 @@ def remarks(curve: Curve) -> Iterator[str]:
         if value.label != value.text:
             yield f"{value.label} is {value.text}"
     if any(row.rounds for row in curve.rows):
-        yield f"{pace(curve)}: the median of the rounds (least–greatest), and the sum of their failed requests."
+        yield f"{pace(curve)}: results are medians of the rounds, with any range in brackets; failed is a total."
     if any(_ratio_cells(curve, curve.rows[0]).values()):
         yield "Ratios are to the first row."
     if required := requirement(curve):

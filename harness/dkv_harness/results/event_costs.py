@@ -376,14 +376,14 @@ def generator_remarks(rows: Sequence[Cost]) -> Iterator[str]:
     excused, overloaded = _generator_delays(rows)
     if excused and not overloaded:
         requests = counted(excused, "request")
-        yield f"the load generator itself delayed {requests}; only the table of events omits that delay"
+        yield f"the load generator itself delayed {requests}; that delay is excluded from the table of events only"
 
 
 def generator_warnings(rows: Sequence[Cost]) -> Iterator[str]:
     """Yield a sentence if some rows contain the load generator's delays."""
     excused, overloaded = _generator_delays(rows)
     if overloaded:
-        others = "; the other rows do not" if excused else ""
+        others = "; the other rows exclude it" if excused else ""
         where = ", ".join(overloaded)
         yield f"the load generator delayed most requests in {where}, whose results include that delay{others}"
 

@@ -131,7 +131,7 @@ class UnderLoad(ABC):
         nodes = counted(self.node_count, "node")
         if self.conditions:
             nodes += f" ({self.conditions})"
-        verb = "watching" if self._for_application else "loading"
+        verb = "watching" if self._for_application else "targeting"
         where = "behind" if self.proxy else "of"
         return f"{self._options.dkv_system}: {verb} {nodes} {where} {source}: {', '.join(self.addresses)}"
 

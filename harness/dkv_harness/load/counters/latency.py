@@ -225,9 +225,8 @@ class Latencies:
             )
         if ages := self._sum(None, Part.OPEN):
             oldest = wording.duration(max(ages) / 1e3)
-            lines.append(
-                f"still open: {counted(ages.total(), 'request')}, for up to {oldest}; the latencies include these waits"
-            )
+            requests = counted(ages.total(), "request")
+            lines.append(f"still unanswered: {requests}, after up to {oldest}; the latencies include these waits")
         return lines
 
     def failure_lines(self) -> list[str]:

@@ -170,7 +170,7 @@ class Window:
             text = f"the load generator was too busy: its queueing inflates the latencies. Use {less} or --processes."
             yield Caveat(text, latency if self.late_micros else both)
         elif self.was_late:
-            text = "Locust fell behind schedule, which inflates the whole test's latencies. Give it a core."
+            text = "Locust fell behind schedule, which inflates the whole test's latencies. Give it its own CPU core."
             yield Caveat(text, latency)
         unsent = self.counts["unsent"]
         if queued := self.counts["queued"]:

@@ -10,7 +10,7 @@ LINES_MAX = 30
 """The height of a usual terminal."""
 EVENT_LINES_MAX = LINES_MAX // 4
 """The longest list of which each event gets a line when it is done. With their rows they fill half of the screen."""
-MORE = "shortened to one screen; --dkv-out keeps all results"
+MORE = "this summary is shortened to one screen; --dkv-out saves all results"
 
 
 class Rank(IntEnum):
