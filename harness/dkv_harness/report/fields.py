@@ -10,7 +10,14 @@ from contextlib import suppress
 from datetime import datetime
 from typing import Any
 
-LABELS = {"git": "commit", "tls": "TLS", "fuse": "FUSE", "leaders": "leaders seen", "latest_s": "longest delay"}
+LABELS = {
+    "git": "commit",
+    "tls": "TLS",
+    "fuse": "FUSE",
+    "leaders": "leaders seen",
+    "latest_s": "longest delay",
+    "by": "checked by",
+}
 """The fields whose names would not be understood."""
 
 

@@ -134,7 +134,7 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
     mismatch_note = counted(mismatches, "cas mismatch", "cas mismatches") if mismatches else ""
     latency = statistics.latency(operations)
     available = statistics.availability(operations)
-    silence = f"longest silence {duration(statistics.longest_silence(operations, end_s).length_s)}"
+    silence = f"up to {duration(statistics.longest_silence(operations, end_s).length_s)} without any answer"
     found = [
         Figure(f"{count[EventType.OK]:,}", "ok"),
         Figure(f"{count[EventType.FAIL]:,}", "failed", mismatch_note),
@@ -150,7 +150,7 @@ def figures(recording: Recording) -> tuple[Figure, ...]:
         longest = max((gap.length_s for gap in gaps), default=0.0)
         note = f"{len(gaps)} gaps, longest {duration(longest)}" if len(gaps) > 1 else ""
         if not gaps and recording.faults and any(sample.role == "leader" for sample in recording.samples):
-            note = "a node claimed to lead at every poll, perhaps cut off"
+            note = "every poll found a leader, but it may have been cut off"
         found.append(Figure(duration(sum(gap.length_s for gap in gaps)), "without a leader", note))
     return tuple(found)
 

@@ -23,7 +23,7 @@ from dkv_harness.runtime.node_names import by_number
 from dkv_harness.runtime.terminal import clean, duration, shortened, table
 
 COLUMNS = 120
-FIRED = {True: "seen to work", False: "DID NOT FIRE", None: "undecided"}
+FIRED = {True: "fired (effect seen)", False: "DID NOT FIRE", None: "undecided"}
 NEVER = "never"
 LAST_FAULTS = 5
 LAST_LINES = 10
@@ -61,7 +61,7 @@ def render(recording: Recording) -> str:
     sections = [
         ("", head),
         ("run", table(summary.facts(recording))),
-        ("again", _rerun_lines(recording)),
+        ("to run again", _rerun_lines(recording)),
         ("counts", table([(figure.label, figure.value, figure.note) for figure in summary.figures(recording)])),
         (
             "assumptions that did not hold",
@@ -75,7 +75,7 @@ def render(recording: Recording) -> str:
             "checks",
             table([(c.name, "not run" if c.why_not_run else str(c.validity), c.sentence) for c in verdict.checks]),
         ),
-        ("details", [clean(f"{c.name}: {fields.in_words(c.detail)}") for c in verdict.checks if c.detail]),
+        ("details", [clean(f"{c.name}: {_detail(c)}") for c in verdict.checks if c.detail]),
         ("faults", faults(recording)),
         ("latency", _latency(recording)),
     ]
@@ -97,8 +97,12 @@ def _wrapped(sentence: str) -> list[str]:
 
 
 def _rerun_lines(recording: Recording) -> list[str]:
-    typed = summary.command(recording)
-    return [clean(summary.replay(recording))] + ([f"it was: {clean(typed)}"] if typed else [])
+    replay, typed = summary.replay(recording), summary.command(recording)
+    return [clean(replay)] + ([f"original command: {clean(typed)}"] if typed and typed != replay else [])
+
+
+def _detail(check: Check) -> str:
+    return f"not run: {check.why_not_run}" if check.why_not_run else fields.in_words(check.detail)
 
 
 def story(check: Check) -> list[str]:

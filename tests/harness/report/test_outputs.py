@@ -42,11 +42,11 @@ def test_text_has_what_a_ci_log_must_tell(runs: Path) -> None:
     found = told(runs / "violation")
     headings = [line.split(" AT ")[0] for line in found.splitlines() if line.isupper() and not line.startswith(" ")]
     assert headings == [
-        "VIOLATION", "RUN", "AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD", "SUB-HISTORY OF LINEARIZABILITY",
+        "VIOLATION", "RUN", "TO RUN AGAIN", "COUNTS", "ASSUMPTIONS THAT DID NOT HOLD", "SUB-HISTORY OF LINEARIZABILITY",
         "OPERATIONS RELATED TO LINEARIZABILITY", "LAST FAULTS BEFORE THE VIOLATION", "CHECKS", "FAULTS", "LATENCY",
     ]  # fmt: skip
     assert f"dkv-harness chaos --replay {runs / 'violation'} --reruns 10" in found
-    assert "it was: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found
+    assert "original command: dkv-harness chaos --nodes 5 --time 30 --seed 42" in found
     assert "5 fired, 1 did not, 1 undecided" in found
 
 
@@ -133,6 +133,7 @@ def test_a_check_that_was_not_run_does_not_pass_for_valid() -> None:
     verdict = {"validity": "valid", "sentence": "", "checks": checks, "assumptions": [], "statistics": {}}
     run = parse("run", {"verdict.json": msgspec.json.encode(verdict)})
     assert "gossip converges  not run" in text.render(run)
+    assert "gossip converges: not run: too slow" in text.render(run)
     suite = ElementTree.fromstring(text.render_junit(run, ""))
     assert (suite.get("skipped"), [each.get("message") for each in suite.iter("skipped")]) == ("1", ["too slow"])
 

@@ -173,7 +173,7 @@ class ActivityRun:
         age_s = await self._wait_until_noticed() if faulty and shrinks else None
         await self._prepare()
         began_s = clock()
-        context.story.say(self._description() + (f", without {names(faulty)}" if faulty else ""))
+        context.story.say(self._description() + (f", with {names(faulty)} still faulty" if faulty else ""))
         await self._injector.apply(self._faults_during())
         await self._start_joiner()
         performing = asyncio.ensure_future(self._perform(CHANGE_S))

@@ -42,7 +42,7 @@ function faultAt(x, y) {
   return k < 0 || x < view.left ? null : tellFault(k);
 }
 
-const FIRED = { true: 'seen to work', false: 'did not fire', null: 'undecided' };
+const FIRED = { true: 'fired (effect seen)', false: 'did not fire', null: 'undecided' };
 
 function tellFault(k) {
   const fault = told.faults[k];
