@@ -93,7 +93,7 @@ class FaultPort:
         if request.method != "PUT":
             raise MethodNotAllowed(f"{request.path} supports only PUT; GET /faults shows the active faults.")
         self._faults.set(part, await _body(request))
-        _log.warning("faults set: %s", part, extra={"faults": self._faults.status()[part]})
+        _log.warning("fault injection updated: %s", part, extra={"faults": self._faults.status()[part]})
         return self._faults.status()
 
 
