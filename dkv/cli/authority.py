@@ -9,6 +9,7 @@ from __future__ import annotations
 import ipaddress
 import secrets
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
@@ -17,6 +18,8 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from dkv.runtime.certificates import HOST_NAME
 
 AUTHORITY_DAYS: Final = 3650
 
@@ -106,15 +109,21 @@ class Authority:
 
 
 def hosts_in(certificate: bytes, node: str) -> list[str]:
-    """Return the hosts of a certificate in PEM, except those that ``issue`` adds anyway. Raises ``ValueError``."""
+    """Return the hosts of a certificate in PEM, except those that ``issue`` adds anyway. Raises ``ValueError``.
+
+    If it lists no DNS name, Python and curl match the host against its common name, which then counts as a host.
+    """
+    names: list[x509.GeneralName] = []
     try:
-        extensions = x509.load_pem_x509_certificate(certificate).extensions
-        names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-    except x509.ExtensionNotFound:
-        return []
+        parsed = x509.load_pem_x509_certificate(certificate)
+        with suppress(x509.ExtensionNotFound):
+            names += parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.DuplicateExtension, x509.InvalidVersion, x509.UnsupportedGeneralNameType) as error:
         raise ValueError(str(error)) from None
     hosts = [str(name.value) for name in names if isinstance(name, x509.DNSName | x509.IPAddress)]
+    if not any(isinstance(name, x509.DNSName) for name in names):
+        common_names = (str(each.value) for each in parsed.subject.get_attributes_for_oid(NameOID.COMMON_NAME))
+        hosts += filter(HOST_NAME.fullmatch, common_names)
     return [host for host in hosts if host not in (node, *LOOPBACK)]
 
 

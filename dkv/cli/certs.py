@@ -17,14 +17,13 @@ from dkv.cli.commands import complain, explained, print_line, print_rows
 from dkv.errors import ClientExit, StartupError, exit_codes
 from dkv.notation import quoted
 from dkv.runtime import linux
-from dkv.runtime.certificates import Certificates, Unfit
+from dkv.runtime.certificates import HOST_NAME, Certificates, Unfit
 from dkv.runtime.user_files import pem_encoding_hint
 
 if TYPE_CHECKING:
     from dkv.cli.authority import Pair
 
 _NODE: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-_HOST: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
 DAYS_MAX: Final = 3650
 
 
@@ -49,7 +48,7 @@ def _parse_nodes(context: click.Context, parameter: click.Parameter, texts: Sequ
 
 def _parse_host(text: str) -> str:
     try:
-        return text if _HOST.fullmatch(text) else str(ipaddress.ip_address(text.strip("[]")))
+        return text if HOST_NAME.fullmatch(text) else str(ipaddress.ip_address(text.strip("[]")))
     except ValueError:
         raise click.BadParameter(
             f"{quoted(text)} is neither a host's name nor an IP address; leave ports out."

@@ -13,6 +13,7 @@ rules.
 from __future__ import annotations
 
 import os
+import re
 import ssl
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -22,6 +23,9 @@ from typing import Any, Final, NamedTuple, NoReturn, cast
 
 from dkv.errors import StartupError
 from dkv.runtime.user_files import pem_encoding_hint
+
+HOST_NAME: Final = re.compile(r"(\*\.)?[A-Za-z0-9_-]{1,63}(\.[A-Za-z0-9_-]{1,63})*")
+"""A DNS name that a certificate can list, which may be a wildcard."""
 
 _EXPIRED = 10
 _NOT_YET_VALID = 9

@@ -1,5 +1,6 @@
 """Authorities of other people's making: who believes them, when their chains end, and how ``dkv certs`` signs."""
 
+import ipaddress
 import ssl
 import time
 
@@ -165,3 +166,23 @@ def test_certs_puts_the_intermediates_behind_the_certificate_and_ends_with_the_f
 def test_certs_says_what_an_authority_lacks_and_writes_nothing(tmp_path, flaw, words):
     assert words in certs(tmp_path, Foreign("mid", Foreign("root"), **flaw), code=1).stderr
     assert sorted(path.name for path in tmp_path.iterdir()) == ["ca-key.pem", "ca.pem"]
+
+
+@pytest.mark.parametrize(
+    ("common_name", "listed", "kept"),
+    [
+        ("n1.dkv.example", None, ["n1.dkv.example"]),
+        ("n1.dkv.example", x509.IPAddress(ipaddress.ip_address("192.0.2.1")), ["n1.dkv.example"]),
+        ("n1.dkv.example", x509.DNSName("db1.example"), ["db1.example"]),
+        ("n1", None, []),
+        ("Our first node", None, []),
+    ],
+)
+def test_a_renewal_keeps_a_common_name_that_clients_accept_as_the_host(tmp_path, common_name, listed, kept):
+    root = Foreign("root")
+    names = listed and x509.SubjectAlternativeName([listed])
+    bundle(tmp_path / "n1.pem", Foreign(common_name, root, is_authority=False, more=names))
+    certs(tmp_path, root)
+    made = x509.load_pem_x509_certificate((tmp_path / "n1.pem").read_bytes())
+    hosts = made.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    assert hosts.get_values_for_type(x509.DNSName) == ["n1", *kept, "localhost"]
