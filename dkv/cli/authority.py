@@ -70,6 +70,11 @@ class Authority:
         self._chain = _chain_from(own, known)
         self._key = signer
 
+    @property
+    def has_issuer_listed(self) -> bool:
+        """Whether ``certificates`` also hold the authority that signed this one."""
+        return len(self._chain) > 1
+
     def issue(self, node: str, hosts: Iterable[str], now: datetime, days: float) -> Pair:
         """Issue a certificate for ``node``, valid for ``hosts`` and loopback. Raises ``ValueError``.
 

@@ -78,7 +78,7 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
         )
     nodes = {name: hosts or _former_hosts(directory, name) for name, hosts in nodes.items()}
     try:
-        pairs = _issue(directory, nodes, days)
+        pairs, has_issuer_listed = _issue(directory, nodes, days)
     except (OSError, ValueError) as error:
         complain(f"{directory}: {error}. Fix that and retry, or use an empty directory.")
         raise click.exceptions.Exit(ClientExit.REFUSED) from None
@@ -97,6 +97,11 @@ def _certs(directory: Path, nodes: Mapping[str, list[str]], days: float) -> None
         print_line(
             f"Nodes and clients get --tls-ca {directory / 'ca.pem'}. Keep {directory / 'ca-key.pem'} to yourself."
         )
+    if has_issuer_listed:
+        complain(
+            f"{directory / 'ca.pem'} also holds a CA above the one that signs, so a node that trusts this file accepts "
+            "every certificate under that CA as a node. Give the nodes a --tls-ca with only the signing CA."
+        )
 
 
 def _former_hosts(directory: Path, name: str) -> list[str]:
@@ -112,7 +117,8 @@ def _former_hosts(directory: Path, name: str) -> list[str]:
         return []
 
 
-def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict[str, Pair]:
+def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> tuple[dict[str, Pair], bool]:
+    """Write the nodes' files. Return them, and whether ca.pem also holds a CA above the one that signed."""
     from dkv.cli.authority import Authority, new_authority  # Imported late, because it is slow to import.
 
     now = datetime.now(UTC)
@@ -129,7 +135,7 @@ def _issue(directory: Path, nodes: Mapping[str, list[str]], days: float) -> dict
         raise ValueError(f"ca.pem and ca-key.pem cannot sign, so nothing was written: {why}") from None
     for name, pair in pairs.items():
         write_pair(directory, name, pair)
-    return pairs
+    return pairs, authority.has_issuer_listed
 
 
 def _try_out(pairs: Mapping[str, Pair], ca: Path) -> None:

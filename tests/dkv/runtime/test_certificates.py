@@ -154,6 +154,14 @@ def test_certs_puts_the_intermediates_behind_the_certificate_and_ends_with_the_f
     Certificates(tmp_path / "n1.pem", tmp_path / "n1-key.pem", bundle(tmp_path / "root.pem", root), "n1")
 
 
+def test_certs_warns_if_the_file_for_the_nodes_would_admit_siblings(tmp_path):
+    root = Foreign("root")
+    ours = Foreign("ours", root)
+    assert "only the signing CA" in certs(tmp_path, ours, root).stderr
+    assert certs(tmp_path, ours).stderr == ""
+    assert certs(tmp_path, root, Foreign("former root")).stderr == ""
+
+
 @pytest.mark.parametrize(
     ("flaw", "words"),
     [
