@@ -38,6 +38,7 @@ from tests.harness.chaos.runs import MANIFEST
 
 UNDECIDED = [checks.acknowledged(0)]
 CRASH = [checks.crashes(["n1 ended by signal 11"])]
+POSSIBLE_KINDS = {name for name, kind in KINDS.items() if kind.family not in ("clients", "resets")}
 
 
 class Store(Adapter):
@@ -127,14 +128,23 @@ def _of_adapters_only(fingerprint: Callable[..., str], adapter: Adapter | None, 
     return fingerprint(adapter, command) if adapter else "dkv"
 
 
+@pytest.mark.slow
+def test_ten_minutes_have_nine_tenths_of_the_kinds_on_average(machine: Machine) -> None:
+    left_out = []
+    for seed in range(1, 9):
+        machine.out = Path(f"runs-{seed}")
+        machine.plans.clear()
+        machine.chaos(f"--budget 10m --seed {seed}")
+        left_out.append(len(POSSIBLE_KINDS.difference(*(plan.kinds for plan in machine.plans))))
+    assert sum(left_out) / len(left_out) <= len(POSSIBLE_KINDS) / 10
+
+
 @pytest.mark.parametrize("seed", [1, 2])
 @pytest.mark.slow
-def test_ten_minutes_have_every_workload_and_nearly_every_kind(machine: Machine, seed: int) -> None:
+def test_ten_minutes_have_every_workload_and_vary_the_clusters(machine: Machine, seed: int) -> None:
     assert machine.chaos(f"--budget 10m --seed {seed}").exit_code == 0
     assert 560 < machine.now_s <= 600
-    possible = {name for name, kind in KINDS.items() if kind.family not in ("clients", "resets")}
-    assert set(machine.kinds) <= possible
-    assert len(possible.difference(*(plan.kinds for plan in machine.plans))) <= len(possible) / 10 + 1
+    assert set(machine.kinds) <= POSSIBLE_KINDS
     assert 0.4 < sum(plan.duration_s + 6 for plan in machine.plans if plan.episodes) / machine.now_s <= 0.5
     assert max(count for kind, count in machine.kinds.items() if kind != "move-slots") <= 5
     assert {name for plan in machine.plans for name in plan.workloads} == set(WORKLOADS)
@@ -158,6 +168,14 @@ def test_ten_minutes_have_every_workload_and_nearly_every_kind(machine: Machine,
 def test_two_minutes_have_the_common_faults(machine: Machine, seed: int) -> None:
     machine.chaos(f"--budget 2m --seed {seed}")
     assert {"kill", "pause", "isolate-leader", "power-loss", "add", "leave"} <= set(machine.kinds)
+
+
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_the_run_on_storage_damages_each_type_of_file_and_the_checkpoint_last(machine: Machine, seed: int) -> None:
+    machine.chaos(f"--budget 5m --seed {seed}")
+    faults = machine.plans[4].faults
+    damaged = [fault.parameters["preferred"] for fault in faults if "preferred" in fault.parameters]
+    assert damaged[:3] == ["journal", "segment-", "checkpoint"]
 
 
 def test_a_kind_that_does_not_fire_is_dealt_again_but_not_for_ever(machine: Machine) -> None:
@@ -196,15 +214,15 @@ def test_green_names_the_promises_that_were_checked_and_those_that_were_not(mach
 @pytest.mark.parametrize(
     ("options", "durations_s"),
     [
-        ("--budget 3m", [48]),
+        ("--budget 3m", [47]),
         ("--budget 3m --time 30", [30]),
-        ("--budget 3m --episodes", [48, 48, 42]),
+        ("--budget 3m --episodes", [47, 47, 44]),
         ("--budget 3m --nodes 2", []),
         ("--budget 3m --groups 2 --replicas 2", []),
         ("--budget 3m --lasting 1s", []),
         ("--budget 3m --workload lock", []),
         ("--budget 3m --faults delay", []),
-        (f"--budget 4m --system {__name__}:Electing", [48]),
+        (f"--budget 4m --system {__name__}:Electing", [47]),
         (f"--budget 3m --system {__name__}:Store", []),
     ],
 )

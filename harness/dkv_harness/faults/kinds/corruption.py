@@ -35,7 +35,8 @@ POLL_S = 0.2
 under way or have an unknown outcome. POLL_S is the poll interval during that wait.
 """
 SEGMENT = "segment-"
-PREFERRED_FILES = (SEGMENT, "checkpoint", "journal")
+CHECKPOINT = "checkpoint"
+PREFERRED_FILES = (SEGMENT, CHECKPOINT, "journal")
 """dkv's types of file, which a budget damages in turn. Left to chance, most damage would hit the journal."""
 SEGMENT_WRITE_TIMEOUT_S = 2.0
 SEGMENT_WRITE_BYTES = 300_000

@@ -23,7 +23,7 @@ from dkv.notation import counted
 from dkv_harness.cluster.configuration.layout import Layout
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import ClusterShape, Family
-from dkv_harness.faults.kinds.corruption import FlipBit, ZeroBlock
+from dkv_harness.faults.kinds.corruption import CHECKPOINT, PREFERRED_FILES, CutFile, FlipBit, ZeroBlock
 from dkv_harness.faults.kinds.membership import Add, Leave
 from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
 from dkv_harness.faults.kinds.power import KillAtInstall, PowerLoss, SlowDiskPowerLoss
@@ -76,13 +76,17 @@ SNAPSHOT_SETTINGS = {"checkpoint_entries": 15, "keep_entries": 2}
 """With these, a node that was absent for a second needs a snapshot."""
 FOCUS_RATE = 300.0
 """dkv's operations per second in a run with a focus, which has the CPU time that side clients would take."""
-STORAGE_KINDS = (SlowDiskPowerLoss.name, FlipBit.name, ZeroBlock.name)
+DAMAGE_KINDS = (FlipBit.name, ZeroBlock.name, CutFile.name)
+"""One for each type of file."""
+STORAGE_KINDS = (SlowDiskPowerLoss.name, *DAMAGE_KINDS)
 """These have several variants each, which a single turn in a budget would not cover."""
+STORAGE_RUN_S = 25.0
+"""Five faults fit in: a power loss, damage to each type of file, and another power loss."""
 STORAGE_SETTINGS = {"checkpoint_entries": 400, "keep_entries": 100_000}
 """Checkpoints are some seconds apart, so that a restart needs both a checkpoint and the log. The log is kept,
 because a snapshot from the leader would replace whatever a node has recovered wrongly.
 """
-EPISODES_RUN_S = 48.0
+EPISODES_RUN_S = 47.0
 """A run with episodes takes about as long as the two runs before it, with their starts and final checks. With longer
 ones, ten minutes would not reach every workload.
 """
@@ -338,8 +342,8 @@ class Dealer:
             focus=Focus.EPISODES,
         )
 
-    def _usual_s(self, longest_s: float) -> float:
-        return self._fixed.duration_s or min(longest_s, self.shortest_s + RUN_S - RUN_S_MIN)
+    def _usual_s(self, longest_s: float, run_s: float = RUN_S) -> float:
+        return self._fixed.duration_s or min(longest_s, self.shortest_s + run_s - RUN_S_MIN)
 
     def _focused(self, focus: Focus, size: Size, longest_s: float) -> Deal:
         """Deal a run that has only what its focus needs, and what the user has asked for."""
@@ -347,22 +351,35 @@ class Dealer:
         allowed = self._offer.kinds(size, self.next_seed)
         workload = REGISTER if focus is Focus.LATENCY else self._cumulative_workload()
         if focus is Focus.STORAGE:
-            kinds = [kind for kind in STORAGE_KINDS if kind in allowed]
+            turns = self._storage_turns()
+            kinds = [kind for kind in turns if kind in allowed]
         else:
             shuffled = self._rng.sample(allowed, len(allowed))
             kinds = self._few(sorted(shuffled, key=self._urgency), workload, size)
+            turns = self._first_turns(kinds)
         round_trip_s, flush_s = REGIONS_S if focus is Focus.LATENCY else (None, None)
         is_quick = self._offer.is_dkv and not (fixed.tls or fixed.production)
         return replace(
             self._plain(size, kinds, fixed.rate or (FOCUS_RATE if is_quick else LOW_RATE)),
             workload=workload.name,
-            duration_s=self._usual_s(longest_s),
+            duration_s=self._usual_s(longest_s, STORAGE_RUN_S if focus is Focus.STORAGE else RUN_S),
+            first_turns=turns,
             settings=STORAGE_SETTINGS if focus is Focus.STORAGE else _needed_settings(kinds),
             round_trip_s=round_trip_s if fixed.round_trip_s is None else fixed.round_trip_s,
             flush_s=flush_s if fixed.flush_s is None else fixed.flush_s,
             idle_faults=self._idle_faults(size),
             focus=focus,
         )
+
+    def _storage_turns(self) -> dict[str, int]:
+        """Return the kinds of a run on storage in their order, each with its first turn.
+
+        Each type of file is damaged once. The checkpoint comes last, because early in a run the nodes have none.
+        """
+        first_turn = self.next_seed * len(PREFERRED_FILES) + PREFERRED_FILES.index(CHECKPOINT) + 1
+        damaging = random.Random(f"dkv-storage {self.next_seed}").sample(DAMAGE_KINDS, len(DAMAGE_KINDS))
+        damage_turns = {kind: turn for turn, kind in enumerate(damaging, first_turn)}
+        return self._first_turns([SlowDiskPowerLoss.name]) | damage_turns
 
     def _plain(self, size: Size, kinds: Sequence[str], rate: float) -> Deal:
         """Return a run that has only the features that the user has asked for."""
