@@ -26,7 +26,7 @@ async def calls(script: Script) -> None:
     call = partial(client.call, script.session)
     expect = partial(script.expect, Promise.CLIENT_CALLS)
     data, number, text = (script.prefix + name for name in ("data", "folder/number", "text"))
-    async with client.entered(api.watch(key=text, timeout=WAIT_S)) as events:
+    async with client.watching(key=text, timeout=WAIT_S) as events:
         revision = await call(api.set, text, "one", cas=0)
         script.expect(Promise.MIN_INDEX, "a session's stale read", await call(api.get, text, "none"), "one")
         with suppress(CasMismatch):

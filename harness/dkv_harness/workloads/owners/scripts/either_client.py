@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager, suppress
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -39,6 +39,11 @@ class EitherClient:
             taken.append(item)
         return taken
 
+    def watching(self, **options: Any) -> AbstractAsyncContextManager[Any]:
+        """Open and enter a watch. ``Client.watch`` connects at once, so it must not be called in the event loop."""
+        open_watch = partial(self.api.watch, **options)
+        return self.entered(_opened_on_entry(open_watch) if self._blocks else open_watch())
+
     @asynccontextmanager
     async def entered(self, block: Any) -> AsyncIterator[Any]:
         """Enter a lock, an ephemeral key or a watch. It is left even if the task is cancelled while it enters."""
@@ -61,6 +66,12 @@ class EitherClient:
 
     def _in_thread(self, call: Callable[[], Any]) -> asyncio.Future[Any]:
         return asyncio.wrap_future(self._thread.submit(call))
+
+
+@contextmanager
+def _opened_on_entry(open_watch: Callable[[], Any]) -> Iterator[Any]:
+    with open_watch() as events:
+        yield events
 
 
 def _leave(stack: ExitStack) -> None:
