@@ -47,7 +47,7 @@ class OperatedNetwork:
 
     def __init__(self, operator: Operator) -> None:
         self._operator = operator
-        self._thread = ThreadPoolExecutor(1, "links")  # One, so that no change overtakes one that was cancelled.
+        self._thread: ThreadPoolExecutor | None = None
 
     @property
     def name(self) -> str:
@@ -57,13 +57,16 @@ class OperatedNetwork:
         self, verb: str, names: Sequence[str], cuts: frozenset[Link], shapes: Mapping[Link, Shape]
     ) -> None:
         change = partial(self._operator.set_links, verb, names) if verb else self._operator.links.set_links
+        if self._thread is None:
+            self._thread = ThreadPoolExecutor(1, "links")  # One, so that no change overtakes one that was cancelled.
         with suppress(Unreached):  # Other faults have stopped all nodes, which are told again when they start.
             await asyncio.wrap_future(self._thread.submit(change, Broken(cuts, shapes)))
 
     async def end_thread(self) -> None:
         """End the thread until the next change. While it lives, a test that imports Locust would hang in gevent."""
-        former, self._thread = self._thread, ThreadPoolExecutor(1, "links")
-        await asyncio.to_thread(former.shutdown)
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            await asyncio.to_thread(thread.shutdown)
 
     async def passes(self, links: Sequence[Link]) -> Mapping[Link, bool | None]:
         return await asyncio.to_thread(self._operator.links.passes, links)
