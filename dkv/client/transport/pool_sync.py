@@ -49,8 +49,8 @@ BUFFERED_BYTES = 64 * 1024
 """A body up to this size fits into the buffers of a connection, so sending it does not wait for the node."""
 
 SENDER_GRACE_S = 0.05
-"""How long past its deadline a caller waits for the thread that is connecting for it. The thread can then report that
-nothing was sent, where a timeout would mean an unknown outcome.
+"""How long past its deadline a caller waits for the thread that connects and sends for it. The thread can then report
+why it could not connect, or that it sent only a part, where a timeout would mean an unknown outcome.
 """
 
 THREAD_POLL_S = 0.002
@@ -161,7 +161,7 @@ class Connection:
 class Exchange:
     """One request and, later, its outcome."""
 
-    __slots__ = ("connection", "deadline", "is_abandoned", "outcome", "send", "sending")
+    __slots__ = ("connection", "deadline", "is_abandoned", "may_be_sent", "outcome", "send", "sending")
 
     def __init__(self, send: Send, connection: Connection | None) -> None:
         self.send = send
@@ -171,6 +171,8 @@ class Exchange:
         self.sending: threading.Lock | None = None
         """Held while a thread connects and sends. Until then the connection belongs to that thread."""
         self.is_abandoned = False
+        self.may_be_sent = False
+        """Whether sending has begun. If it has not by the deadline, nothing is sent: ``Connection.send`` refuses."""
 
 
 class Pool:
@@ -247,7 +249,7 @@ class Pool:
             wait_until = until
             for exchange in exchanges:
                 if exchange.outcome is None and now >= exchange.deadline + (SENDER_GRACE_S if exchange.sending else 0):
-                    exchange.outcome = Failed(Failure.SILENT, TIMED_OUT)
+                    exchange.outcome = Failed(Failure.SILENT if exchange.may_be_sent else Failure.NOT_SENT, TIMED_OUT)
                 if (outcome := exchange.outcome) is not None:
                     exchanges.remove(exchange)
                     self._release(exchange)
@@ -296,6 +298,7 @@ class Pool:
         if connection is None or exchange.is_abandoned:
             return
         request = exchange.send.request_within(exchange.deadline - time.monotonic())
+        exchange.may_be_sent = True
         if failed := connection.send(request, exchange.deadline):
             exchange.outcome = failed
 

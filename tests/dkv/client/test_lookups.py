@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dkv.client import AsyncClient, Retry, Unreachable
-from dkv.client.transport import lookups
+from dkv.client.transport import lookups, pool_sync
 from tests.dkv.client.conftest import Answer
 
 NAME = "dkv.test"
@@ -52,7 +52,8 @@ def test_a_lookup_may_take_longer_than_connecting_may(node, connect, names, monk
     assert connect(named(node), timeout=60, retry=Retry(1))("get", "k") == "v"
 
 
-def test_a_name_server_that_hangs_costs_the_timeout_and_one_thread(node, connect, names):
+def test_a_name_server_that_hangs_costs_the_timeout_and_one_thread(node, connect, names, monkeypatch):
+    monkeypatch.setattr(pool_sync, "SENDER_GRACE_S", 60)  # Only the connecting thread knows the reason.
     names.is_awake.clear()
     client = connect(named(node), timeout=0.1)
     for _ in range(2):
