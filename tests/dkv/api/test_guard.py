@@ -318,7 +318,8 @@ async def test_a_client_that_knows_both_clusters_uses_one(start_edge, former):
         used.store.fail = NoLeader("Gone.", retry_after_s=0)
         with pytest.raises((WrongCluster, NoLeader)):
             await client.set("a", "elsewhere")
-        assert other.store.writes == other.store.reads == []
+        assert other.store.writes == []
+        assert [read for read in other.store.reads if read["keys"]] == [], "a ping, which reads no key, may go there"
         assert await client.status(other.rest)
 
 

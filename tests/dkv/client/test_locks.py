@@ -17,6 +17,7 @@ from dkv.client.locking.locks import GrantReply, Tenure, Terms
 from dkv.client.requests.calls import Call
 from dkv.client.waits import GRACE_S
 from dkv.errors import Forbidden, NoLeader, UnknownOutcome, WrongCluster
+from tests.system.processes import eventually
 
 from .conftest import Answer
 
@@ -214,20 +215,31 @@ def test_nobody_enters_without_the_lock(node: Any, hold: Any) -> None:
         hold(lambda lock: pytest.fail("entered"), timeout=0)
 
 
-def test_it_is_renewed_by_a_third_of_the_time_and_a_loss_is_told(node: Any, hold: Any) -> None:
-    short = {**HELD, "ttl": 0.3}
-    node.script = [Answer(body=short), Answer(body=short), refusal("LOCK_LOST"), Answer(body=GONE)]
+def test_it_is_renewed_by_a_third_of_the_time_and_a_loss_is_told(node, hold, clock, monkeypatch):
+    monkeypatch.setattr("dkv.client.locking.renewals.CLOCK_POLL_S", 0.01)
+    second_renewal_at = clock.time + 6
     told = threading.Event()
 
+    def answer(request):  # Not a script, because the client repeats a request whose answer is late.
+        if request.method == "DELETE":
+            return Answer(body=GONE)
+        return Answer(body={**HELD, "ttl": 9}) if clock.time < second_renewal_at else refusal("LOCK_LOST")
+
+    node.answer = answer
+
     def body(lock: Any) -> None:
+        clock.time += 3
+        eventually(lambda: lock.held_until, clock.time + 9)
+        clock.time = second_renewal_at
         assert told.wait(30)
         assert not lock.is_held
         with pytest.raises(LockLost):
             lock.check()
 
     with pytest.raises(LockLost, match="may be done twice"):
-        hold(body, ttl=0.3, on_lost=told.set)
-    assert ["token=7" in each.path for each in node.seen] == [False, True, True, False]
+        hold(body, ttl=9, on_lost=told.set)
+    asked = {(each.method, "token=7" in each.path) for each in node.seen}
+    assert asked == {("PUT", False), ("PUT", True), ("DELETE", False)}
 
 
 def test_a_block_whose_lock_was_taken_away_ends_with_lock_lost(node: Any, clock: Clock) -> None:
