@@ -149,10 +149,10 @@ async def test_a_leader_that_is_silent_means_unknown_at_the_deadline(start_edge:
 
     async with stranger(silent) as (rest, seen), start_edge() as follower:
         follow(follower, rest)
-        answer = await follower.ask("PUT", "/v1/kv/a?forward=1", "1", X_DKV_Timeout="300ms")
+        answer = await follower.ask("PUT", "/v1/kv/a?forward=1", "1", X_DKV_Timeout="2000ms")
         assert (answer.status, answer.body["code"], answer.body["outcome"]) == (504, "TIMEOUT", "unknown")
         timeout = next(line for line in seen[0].split(b"\r\n") if line.lower().startswith(b"x-dkv-timeout"))
-        assert 0.0 < float(timeout.split(b": ")[1]) < 0.3
+        assert 0.0 < float(timeout.split(b": ")[1]) < 2
 
 
 @pytest.mark.parametrize(

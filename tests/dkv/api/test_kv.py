@@ -393,7 +393,7 @@ async def test_no_cache_may_keep_an_answer(start_edge: Any) -> None:
             assert (await edge.ask("GET", target)).headers["Cache-Control"] == "no-store", target
         edge.store.fail = NotLeader("m", leader=LeaderHint("n9", leader.rest))
         for target, status in (("/v1/kv/a", 307), ("/v1/kv/a?forward", 404)):
-            answer = await edge.ask("GET", target)
+            answer = await edge.ask("GET", target, X_DKV_Timeout="60")
             assert (answer.status, answer.headers["Cache-Control"]) == (status, "no-store")
 
 

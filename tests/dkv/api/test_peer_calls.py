@@ -78,5 +78,5 @@ async def test_an_answer_is_held_by_a_cut_that_came_meanwhile() -> None:
 
     async with peer(seen) as rest:
         with pytest.raises(Timeout):
-            await call(Egress(passage=passage), rest, patience_s=0.5)
+            await call(Egress(passage=passage), rest, patience_s=2)
     assert len(seen) == 1

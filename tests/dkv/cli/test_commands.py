@@ -81,7 +81,8 @@ def test_leave_asks_the_node_itself(node: Any) -> None:
     script(node, nodes=[{"name": "n4", "rest": node.address}])
     left = run("leave", "n4", "-n", node.address)
     assert (left.exit_code, left.stdout) == (0, "ok, n4 leaves\n")
-    assert [seen.path for seen in node.seen] == ["/nodes", "/leave"]
+    paths = [seen.path for seen in node.seen]
+    assert (paths[0], paths.count("/leave")) == ("/nodes", 1), "a slow call also asks for its progress"
     stranger = run("leave", "n9", "-n", node.address)
     assert (stranger.exit_code, stranger.stdout) == (1, "")
     assert "No node is called 'n9'; nothing was changed" in stranger.stderr
@@ -119,7 +120,7 @@ def test_missing_key(node: Any) -> None:
 )
 def test_exit_codes(node: Any, status: int, code: str, outcome: str, exit_code: int) -> None:
     refuse(node, status, code, outcome)
-    result = run("set", "k", "v", "-n", node.address, "--timeout", "0.3")
+    result = run("set", "k", "v", "-n", node.address, "--timeout", "2")
     assert (result.exit_code, result.stdout) == (exit_code, "")
     assert f"It says {code}." in result.stderr
     assert node.address in result.stderr

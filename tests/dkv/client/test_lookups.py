@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from dkv.client import AsyncClient, Retry, Unreachable
+from dkv.client.requests.steps import CONNECT_TIMEOUT_S
 from dkv.client.transport import lookups, pool_sync
 from tests.dkv.client.conftest import Answer
 
@@ -45,10 +46,9 @@ def named(node):
     return f"{NAME}:{node.address.partition(':')[2]}"
 
 
-def test_a_lookup_may_take_longer_than_connecting_may(node, connect, names, monkeypatch):
-    monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", 0.2)
+def test_a_lookup_may_take_longer_than_connecting_may(node, connect, names):
     names.is_awake.clear()
-    threading.Timer(0.3, names.is_awake.set).start()
+    threading.Timer(CONNECT_TIMEOUT_S + 0.2, names.is_awake.set).start()
     assert connect(named(node), timeout=60, retry=Retry(1))("get", "k") == "v"
 
 

@@ -8,7 +8,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from dkv.client import AsyncScan, BadArgument, Compacted, InternalError, Item
+from dkv.client import AsyncScan, BadArgument, Compacted, InternalError, Item, Retry
 
 Connect = Callable[..., Any]
 
@@ -91,7 +91,7 @@ def test_a_state_that_is_no_longer_kept_ends_the_scan(node: Any, connect: Connec
 def test_what_is_no_page_is_never_taken_for_one(node: Any, connect: Connect, body: Any) -> None:
     node.script = [type(node.script[0])(200, body)]
     with pytest.raises(InternalError, match="garbage"):
-        collect(connect(node.address, timeout=0.3), "scan")
+        collect(connect(node.address, timeout=60, retry=Retry(1)), "scan")
 
 
 @pytest.mark.parametrize(

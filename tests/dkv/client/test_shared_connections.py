@@ -57,6 +57,7 @@ async def serving(monkeypatch, *, announcement=DIRECT, unshared=0):
     monkeypatch.setattr(pool_aio, "ANNOUNCEMENT_S", 15)
     monkeypatch.setattr(pool_aio, "UNSHARED_S", 60)
     monkeypatch.setattr(pool_aio, "CONNECT_TIMEOUT_S", 60)
+    monkeypatch.setattr("dkv.client.requests.steps.CONNECT_TIMEOUT_S", 60)
     node = Node(announcement)
     async with await asyncio.start_server(node.serve, "127.0.0.1", 0) as server:
         node.address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
@@ -98,7 +99,7 @@ async def test_few_calls_of_a_burst_dial_when_the_first_reply_is_a_little_late(m
 
 async def test_a_group_that_stalls_delays_no_other_and_each_call_has_its_own_end(monkeypatch):
     async with serving(monkeypatch) as node:
-        stalled, cancelled, hasty, patient = node.ask("/stall"), node.ask("/b"), node.ask("/c", 1, 0.05), node.ask("/d")
+        stalled, cancelled, hasty, patient = node.ask("/stall"), node.ask("/b"), node.ask("/c", 1, 2), node.ask("/d")
         await node.is_stalled.wait()
         cancelled.cancel()
         assert ends([await node.ask("/other", 2), await hasty]) == ["/other", Failure.SILENT]

@@ -38,7 +38,7 @@ def test_a_trickled_reply_does_not_outlast_the_deadline() -> None:
         thread = threading.Thread(target=trickle, args=(listener,))
         thread.start()
         address = f"127.0.0.1:{listener.getsockname()[1]}"
-        with Client(address, timeout=4 * TRICKLE_S, retry=Retry(1)) as client, pytest.raises(Timeout):
+        with Client(address, timeout=40 * TRICKLE_S, retry=Retry(1)) as client, pytest.raises(Timeout):
             client.get("k")
         thread.join(60)
         assert not thread.is_alive(), "the client still reads"

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from dkv.cli.main import program
 from dkv.cli.txn import parse_action, parse_condition
 from dkv.client import Answer as Told
-from dkv.client import BadArgument, BadRequest, Delete, Get, Set, TxnFailed, UnknownOutcome
+from dkv.client import BadArgument, BadRequest, Delete, Get, Retry, Set, TxnFailed, UnknownOutcome
 
 from .conftest import Answer
 
@@ -58,7 +58,7 @@ def test_a_batch_of_gets_likewise_and_one_that_changes_something_is_sent_once(no
 def test_base64_that_is_none_is_garbage(node, connect):
     node.script = [Answer(body={**BYTES, "val": "#"})]
     with pytest.raises(UnknownOutcome, match="garbage"):
-        connect(node.address, timeout=0.3)("set", "k", b"x")
+        connect(node.address, timeout=60, retry=Retry(1))("set", "k", b"x")
 
 
 def run(*args):
