@@ -22,7 +22,8 @@ from tests.dkv.api.conftest import FakeStore
 
 def follow(edge: Any, rest: str) -> None:
     """Make a node say that n9 at ``rest`` leads."""
-    edge.store.fail = NotLeader("This node follows.", leader=LeaderHint("n9", rest))
+    edge.store.leader = LeaderHint("n9", rest)
+    edge.store.fail = NotLeader("This node follows.", leader=edge.store.leader)
 
 
 async def marking(level=features.MARKED_CALLS):

@@ -9,7 +9,8 @@ import pytest
 from dkv.api import conditions
 from dkv.api.conditions import NEVER
 from dkv.api.handling import OnFollower
-from dkv.errors import BadRequest, LeaderHint, NotLeader
+from dkv.errors import BadRequest
+from tests.dkv.api.followers import follow
 
 DATE = "Mon, 23 Nov 2026 12:00:00 GMT"
 
@@ -166,7 +167,7 @@ async def test_a_follower_passes_a_condition_on(start_edge: Any) -> None:
     """By header, and as ``cas``, since the leader may run a version that knows no such header."""
     async with start_edge() as leader, start_edge(on_follower=OnFollower.FORWARD) as follower:
         await leader.ask("PUT", "/v1/kv/a", "1")
-        follower.store.fail = NotLeader("m", leader=LeaderHint("n9", leader.rest))
+        follow(follower, leader.rest)
         told = await follower.ask("PUT", "/v1/kv/a?forward=0", "2", If_Match='"10"')
         assert told.headers["Location"] == f"http://{leader.rest}/v1/kv/a?forward=0&cas=10"
         assert (await follower.ask("PUT", "/v1/kv/a", "2", If_Match='"10"')).status == 412

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 from yarl import URL
 
-from dkv.errors import LeaderHint, NotLeader
 from dkv.kv.commands import Command, Op
 from dkv.kv.settings import VALUE_BYTES_MAX_KEY
 from dkv.protocol.levels import Level
+from tests.dkv.api.followers import follow
 
 pytestmark = pytest.mark.asyncio
 
@@ -391,9 +391,9 @@ async def test_no_cache_may_keep_an_answer(start_edge: Any) -> None:
         targets += ["/status", "/nodes", "/leader", "/hashkv", "/metrics", "/join"]
         for target in targets:
             assert (await edge.ask("GET", target)).headers["Cache-Control"] == "no-store", target
-        edge.store.fail = NotLeader("m", leader=LeaderHint("n9", leader.rest))
+        follow(edge, leader.rest)
         for target, status in (("/v1/kv/a", 307), ("/v1/kv/a?forward", 404)):
-            answer = await edge.ask("GET", target, X_DKV_Timeout="60")
+            answer = await edge.ask("GET", target)
             assert (answer.status, answer.headers["Cache-Control"]) == (status, "no-store")
 
 
