@@ -81,7 +81,7 @@ async def linked_edges(start_edge, level=features.LATEST, clock=None, on_followe
         start_edge(await marking(level), clock=clock, on_follower=on_follower) as follower,
     ):
         follow(follower, leader.rest)
-        follower.store.leader, follower.store.has_majority = LeaderHint("n9", leader.rest), True
+        follower.store.has_majority = True
         leader.store.name, leader.store.leader = "n9", follower.store.leader
         give_queue(leader.store)
         link = Link()

@@ -28,7 +28,6 @@ PATIENT = Limits(request_timeout_s=50, body_timeout_s=600, in_flight_body_bytes_
 async def two_nodes(start_edge, clock):
     async with start_edge(clock=standing_clock()) as leader, start_edge(clock=clock, limits=PATIENT) as follower:
         follow(follower, leader.rest)
-        follower.store.leader = LeaderHint("n9", leader.rest)
         yield leader, follower
 
 

@@ -82,7 +82,8 @@ def test_leave_asks_the_node_itself(node: Any) -> None:
     left = run("leave", "n4", "-n", node.address)
     assert (left.exit_code, left.stdout) == (0, "ok, n4 leaves\n")
     paths = [seen.path for seen in node.seen]
-    assert (paths[0], paths.count("/leave")) == ("/nodes", 1), "a slow call also asks for its progress"
+    assert paths[0] == "/nodes"
+    assert [path for path in paths if path not in ("/nodes", "/status")] == ["/leave"], "only a slow call adds reads"
     stranger = run("leave", "n9", "-n", node.address)
     assert (stranger.exit_code, stranger.stdout) == (1, "")
     assert "No node is called 'n9'; nothing was changed" in stranger.stderr

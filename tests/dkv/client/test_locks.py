@@ -217,18 +217,21 @@ def test_nobody_enters_without_the_lock(node: Any, hold: Any) -> None:
 
 def test_it_is_renewed_by_a_third_of_the_time_and_a_loss_is_told(node, hold, clock, monkeypatch):
     monkeypatch.setattr("dkv.client.locking.renewals.CLOCK_POLL_S", 0.01)
-    second_renewal_at = clock.time + 6
+    first_renewal_at, second_renewal_at = clock.time + 3, clock.time + 6
+    renewed_at = set()
     told = threading.Event()
 
     def answer(request):  # Not a script, because the client repeats a request whose answer is late.
         if request.method == "DELETE":
             return Answer(body=GONE)
+        if "token=7" in request.path:
+            renewed_at.add(clock.time)
         return Answer(body={**HELD, "ttl": 9}) if clock.time < second_renewal_at else refusal("LOCK_LOST")
 
     node.answer = answer
 
     def body(lock: Any) -> None:
-        clock.time += 3
+        clock.time = first_renewal_at
         eventually(lambda: lock.held_until, clock.time + 9)
         clock.time = second_renewal_at
         assert told.wait(30)
@@ -240,6 +243,7 @@ def test_it_is_renewed_by_a_third_of_the_time_and_a_loss_is_told(node, hold, clo
         hold(body, ttl=9, on_lost=told.set)
     asked = {(each.method, "token=7" in each.path) for each in node.seen}
     assert asked == {("PUT", False), ("PUT", True), ("DELETE", False)}
+    assert renewed_at == {first_renewal_at, second_renewal_at}
 
 
 def test_a_block_whose_lock_was_taken_away_ends_with_lock_lost(node: Any, clock: Clock) -> None:

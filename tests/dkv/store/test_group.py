@@ -340,8 +340,8 @@ async def test_one_confirmation_serves_fresh_reads_and_is_renewed_without_a_wait
     ids=["messages come late", "between two heartbeats", "leader froze"],
 )
 @pytest.mark.asyncio
-async def test_freshness_that_the_leader_does_not_confirm(inside, contact_s, fresh, monkeypatch):
-    monkeypatch.setattr("dkv.store.freshness.SILENCE_S", 60)  # A pause of this process must not look like silence.
+async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contact_s: float, fresh: bool) -> None:
+    inside.clock.drift(0, 0.05)  # On a slow clock, a pause of this process does not look like silence.
     inside.replica.follow(N2)
     inside.replica.hold = True
     inside.replica.current_at = inside.replica.leader_heard_at = inside.soon(-contact_s)
