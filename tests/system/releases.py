@@ -25,6 +25,7 @@ COMMITS = {
     "0.12.0": "5ef83d1a80146cc1f9fcdd83b5c8027cda1bb703",
     "0.13.0": "899dfe1ae8519713fc99972ac3803cd996090b4c",
     "0.14.0": "a8cdea72ca28e3a1265f7b8365e768572fa0cc4f",
+    "0.15.0": "96b1e09c36cf4e1a94ace7dfbd34ed4685ab7713",
 }
 """Version → commit. A second release with the same version has a suffix after ``+``, as a local version has."""
 _UNPACKED: dict[str, Path] = {}
