@@ -446,11 +446,11 @@ class Membership:
             if (successor := await self._successor()) is not None:
                 await self._host.transfer(self._group, successor, deadline)
 
-    async def hand_over(self, target: NodeId | None, deadline: float) -> None:
+    async def hand_over(self, target: NodeId | None, deadline: float, *, drains: bool = False) -> None:
         """Transfer the leadership to ``target``, or else to the most up-to-date voter, preferably one that stays."""
         if target is not None and name_in(target) in self._leaving:
             raise MembershipRefused(f"{name_in(target)} is leaving, so it cannot lead. Nothing was changed.")
-        await self._host.transfer(self._group, target or await self._successor(), deadline)
+        await self._host.transfer(self._group, target or await self._successor(), deadline, drains=drains)
 
     async def _successor(self) -> NodeId | None:
         """Return the most up-to-date of the live voters that are neither leaving nor shutting down.

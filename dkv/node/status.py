@@ -518,7 +518,7 @@ class NodeOperations:
             raise MembershipRefused(f"{target} is not a voter, so it cannot lead. Nothing was changed.")
         if voters:
             components.slow_leader.announce_choice(voters[-1])
-        await components.membership.hand_over(voters[-1] if voters else None, deadline)
+        await components.membership.hand_over(voters[-1] if voters else None, deadline, drains=True)
         leader = self.leader()
         if leader is None:
             raise NoLeader("The leadership was transferred, and the new leader is not known yet.", retry_after_s=1.0)

@@ -440,9 +440,13 @@ class Host:
     async def remove_voter(self, group: GroupId, node: NodeId, deadline: float) -> None:
         await self._ask(group, "removal of a voter", deadline, partial(self._groups[group].replica.remove_voter, node))
 
-    async def transfer(self, group: GroupId, target: NodeId | None, deadline: float) -> None:
-        """Hand the group's leadership over, and return when another leader is known."""
-        call = partial(self._groups[group].replica.transfer, target)
+    async def transfer(self, group: GroupId, target: NodeId | None, deadline: float, *, drains: bool = False) -> None:
+        """Hand the group's leadership over, and return when another leader is known.
+
+        With ``drains``, it waits for the entries in flight until the deadline, and otherwise for an election timeout.
+        All writes are held meanwhile, so only an operator's transfer does that.
+        """
+        call = partial(self._groups[group].replica.transfer, target, drain_until=deadline if drains else -NEVER)
         await self._ask(group, "transfer of the leadership", deadline, call)
 
     async def _ask(self, group: GroupId, what: str, deadline: float, ask: Callable[[Ticket], None]) -> Any:

@@ -324,7 +324,9 @@ def _overruled() -> LeadershipLost:
 class _Transfer:
     target: NodeId | None
     ticket: Ticket
+    began_at: float
     deadline: float
+    drain_until: float
     sent: bool = False
 
 
@@ -334,6 +336,10 @@ class Handover:
     One transfer runs at a time. Meanwhile the replica holds proposals back, because under load no voter would ever
     catch up. If no other leader is known within one election timeout, the transfer is given up and everything goes on
     as before. ``finish(ticket, error or None)`` reports the outcome.
+
+    On a slow link, the entries in flight alone may take longer than that. An operator's transfer waits for them until
+    ``drain_until``. The target then gets as much time again, since its link may be the slower one. So a target that is
+    down or far behind holds up a healthy leader no longer than in any other transfer.
     """
 
     def __init__(self, library: Library, options: Options, finish: Callable[[Ticket, DkvError | None], None]) -> None:
@@ -346,7 +352,15 @@ class Handover:
     def is_pending(self) -> bool:
         return self._transfer is not None
 
-    def begin(self, target: NodeId | None, voters: tuple[NodeId, ...], me: NodeId, ticket: Ticket, now: float) -> None:
+    def begin(
+        self,
+        target: NodeId | None,
+        voters: tuple[NodeId, ...],
+        me: NodeId,
+        ticket: Ticket,
+        now: float,
+        drain_until: float = -NEVER,
+    ) -> None:
         """Start a transfer to ``target``, or if that is None, to the voter whose log is the most up to date."""
         if target == me:
             self._finish(ticket, None)
@@ -358,7 +372,7 @@ class Handover:
             self._finish(ticket, MembershipRefused("There is no other voter to hand the leadership to."))
         else:
             deadline = now + self._options.election_timeout_max_s
-            self._transfer = _Transfer(target, ticket, deadline)
+            self._transfer = _Transfer(target, ticket, now, deadline, drain_until)
 
     def step(self, now: float, *, is_committed: bool = True) -> None:
         """Send TimeoutNow once the target has caught up. End when another leader is known, or at the deadline.
@@ -369,6 +383,10 @@ class Handover:
         transfer = self._transfer
         if transfer is None:
             return
+        if self._library.is_leader and not is_committed:
+            waited_s = now - transfer.began_at
+            extended = min(now + waited_s + self._options.election_timeout_max_s, transfer.drain_until)
+            transfer.deadline = max(transfer.deadline, extended)
         if self._library.leader is not None and not self._library.is_leader:
             self._end(None)
         elif now >= transfer.deadline:

@@ -413,10 +413,13 @@ class Replica(Generic[M]):
         """
         self._change("rem", node, ticket)
 
-    def transfer(self, target: NodeId | None, ticket: Ticket) -> None:
-        """As the leader, hand the leadership to ``target``, or if that is None, to the most up-to-date voter."""
+    def transfer(self, target: NodeId | None, ticket: Ticket, drain_until: float = -NEVER) -> None:
+        """As the leader, hand the leadership to ``target``, or if that is None, to the most up-to-date voter.
+
+        Until the clock time ``drain_until``, the transfer waits for the entries in flight to be committed.
+        """
         if self._library.is_leader:
-            self._handover.begin(target, self._log.voters, self.me, ticket, self._clock.now())
+            self._handover.begin(target, self._log.voters, self.me, ticket, self._clock.now(), drain_until)
         else:
             self._finish(ticket, self._not_leading())
 

@@ -174,9 +174,9 @@ class Balancer:
         await self._hand_over(shift, now + STEP_S)
         self._hand_over_at = now
 
-    async def _hand_over(self, shift: Shift, deadline: float) -> None:
+    async def _hand_over(self, shift: Shift, deadline: float, *, drains: bool = False) -> None:
         assert shift.target is not None, "a leadership transfer has no target"
-        request = HandOver(shift.group, shift.target)
+        request = HandOver(shift.group, shift.target, drains)
         if self._routing.table.version:
             await self._routing.ask(request, type(None), deadline)
         else:  # Without a table, no other node could be tried.
@@ -240,7 +240,7 @@ class Balancer:
             await self._write(edit(routing.table, shift, report), deadline)
         if order.leader:
             self.announce_choice(shift.target or "")
-            await self._hand_over(shift, deadline)
+            await self._hand_over(shift, deadline, drains=True)
             return
         await self._until(lambda: shift.target not in routing.table.groups[group].adding, "The replica", deadline)
         if (

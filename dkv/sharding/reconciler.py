@@ -78,9 +78,10 @@ class Report(Request, frozen=True):
 
 
 class HandOver(GroupRequest, frozen=True):
-    """Asks a group's leader to transfer its leadership to ``target``."""
+    """Asks a group's leader to transfer its leadership to ``target``. An operator's transfer ``drains`` the queue."""
 
     target: NodeId
+    drains: bool = False
 
 
 class StoredReplicas(Protocol):
@@ -225,7 +226,7 @@ class Reconciler:
         await outcomes({local.id: self._host.transfer(local.id, None, deadline) for local in led})
 
     async def _hand_over(self, request: HandOver, deadline: float) -> None:
-        await self._host.transfer(self._routing.led(request.group).id, request.target, deadline)
+        await self._host.transfer(self._routing.led(request.group).id, request.target, deadline, drains=request.drains)
 
     async def _report(self, request: Report, deadline: float) -> NodeReport:
         led = {

@@ -89,7 +89,7 @@ class MemoryReplica:
             self.voters.remove(node)
         self.tickets.append((ticket, None))
 
-    def transfer(self, target: NodeId | None, ticket: Any) -> None:
+    def transfer(self, target: NodeId | None, ticket: Any, drain_until: float) -> None:
         self.changes.append(f"transfer {target}")
         self.follow(target or self.voters[-1])
         self.tickets.append((ticket, None))

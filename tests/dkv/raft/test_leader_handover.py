@@ -93,6 +93,28 @@ def test_it_is_given_up_at_its_deadline():
     stand.step(DEADLINE + 1)
 
 
+@pytest.mark.parametrize(
+    ("drain_s", "committed_after_s", "lasts_s"),
+    [
+        pytest.param(0, 5, 1.2, id="an automatic transfer keeps its limit"),
+        pytest.param(30, 0, 1.2, id="nothing is in flight"),
+        pytest.param(30, 5, 11.2, id="the target gets as much time again"),
+        pytest.param(30, 99, 30, id="the queue never drains"),
+    ],
+)
+def test_how_long_writes_are_held_for_a_target_that_never_catches_up(drain_s, committed_after_s, lasts_s):
+    stand = Stand(A)
+    stand.library.somebody_is_level = False
+    stand.handover.begin(B, (A, B, C), A, waiter := Waiter(), NOW, NOW + drain_s)
+    for step in range(4000):
+        elapsed_s = step / 100
+        stand.handover.step(NOW + elapsed_s, is_committed=elapsed_s >= committed_after_s)
+        if not stand.handover.is_pending:
+            break
+    assert elapsed_s == pytest.approx(lasts_s, abs=0.05)
+    assert isinstance(waiter.error, Timeout)
+
+
 def test_a_new_one_may_follow():
     stand = Stand()
     stand.step(DEADLINE)
