@@ -84,8 +84,8 @@ class SlowLeader:
         self.is_leaving: Callable[[], bool] = lambda: False
         self.is_loaded: Callable[[], bool] = lambda: False
         """Whether large requests wait at this node."""
-        self.has_cut_link: Callable[[], bool] = lambda: False
-        """Whether a running node cannot exchange messages with this one, which should then not lead."""
+        self.had_cut_link: Callable[[], bool] = lambda: False
+        """Whether this node's link to a running node is down, or was lately. It should then not lead."""
         self.handovers = 0
         """How many leaderships this process has handed over because it was slow."""
         host.channels[CHANNEL] = self
@@ -176,7 +176,7 @@ class SlowLeader:
 
     def _report(self, samples: Samples, *, asks: bool, measures: bool = False) -> Report:
         is_staying = not self.is_stopping and not self.is_leaving()
-        may_lead = self._host.space.room() is Room.ALL and is_staying and not self.has_cut_link()
+        may_lead = self._host.space.room() is Room.ALL and is_staying and not self.had_cut_link()
         return Report(samples.worse(), may_lead, asks, measures)
 
     def _send(self, node: NodeId, notice: Notice) -> None:

@@ -15,6 +15,7 @@ from typing import Final
 from dkv.directory import name_in
 from dkv.errors import Unimplemented
 from dkv.placement.cuts import DISCONNECTED_S, CutDetector
+from dkv.placement.flapping import FlapDamper
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.sharding.routing import Routing
 from dkv.sharding.rpc import Request
@@ -65,6 +66,7 @@ class LinkMonitor:
         self._rpc = routing.rpc
         self._clock = routing.clock
         self._detector = CutDetector()
+        self._damper = FlapDamper(excuses_first=False)
         self._rotation = 0
         self._asked_at = float("-inf")
         self.cut: tuple[NodeId, ...] = ()
@@ -76,6 +78,10 @@ class LinkMonitor:
     def has_doubts(self) -> bool:
         """Whether a link of this node is cut, or another node has lately asked it to ping a suspect."""
         return bool(self.cut) or self._clock.now() - self._asked_at < DISCONNECTED_S
+
+    def had_cut_lately(self) -> bool:
+        """Whether a link of this node is cut, or has not been stable for long enough since (``flapping``)."""
+        return bool(self._damper.held(self._clock.now()))
 
     def unreached(self) -> tuple[NodeId, ...]:
         """Return the voters to which this node's connection is down, whether or not they are running."""
@@ -96,6 +102,7 @@ class LinkMonitor:
             next_at = self._clock.now() + POLL_INTERVAL_S
             await self._check_suspects()
             self._publish(self._detector.cut(self._clock.now()))
+            self._damper.observe(self.cut, self._clock.now())
             await asyncio.sleep(self._clock.until(next_at))
 
     def _peers(self) -> list[NodeId]:
