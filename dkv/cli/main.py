@@ -156,7 +156,8 @@ def program() -> None:
 @click.option(
     "--on-slow-leader",
     metavar="transfer|stay",
-    help="Whether a leader that is much slower than its followers transfers leadership. [transfer]",
+    help="Whether a leader gives up its leadership if it is much slower than its followers, or writes time out on "
+    "its link. [transfer]",
 )
 @click.option(
     "--on-cut-link",

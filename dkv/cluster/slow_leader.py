@@ -1,7 +1,8 @@
 """Measures this node's delays, exchanges them with its peers, and hands leaderships over while the node is slow.
 
-``dkv.raft.slowness`` makes the decisions. The messages between nodes (*notices*) travel on the Raft links, and are sent
-only to nodes whose version understands them.
+``dkv.raft.slowness`` makes the decisions, and ``dkv.raft.stuck_leader`` those for a link that is too full for a
+handover. The messages between nodes (*notices*) travel on the Raft links, and are sent only to nodes whose version
+understands them.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from dkv.directory import name_in
 from dkv.errors import DkvError
 from dkv.net.frames import LINK_GROUP
 from dkv.net.peers import Peers
-from dkv.raft import slowness
+from dkv.raft import slowness, stuck_leader
 from dkv.raft.contracts import GroupId, NodeId
 from dkv.raft.host import Host
 from dkv.raft.replica import Replica
-from dkv.raft.slowness import Chosen, Delays, HandsOver, Notice, Report, Samples, Slowness, SlownessDetector
+from dkv.raft.slowness import Chosen, Delays, HandsOver, Notice, Report, Resigned, Samples, Slowness, SlownessDetector
 from dkv.raft.storage.space import Room
 from dkv.runtime.clock import Clock
 
@@ -57,6 +58,7 @@ class SlowLeader:
 
     ``home`` is the replica of the home group, whose voters are the cluster's members. ``knows_notices(node)`` says
     whether that node's version understands notices. If ``hands_over`` is false, slowness is only reported.
+    ``resign_s`` is how long a leader that resigns keeps its sending links closed.
     """
 
     def __init__(
@@ -67,6 +69,7 @@ class SlowLeader:
         knows_notices: Callable[[NodeId], bool],
         *,
         hands_over: bool,
+        resign_s: float,
         clock: Clock,
         rng: random.Random,
     ) -> None:
@@ -75,9 +78,13 @@ class SlowLeader:
         self._peers = peers
         self._knows_notices = knows_notices
         self._hands_over = hands_over
+        self._resign_s = resign_s
         self._clock = clock
         self._rng = rng
         self._detector = SlownessDetector(home.me, clock.now())
+        self._resignation_rule = stuck_leader.ResignationRule()
+        self._to_notify: set[NodeId] = set()
+        """The peers that learn of this node's resignation once its link to them is up again."""
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self._cpu_waits_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
         self.is_stopping = False
@@ -115,7 +122,9 @@ class SlowLeader:
         except msgspec.MsgspecError:
             return  # A later version may know more kinds of notices.
         self._detector.receive(sender, notice, self._clock.now())
-        if isinstance(notice, Report) and notice.asks:
+        if isinstance(notice, Resigned):
+            self._resignation_rule.note_peer_resigned(self._clock.now())
+        elif isinstance(notice, Report) and notice.asks:
             if notice.measures:
                 self._peers.measure()
             self._send(sender, self._report(self._samples(), asks=False))
@@ -130,11 +139,38 @@ class SlowLeader:
             samples = self._samples()
             now = self._clock.now()
             self._observe(samples, now)
-            if self.slowness is None or not self._hands_over:
+            if not self._hands_over:
+                continue
+            self._notify_of_resignation()
+            self._resign_if_stuck(now)
+            if self.slowness is None:
                 continue
             for replica in self._host.leaders():
                 if found := self._detector.successor(replica.group, replica.voters, replica.status().caught_up, now):
                     spawn(self._hand_over(replica.group, found))
+
+    def _resign_if_stuck(self, now: float) -> None:
+        """Close the links to the followers of the stuck groups. They take that for the leader's death, and elect."""
+        overdue: list[stuck_leader.OverdueWrite] = []
+        followers: set[NodeId] = set()
+        for replica in self._host.leaders():
+            writes = self._host.overdue_writes(replica.group, now - stuck_leader.OVERDUE_S)
+            overdue += writes
+            if writes and stuck_leader.can_be_replaced(replica.voters, replica.status().peers):
+                followers.update(replica.status().peers)
+        since = stuck_leader.stuck_since(overdue) if followers else None
+        if not self._resignation_rule.should_resign(since, now):
+            return
+        log.warning("writes time out before they reach a majority, so this node lets the others elect a new leader")
+        self._detector.avoid(now)
+        self._to_notify = followers
+        for node in sorted(followers):
+            self._peers.pause(node, self._resign_s)
+
+    def _notify_of_resignation(self) -> None:
+        for node in sorted(filter(self._peers.is_up, self._to_notify)):
+            self._to_notify.remove(node)
+            self._send(node, Resigned())
 
     async def _sample_timer(self) -> None:
         interval_s = self._rng.uniform(*SAMPLE_INTERVAL_S)

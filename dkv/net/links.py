@@ -46,6 +46,7 @@ takes half a second if four followers share 1 Mbit/s, and they would start an el
 ACK = struct.Struct(">Q")
 PING = encode([(LINK_GROUP, b"")])
 _RESETS = (ConnectionResetError, BrokenPipeError)
+_NO_LINGER = struct.pack("ii", 1, 0)
 _KEEPALIVE = {"idle_s": 5, "interval_s": 1, "probes": 3}
 """TCP keepalive, by which the kernel detects a vanished machine within 8 s even if this end sends nothing."""
 
@@ -174,6 +175,13 @@ class Link(asyncio.Protocol):
         """Close now; what is queued is lost. ``link_lost`` follows from the loop, never from within this call."""
         self.ended = self.ended or why
         self._transport.abort()
+
+    def discard(self, why: str) -> None:
+        """Like ``abort``, but also drop what the kernel has queued. Otherwise it would go on sending that."""
+        if not self._transport.is_closing():
+            with suppress(OSError):
+                self._transport.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _NO_LINGER)
+        self.abort(why)
 
     def abort_abandoned(self, why: str) -> None:
         """Abort a connection that the event loop has given up, for which uvloop never calls ``connection_lost``."""

@@ -101,6 +101,7 @@ class Sender:
         self._faults = faults
         self._wake = asyncio.Event()
         self._retired = self._dials_plain = False
+        self._pause_s = 0.0
 
     def send(self, frames: Sequence[Frame]) -> None:
         """Send the frames in one write. Without a live link they are dropped and counted."""
@@ -112,6 +113,12 @@ class Sender:
         """Skip the rest of the back-off, or ping a quiet link, because the peer has dialled and may have restarted."""
         self.idle_intervals = 0
         self._wake.set()
+
+    def pause(self, duration_s: float) -> None:
+        """Close the link if there is one, drop what is queued on it, and dial again only after ``duration_s``."""
+        if self.link is not None:
+            self._pause_s = duration_s
+            self.link.discard("closed by this node, to drop its queue")
 
     def retire(self) -> None:
         """Do not dial again after the current connection, because the node stops."""
@@ -129,6 +136,9 @@ class Sender:
                 with contained(None):
                     await self._dial()
                 self.state = LinkState.WAITING
+                if self._pause_s:
+                    await asyncio.sleep(self._pause_s)
+                    self._pause_s = 0.0
                 await self._wait(self._backoff.delay_s())
         finally:
             if self.link is not None:
@@ -346,6 +356,12 @@ class Peers:
         sender = self._senders.get(node)
         if sender is not None:
             sender.send(frames)
+
+    def pause(self, node: NodeId, duration_s: float) -> None:
+        """Close the sending link to ``node`` for ``duration_s``, and drop all that is queued on it."""
+        sender = self._senders.get(node)
+        if sender is not None:
+            sender.pause(duration_s)
 
     def is_up(self, node: NodeId) -> bool:
         """Whether our sending link to ``node`` is up."""

@@ -133,6 +133,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             peers,
             lambda node: name_in(node) not in membership.lagging(features.SLOWNESS_NOTICES),
             hands_over=self.config.on_slow_leader == "transfer",
+            resign_s=2 * self.config.raft_options.election_timeout_max_s,  # An election with one split vote.
             clock=self.clock,
             rng=self.rng,
         )

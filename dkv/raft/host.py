@@ -50,6 +50,7 @@ from dkv.raft.messages import (
 )
 from dkv.raft.pacing import Pacing
 from dkv.raft.storage.space import Disk, Room, Space, no_space
+from dkv.raft.stuck_leader import OverdueWrite
 from dkv.raft.threads import Threads
 from dkv.raft.turn_timer import TurnTimer
 from dkv.raft.waiters import Waiter, Waiters
@@ -128,6 +129,10 @@ class Source(Protocol):
 
     def has_large_writes(self) -> bool:
         """Whether large writes are in flight."""
+        ...
+
+    def overdue_writes(self, proposed_before: float) -> list[OverdueWrite]:
+        """Return the writes in flight that were proposed before that time."""
         ...
 
     def refuse(self, error: DkvError) -> None:
@@ -275,6 +280,9 @@ class Host:
         """Whether this node replicates large writes or serves a catch-up, so that its pings may wait in a queue."""
         led = [hosted for hosted in self._groups.values() if hosted.replica.is_leader]
         return any(hosted.source.has_large_writes() or hosted.replica.is_filling_link() for hosted in led)
+
+    def overdue_writes(self, group: GroupId, proposed_before: float) -> list[OverdueWrite]:
+        return self._groups[group].source.overdue_writes(proposed_before)
 
     async def between_turns(self) -> None:
         """Wait until no turn is running. Until the caller's next ``await``, all that the groups recorded is on disk."""

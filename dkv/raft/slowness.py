@@ -227,7 +227,11 @@ class Chosen(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Tells the receiver that it is given a leadership because an operator has named it."""
 
 
-Notice = Report | HandsOver | Chosen
+class Resigned(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """Tells the receiver that the sender was stuck as a leader, and has resigned (``stuck_leader``)."""
+
+
+Notice = Report | HandsOver | Chosen | Resigned
 
 
 class Inquiry(NamedTuple):
@@ -277,7 +281,7 @@ class SlownessDetector:
             self._has_new_reports = True
         elif isinstance(notice, HandsOver):
             self._inherited = notice.cause, now + FOLLOWED_S
-        elif self._latest is not None:
+        elif isinstance(notice, Chosen) and self._latest is not None:
             self._tolerated = self._latest, now + TOLERATED_S
 
     def note_own_queue(self, now: float) -> None:
@@ -366,11 +370,15 @@ class SlownessDetector:
         found = compare(self._me, voters, able, self._delays)
         if found is not None:
             self._tried_at[group] = now
-            if now >= self._avoided_until:
-                is_relapse = now - self._avoided_until < AVOIDED_S_MAX
-                self._avoided_s = min(2 * self._avoided_s, AVOIDED_S_MAX) if is_relapse else AVOIDED_S
-                self._avoided_until = now + self._avoided_s
+            self.avoid(now)
         return found
+
+    def avoid(self, now: float) -> None:
+        """Note that this node gives a leadership up, so that the balancer does not give it back for a while."""
+        if now >= self._avoided_until:
+            is_relapse = now - self._avoided_until < AVOIDED_S_MAX
+            self._avoided_s = min(2 * self._avoided_s, AVOIDED_S_MAX) if is_relapse else AVOIDED_S
+            self._avoided_until = now + self._avoided_s
 
     def is_avoided(self, now: float) -> bool:
         """Whether the balancer must not give this node a leadership."""

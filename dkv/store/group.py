@@ -27,6 +27,7 @@ from dkv.raft.contracts import GroupId, Ticket
 from dkv.raft.host import Host, Phase
 from dkv.raft.read_index import NO_LEADER_RETRY_S
 from dkv.raft.storage.space import Room
+from dkv.raft.stuck_leader import OverdueWrite
 from dkv.raft.waiters import Waiter
 from dkv.runtime.clock import Clock
 from dkv.slots import HOME
@@ -125,6 +126,8 @@ class GroupStore:
         self._fresh = FreshReads(replica, clock, self._await_index)
         self._group: GroupId = replica.group
         self._writes: list[Write] = []
+        self._entries: dict[EntryTicket, None] = {}
+        """The entries in flight, as an ordered set: the oldest first."""
         self._readers: list[Waiter] = []
         self._leaderless: list[Waiter] = []
         self._seen = View(directory.me.name, None, 0, 0)
@@ -523,7 +526,17 @@ class GroupStore:
             self._batch_delay.proposed(now, len(replica.voters), flush_s, self._writing, self._writing_bytes)
             lengths = None if replica.machine.shard is None else payload.lengths
             batch = Batch(self._timekeeper.time_ms(replica, now), payload.commands, lengths)
-            replica.propose(encode_batch(batch), EntryTicket(self, sharing, now))
+            entry = EntryTicket(self, sharing, now)
+            self._entries[entry] = None
+            replica.propose(encode_batch(batch), entry)
+
+    def overdue_writes(self, proposed_before: float) -> list[OverdueWrite]:
+        overdue: list[OverdueWrite] = []
+        for entry in self._entries:
+            if entry.began >= proposed_before:
+                break
+            overdue += [OverdueWrite(entry.began, write.size_bytes, write.done, write.id) for write in entry.writes]
+        return overdue
 
     def has_large_writes(self) -> bool:
         return self._writing_bytes > SMALL_WRITE_BYTES_MAX * self._writing
@@ -535,8 +548,9 @@ class GroupStore:
         for waiter in leaderless:
             waiter.fail(self.explained(error))
 
-    def entry_ended(self) -> None:
+    def entry_ended(self, entry: EntryTicket) -> None:
         """Note that an entry was applied or has failed, so that the writes held back meanwhile may be proposed."""
+        del self._entries[entry]
         self._batch_delay.ended()
         if self._writes:
             self._host.wake(self._group)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any, Final, Protocol
 
 from dkv.errors import DkvError, NotLeader, Timeout
-from dkv.kv.commands import Code, Command, Result, Row
+from dkv.kv.commands import Code, Command, Result, Row, text_of
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
@@ -39,7 +39,7 @@ class Owner(Protocol):
     def explained(self, error: DkvError) -> DkvError: ...
     def committed(self, writes: list[Write], began: float) -> None: ...
     def failed(self, writes: list[Write], error: DkvError) -> None: ...
-    def entry_ended(self) -> None: ...
+    def entry_ended(self, entry: EntryTicket) -> None: ...
 
 
 class Write(Waiter):
@@ -51,6 +51,14 @@ class Write(Waiter):
         super().__init__("write", deadline, ticket)
         self.commands = commands
         self.size_bytes = size_bytes
+
+    @property
+    def id(self) -> str:
+        """The first idempotency id among the commands, or "" if they have none."""
+        for command in self.commands:
+            if command.id:
+                return text_of(command.id)
+        return ""
 
 
 class PostponedWrite:
@@ -236,16 +244,16 @@ class OrderedRead:
 class EntryTicket:
     """The ticket of one log entry, which distributes the results among the requests that share the entry."""
 
-    __slots__ = ("_began", "_store", "_writes")
+    __slots__ = ("_store", "began", "writes")
 
     def __init__(self, store: Owner, writes: list[Write], began: float) -> None:
         self._store = store
-        self._writes = writes
-        self._began = began
+        self.writes = writes
+        self.began = began
 
     def complete(self, value: list[Result]) -> None:
         start = 0
-        for write in self._writes:
+        for write in self.writes:
             end = start + len(write.commands)
             if end > start and value[start].code is _ELSEWHERE:
                 write.fail(elsewhere())
@@ -253,12 +261,12 @@ class EntryTicket:
                 write.complete(value[start:end])
             start = end
         assert start == len(value), f"{len(value)} results for {start} commands of one entry"
-        self._store.committed(self._writes, self._began)
-        self._store.entry_ended()
+        self._store.committed(self.writes, self.began)
+        self._store.entry_ended(self)
 
     def fail(self, error: DkvError) -> None:
-        self._store.failed(self._writes, error)
-        self._store.entry_ended()
+        self._store.failed(self.writes, error)
+        self._store.entry_ended(self)
 
 
 class RoundTicket:

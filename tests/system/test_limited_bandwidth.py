@@ -19,6 +19,8 @@ from dkv_harness.errors import Undecided
 from dkv.cli import commands
 from dkv.cli.cluster import _leave, _remove
 from dkv.client import Client
+from dkv.errors import DkvError
+from dkv.raft.stuck_leader import CONFIRM_S, OVERDUE_S
 from tests.system.commands import SMALL_FILE, dkv
 from tests.system.processes import eventually
 from tests.system.testbed import PATIENCE_S
@@ -44,6 +46,28 @@ def test_an_import_that_takes_seconds_to_replicate_causes_no_election(testbed):
     began = time.monotonic()
     dkv("import", "--nodes", leader.rest, stdin=SMALL_FILE.encode())
     assert time.monotonic() - began > 3, "the limit had no effect"
+    assert testbed.survey().term == leader.status.term
+
+
+def test_a_leader_whose_writes_time_out_on_its_link_is_replaced(testbed):
+    testbed.up(3)
+    slow = testbed.healthy()
+    testbed.verb("bandwidth", slow.name, "20kB/s")
+    with Client(testbed.addresses, timeout=1) as client, ThreadPoolExecutor(4) as pool:
+        writes = [pool.submit(client.set, f"k{number}", "v" * 500_000) for number in range(4)]
+        assert all(isinstance(write.exception(), DkvError) for write in writes)
+    with Client(testbed.addresses, timeout=PATIENCE_S) as client:
+        client.set("colour", "green")
+        assert client.leader()["id"] != slow.name
+
+
+def test_a_lone_write_and_its_retries_cause_no_election(testbed):
+    testbed.up(3)
+    testbed.verb("bandwidth", "all", "20kB/s")
+    leader = testbed.healthy()
+    with Client(testbed.addresses, timeout=2) as client, pytest.raises(DkvError):
+        client.set("large", "v" * 500_000)
+    time.sleep(OVERDUE_S + 2 * CONFIRM_S)
     assert testbed.survey().term == leader.status.term
 
 

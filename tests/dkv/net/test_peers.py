@@ -342,3 +342,22 @@ async def test_a_quiet_link_shows_a_cut(net) -> None:
     await net.until(lambda: N1 in other.peers._listener.inbound)
     other.peers._listener.inbound[N1]._transport.pause_reading()
     await net.until(lambda: ("down", N2, False) in one.events)
+
+
+@pytest.mark.asyncio
+async def test_a_paused_link_drops_its_queue_and_ignores_a_call_of_the_peer(net):
+    a = await net.node("a")
+    b = await net.node("b")
+    net.introduce(a, b)
+    await net.all_up(a, b)
+    inbound = b.peers._listener.inbound["a"]
+    inbound._transport.pause_reading()
+    a.peers.send("b", [(1, bytes(10_000))] * 1000)
+    a.peers.pause("b", 3600)
+    inbound._transport.resume_reading()
+    await net.until(lambda: ("inbound lost", "a") in b.events)
+    assert isinstance(inbound.error, ConnectionResetError), "the kernel has gone on sending"
+    b.peers.pause("a", 0.01)
+    await net.until(lambda: b.events.count(("up", "a")) == 2)
+    await asyncio.sleep(0.3)
+    assert a.events.count(("up", "b")) == 1

@@ -47,6 +47,7 @@ class Profile:
     failed_after_s: float = 2.0
     cluster_size: int | None = None
     on_cut_link: str = "transfer"
+    on_slow_leader: str = "transfer"
     damage: bool = False
     ids_max: int | None = None
     """Of a table of ids so small that it overflows. Calls then carry marks, and batches have numbered ids."""
@@ -99,6 +100,7 @@ class Profile:
             gossip_profile="local",
             cluster_size=self.cluster_size,
             on_cut_link=self.on_cut_link,
+            on_slow_leader=self.on_slow_leader,
             state_bytes_max=1 << 30,
             raft_options=self.options,
             autopilot=AutopilotOptions(replace_failed_after_s=self.failed_after_s),

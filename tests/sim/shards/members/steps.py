@@ -8,10 +8,10 @@ from tests.sim.shards.process import NODES
 N1, N2, N3, N4, N5, N6 = NODES
 
 
-def world_of(nodes, groups=1, **more):
+def world_of(nodes, groups=1, new_world=MembersWorld, **more):
     """n1 leads the home group when the plot begins."""
     profile = {"replicas": 3, "balance": True, "cluster_size": None, "failed_after_s": 300.0, "damage": False}
-    return MembersWorld(0, nodes=nodes, groups=groups, delay_s=0.005, **profile | more)
+    return new_world(0, nodes=nodes, groups=groups, delay_s=0.005, **profile | more)
 
 
 def links_between(node, others):

@@ -1,0 +1,111 @@
+"""Decides when a leader that cannot commit its writes in time *resigns*, so that the others elect another one.
+
+If a leader's link is much too slow for its load, all its messages wait behind the queued entries. It can then neither
+compare itself with its peers (``slowness``) nor transfer its leadership. Its followers start no election either,
+because bytes keep arriving. So the leader drops its queues, and sends nothing until the others have had time to elect.
+
+A leader cannot tell whether its peers' links are better. If they are not, each node resigns once, and then the leader
+stays. This module does no I/O, and safety does not depend on it: to Raft, a resignation is a short partition.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from dkv.raft.contracts import NodeId
+from dkv.raft.election import is_majority
+from dkv.raft.status import PeerProgress
+from dkv.runtime.clock import NEVER
+
+OVERDUE_S: Final = 3.0
+"""A write is *overdue* if it is not committed this long after its proposal. Younger ones do not count, so a client with
+a short timeout causes no election.
+"""
+
+CONFIRM_S: Final = 0.5
+"""How long a leader must be stuck without a break. Writes that timed out behind an import follow it sooner."""
+
+CONTACT_S: Final = 2.0
+"""A follower that has answered within this time can vote. It exceeds ``check_quorum_s``."""
+
+REELECTION_S: Final = 10.0
+"""A resignation has not helped if the same node leads and is stuck again within this time: several elections."""
+
+OVERLOAD_S: Final = 60.0
+"""An overload of all links counts as lasting for this long after a leader was last known to be stuck."""
+
+
+class OverdueWrite(NamedTuple):
+    """A write in flight. It ``is_abandoned`` if it has timed out, or its client has hung up.
+
+    ``id`` is its idempotency id, which its retries share, or "" if it has none.
+    """
+
+    proposed_at: float
+    size_bytes: int
+    is_abandoned: bool
+    id: str = ""
+
+
+def stuck_since(writes: Sequence[OverdueWrite]) -> float | None:
+    """Return when the oldest write was proposed if the leader is *stuck*, and otherwise None.
+
+    ``writes`` are those of all groups that the node leads, since they share its links. These delays are accepted,
+    because they end by themselves, and an election would fail the write that causes them:
+
+    - A client still waits for the oldest entry, as an import does. The writes behind it may time out meanwhile.
+    - Only one write and its retries are abandoned. It is too large for its timeout.
+    - A single copy of such a write makes up more than two thirds of the abandoned bytes.
+    """
+    if not writes:
+        return None
+    oldest_at = min(write.proposed_at for write in writes)
+    if not all(write.is_abandoned for write in writes if write.proposed_at == oldest_at):
+        return None
+    abandoned = [write for write in writes if write.is_abandoned]
+    if all(write.id and write.id == abandoned[0].id for write in abandoned):
+        return None
+    sizes_bytes = [write.size_bytes for write in abandoned]
+    if 3 * max(sizes_bytes) > 2 * sum(sizes_bytes):
+        return None
+    return oldest_at
+
+
+def can_be_replaced(voters: Collection[NodeId], followers: Mapping[NodeId, PeerProgress]) -> bool:
+    """Whether the followers that answer a leader are a majority without it."""
+    answering = [node for node, follower in followers.items() if follower.answered_within(CONTACT_S)]
+    return is_majority(answering, voters)
+
+
+class ResignationRule:
+    """Decides whether a stuck leader resigns. Times are in seconds on the node's clock.
+
+    Invariant: a node resigns a second time only if its last resignation has helped, or the overload has ended. It has
+    helped if another node took over, and did not have to resign as well.
+    """
+
+    def __init__(self) -> None:
+        self._stuck_from = NEVER
+        self._has_resigned = False
+        self._overloaded_until = -NEVER
+        """A leader that gets stuck on a write from before this time is part of the same overload."""
+
+    def note_peer_resigned(self, now: float) -> None:
+        self._overloaded_until = now + OVERLOAD_S
+
+    def should_resign(self, since: float | None, now: float) -> bool:
+        """Call for each sample. ``since`` is the result of ``stuck_since``, or None if no other node could lead."""
+        if since is None:
+            self._stuck_from = NEVER
+            return False
+        self._stuck_from = min(self._stuck_from, now)
+        if now - self._stuck_from < CONFIRM_S:
+            return False
+        if self._has_resigned and since < self._overloaded_until:
+            self._overloaded_until = now + OVERLOAD_S
+            return False
+        self._has_resigned = True
+        self._stuck_from = NEVER
+        self._overloaded_until = max(self._overloaded_until, now + REELECTION_S)
+        return True

@@ -1,0 +1,103 @@
+"""When a leader counts as stuck, and how often it resigns."""
+
+import random
+
+import pytest
+
+from dkv.raft.status import PeerProgress
+from dkv.raft.stuck_leader import (
+    CONFIRM_S,
+    OVERLOAD_S,
+    OverdueWrite,
+    ResignationRule,
+    can_be_replaced,
+    stuck_since,
+)
+
+
+def abandoned(at, size_bytes=100, id=""):
+    return OverdueWrite(at, size_bytes, True, id)
+
+
+def awaited(at, size_bytes=100):
+    return OverdueWrite(at, size_bytes, False, "")
+
+
+@pytest.mark.parametrize(
+    ("writes", "since"),
+    [
+        pytest.param([], None, id="nothing is overdue"),
+        pytest.param([abandoned(2), abandoned(1), awaited(3)], 1, id="writes time out"),
+        pytest.param([abandoned(1, id="a"), abandoned(1, id="b")], 1, id="two clients in one entry"),
+        pytest.param([awaited(1), abandoned(2), abandoned(3)], None, id="behind an import"),
+        pytest.param([abandoned(1), awaited(1), abandoned(2)], None, id="an import shares the oldest entry"),
+        pytest.param([abandoned(1)], None, id="a lone write"),
+        pytest.param([abandoned(1, id="a"), abandoned(2, id="a"), awaited(3)], None, id="a lone write and its retry"),
+        pytest.param([abandoned(1, 900_000), abandoned(2), abandoned(3)], None, id="small writes behind a large one"),
+        pytest.param([abandoned(1, 900_000, "a"), abandoned(2, 900_000, "a"), abandoned(3)], 1, id="behind its retry"),
+    ],
+)
+def test_a_leader_is_stuck_if_several_writes_are_abandoned_from_the_oldest_on(writes, since):
+    assert stuck_since(writes) == since
+
+
+@pytest.mark.parametrize(
+    ("voters", "contacts_s", "expected"),
+    [
+        pytest.param("abc", {"b": 0.1, "c": 1.5}, True, id="three voters"),
+        pytest.param("abc", {"b": 0.1, "c": 9}, False, id="one is down"),
+        pytest.param("abc", {"b": 0.1, "c": 9, "d": 0.1}, False, id="a learner does not count"),
+        pytest.param("ab", {"b": 0.1}, False, id="two voters"),
+        pytest.param("abcde", {"b": 0.1, "c": 0.1, "d": 0.1, "e": 9}, True, id="one of five is down"),
+    ],
+)
+def test_a_leader_can_be_replaced_if_a_majority_of_followers_answers(voters, contacts_s, expected):
+    followers = {node: PeerProgress(0, contact_s) for node, contact_s in contacts_s.items()}
+    assert can_be_replaced(voters, followers) is expected
+
+
+def gets_stuck(rule, since, timeout_s=5.0):
+    """Return whether the node resigns, if writes time out that it proposed at ``since``."""
+    assert not rule.should_resign(None, since)
+    assert not rule.should_resign(since, since + timeout_s)
+    return rule.should_resign(since, since + timeout_s + CONFIRM_S)
+
+
+def test_short_spells_do_not_add_up():
+    rule = ResignationRule()
+    assert not any(rule.should_resign(0 if step % 4 else None, 10 + step / 8) for step in range(100))
+
+
+def test_a_node_resigns_again_only_if_that_has_helped():
+    rule = ResignationRule()
+    assert gets_stuck(rule, 0)
+    assert gets_stuck(rule, 30), "another node has led meanwhile"
+    assert not gets_stuck(rule, 38), "no other node was elected"
+    assert not gets_stuck(rule, 38 + OVERLOAD_S)
+    assert gets_stuck(rule, 1000), "the overload has ended since"
+
+
+def test_the_resignation_of_a_peer_does_not_prevent_a_first_one():
+    rule = ResignationRule()
+    rule.note_peer_resigned(0)
+    assert gets_stuck(rule, 1)
+
+
+@pytest.mark.parametrize("timeout_s", [3, 5, 30, 120])
+def test_each_node_resigns_once_at_most_if_all_links_are_overloaded(timeout_s):
+    for seed in range(50):
+        rng = random.Random(seed)
+        rules = [ResignationRule() for _ in range(rng.choice((3, 5, 9)))]
+        resigned = []
+        leader = rules[0]
+        now = 0.0
+        for _ in range(30):
+            resigns = gets_stuck(leader, now, timeout_s)
+            now += timeout_s + CONFIRM_S + rng.uniform(0, 3)
+            if resigns:
+                resigned.append(leader)
+                others = [rule for rule in rules if rule is not leader]
+                for rule in others:
+                    rule.note_peer_resigned(now)
+                leader = rng.choice(others)
+        assert len(resigned) == len(set(resigned)) >= 2, seed

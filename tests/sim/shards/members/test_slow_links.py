@@ -1,0 +1,151 @@
+"""Leaders on links that are too slow for their load, and on links that keep failing."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from dkv.errors import DkvError, Timeout
+from dkv.kv.commands import Command, Op
+from dkv.placement import flapping
+from dkv.slots import HOME
+from tests.sim.shards.members.slow_links import SlowLinksWorld
+from tests.sim.shards.members.steps import N1, N2, N3, kill, links_between, world_of
+
+pytestmark = [pytest.mark.plain, pytest.mark.slow]
+
+
+def slow_world(groups=1, **more):
+    return world_of(3, groups, new_world=SlowLinksWorld, checkpoint_entries=100_000, **more)
+
+
+async def write(world, size_bytes, timeout_s=5):
+    """Return whether an entry of this size was committed in group 1. It changes no key, so no model needs to know."""
+    command = Command(Op.CLOCK, value="v" * size_bytes)
+    with suppress(DkvError):
+        if (leader := world.leader(HOME)) is not None:
+            await world.call(leader.me, lambda at, deadline: at.store.write([command], deadline=deadline), timeout_s)
+            return True
+    return False
+
+
+def load(world, writers, size_bytes, timeout_s=5):
+    """Start writers that run until the world ends. The returned list gets the time of each success."""
+    done = []
+
+    async def keep_writing():
+        while True:
+            if await write(world, size_bytes, timeout_s):
+                done.append(world.clock.time)
+            await asyncio.sleep(1)
+
+    for _ in range(writers):
+        world.spawn(keep_writing())
+    return done
+
+
+def resignations(world):
+    pauses = world.links.pauses
+    return {node: max(pauses[link] for link in pauses if link[0] == node) for node, _ in pauses}
+
+
+@pytest.mark.parametrize("groups", [1, 3])
+def test_a_throttled_leader_is_replaced_each_time_that_it_leads(groups):
+    world = slow_world(groups)
+
+    async def plot():
+        slow = world.leader(HOME).me
+        world.links.bytes_per_s[slow] = 10_000
+        done = load(world, 8, 10_000)
+        await asyncio.sleep(10)
+        assert world.leader(HOME).me != slow
+        done.clear()
+        await asyncio.sleep(10)
+        assert len(done) >= 8 * 8
+        assert resignations(world) == {slow: 1}
+        assert world.processes[slow].components.slow_leader.is_avoided()
+        await world.commands.transfer(slow)
+        await asyncio.sleep(10)
+        assert world.leader(HOME).me != slow
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize("timeout_s", [5, 15])
+def test_each_node_resigns_once_at_most_if_all_links_are_overloaded(timeout_s):
+    world = slow_world()
+
+    async def plot():
+        world.links.bytes_per_s = dict.fromkeys(world.voters, 10_000)
+        load(world, 8, 30_000, timeout_s)
+        await asyncio.sleep(150)
+        assert set(resignations(world).values()) == {1}
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize("reason", ["the setting", "a follower is down"])
+def test_a_throttled_leader_stays(reason):
+    world = slow_world(on_slow_leader="stay" if reason == "the setting" else "transfer")
+
+    async def plot():
+        if reason == "a follower is down":
+            await kill(world, N3)
+        world.links.bytes_per_s[N1] = 10_000
+        done = load(world, 8, 10_000)
+        await asyncio.sleep(20)
+        assert len(done) < 8
+        assert world.counts["elections"] == 1
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize(
+    ("timeout_s", "writers"), [(5, 0), (5, 4), (60, 4)], ids=["lone", "beside others", "an import"]
+)
+def test_a_write_that_takes_longer_than_the_usual_timeout_causes_no_election(timeout_s, writers):
+    world = slow_world()
+
+    async def plot():
+        world.links.bytes_per_s[N1] = 10_000
+        load(world, writers, 10)
+        assert await write(world, 200_000, timeout_s) == (timeout_s > 20)
+        await asyncio.sleep(20)
+        assert await write(world, 10)
+        assert world.counts["elections"] == 1
+
+    world.run(plot)
+
+
+def test_only_an_operators_transfer_waits_for_the_queue():
+    world = slow_world()
+
+    async def plot():
+        world.links.bytes_per_s[N1] = 20_000
+        load(world, 8, 10_000)
+        await asyncio.sleep(0.5)
+        with pytest.raises(Timeout):
+            await world.call(N1, lambda at, deadline: at.components.membership.hand_over(N2, deadline), 30)
+        await world.call(N1, lambda at, deadline: at.operations.transfer("n2", deadline), 30)
+        assert world.leader(HOME).me == N2
+        assert not resignations(world)
+
+    world.run(plot)
+
+
+def test_a_distant_leader_does_not_hand_over_to_the_nodes_of_a_flapping_link():
+    world = slow_world()
+    flapping_links = links_between(N1, [N2])
+
+    async def plot():
+        flapping.HOLD_S = 30.0  # The world restores it.
+        world.links.added_delays_s |= dict.fromkeys(links_between(N3, [N1, N2]), 0.03)
+        for _ in range(3):
+            world.links.sever(flapping_links)
+            await asyncio.sleep(10)
+            world.links.heal(flapping_links)
+            await asyncio.sleep(10)
+            assert world.leader(HOME).me == N3
+        await world.within(130, lambda: not world.processes[N3].home.is_leader, "the distant node leads for ever")
+
+    world.run(plot)
