@@ -2,12 +2,16 @@
 
 A node in the directory (the replicated member list) is *promoted* (gets a vote) once gossip has seen it alive for a
 while without a break. A node that left is *removed* at once, and one that failed after a long time. With an intended
-cluster size, a failed voter is removed soon if it is *surplus*, and otherwise never. A removal that would cost the
+cluster size, a failed member is removed soon if it is *surplus*, and otherwise never. A removal that would cost the
 quorum is reported instead. A leader whose disk is nearly full hands the leadership to a voter that has free space.
 ``autopilot_runner.AutopilotRunner`` carries the decisions out.
 
+While a failed voter and its replacement both vote, the cluster can lose no further node. So a surplus voter that has
+failed is *demoted* at once: it loses its vote, but stays a member, and is promoted again if it returns. A sharded
+cluster demotes no node, because its replicas would then be moved for a mere restart.
+
 Invariants: gossip about another cluster's node, or another incarnation of a member, causes no change. A voter that
-answers is never removed because gossip thinks it failed. The leader is never removed.
+answers is never demoted or removed because gossip thinks it failed. The leader is never removed.
 """
 
 from __future__ import annotations
@@ -45,6 +49,7 @@ class Kind(StrEnum):
     """
 
     PROMOTE = "promote"
+    DEMOTE = "demote"
     REMOVE = "remove"
     TRANSFER = "transfer"
     KEEP = "keep"
@@ -78,6 +83,11 @@ class Picture(msgspec.Struct, frozen=True, kw_only=True):
     sightings: Sequence[Sighting]
     groups: Mapping[GroupId, Placement] = msgspec.field(default_factory=dict)
     awaited: Collection[NodeId] = ()
+
+    @property
+    def answering(self) -> set[NodeId]:
+        """The leader, and the peers that have really answered it lately."""
+        return {*self.live} - {*self.awaited}
 
 
 class IntendedSize(NamedTuple):
@@ -148,8 +158,7 @@ class Autopilot:
         A member also counts as missing if gossip does not know it at all, since gossip forgets dead nodes after a day.
         """
         present = {node for node, each in seen.items() if each.status in (Status.ALIVE, Status.LEAVING)}
-        answering = {*picture.live} - {*picture.awaited}
-        missing = {*picture.members} - present - {*picture.linked} - answering - {picture.me}
+        missing = {*picture.members} - present - {*picture.linked} - picture.answering - {picture.me}
         self._absences.observe(missing, picture.awaited, now)
 
     def _due(self, picture: Picture, seen: dict[NodeId, Sighting], now: float) -> Iterator[Decision]:
@@ -170,6 +179,8 @@ class Autopilot:
                 yield decision
 
     def _about_missing(self, node: NodeId, missing_s: float, picture: Picture) -> Decision | None:
+        if self._size is not None and not picture.groups:
+            return self._about_missing_in_one_group(node, missing_s, self._size, picture)
         size = self._size if node in picture.voters else None
         limit_s = self._remove_failed_after_s
         if size is not None and len(picture.voters) > size.voters:
@@ -180,11 +191,32 @@ class Autopilot:
         if size is None:
             return _removal(node, why, picture)
         if len(picture.voters) <= size.voters:
-            return Decision(Kind.KEEP, node, f"{why}, but no node has replaced it, and --cluster-size is {size.voters}")
+            return _not_replaced(node, why, size)
         for group, placement in picture.groups.items():
             if not _has_live_majority(placement, picture.live):
                 return Decision(Kind.KEEP, node, f"{why}, but group {group} has no live majority")
         return _removal(node, f"{why}, and there are more than {size.voters} voters", picture)
+
+    def _about_missing_in_one_group(
+        self, node: NodeId, missing_s: float, size: IntendedSize, picture: Picture
+    ) -> Decision | None:
+        if node in picture.voters and len(picture.voters) > size.voters:
+            why = f"it shows no sign of life, and there are more than {size.voters} voters"
+            return _removal(node, why, picture, Kind.DEMOTE)
+        is_replaced = node not in picture.voters and len(picture.answering & {*picture.voters}) >= size.voters
+        limit_s = self._remove_failed_after_s
+        if is_replaced:
+            limit_s = min(limit_s, size.remove_surplus_after_s)
+        if missing_s < limit_s:
+            return None
+        why = f"it has shown no sign of life for {limit_s:g} s"
+        if not is_replaced:
+            return _not_replaced(node, why, size)
+        return Decision(Kind.REMOVE, node, f"{why}, and {size.voters} voters answer without it")
+
+
+def _not_replaced(node: NodeId, why: str, size: IntendedSize) -> Decision:
+    return Decision(Kind.KEEP, node, f"{why}, but no node has replaced it, and --cluster-size is {size.voters}")
 
 
 def _has_live_majority(placement: Placement, live: Collection[NodeId]) -> bool:
@@ -192,9 +224,9 @@ def _has_live_majority(placement: Placement, live: Collection[NodeId]) -> bool:
     return is_majority(live, [node for node in placement.hosts if node not in placement.adding])
 
 
-def _removal(node: NodeId, why: str, picture: Picture) -> Decision:
+def _removal(node: NodeId, why: str, picture: Picture, kind: Kind = Kind.REMOVE) -> Decision:
     refusal = refusal_to_remove(node, picture.voters, picture.live) if node in picture.voters else None
-    return Decision(Kind.REMOVE, node, why) if refusal is None else Decision(Kind.KEEP, node, f"{why}, but: {refusal}")
+    return Decision(kind, node, why) if refusal is None else Decision(Kind.KEEP, node, f"{why}, but: {refusal}")
 
 
 class Tenure:

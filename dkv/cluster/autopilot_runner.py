@@ -224,6 +224,9 @@ class AutopilotRunner:
             if change.kind is Kind.PROMOTE:
                 await self._membership.promote(change.member, self._clock.now() + PROMOTE_S)
                 log.info("%s is a voter", change.member)
+            elif change.kind is Kind.DEMOTE:
+                await self._membership.demote(change.member, self._clock.now() + REMOVE_S)
+                log.info("%s is no longer a voter", change.member)
             else:
                 await self._membership.expel(change.member, self._clock.now() + REMOVE_S)
         except DkvError as error:

@@ -77,7 +77,7 @@ class Links(Protocol):
 
 
 class Membership:
-    """Adds, promotes and removes members, and keeps this node's links in step with the directory and with gossip.
+    """Adds, promotes, demotes and removes members, and keeps this node's links in step with the directory and gossip.
 
     It also raises the feature level (the set of features that all members support) and begins sharding, because neither
     may overlap with a change of members. ``follow`` must be called after each turn (one round of the Raft host).
@@ -318,6 +318,15 @@ class Membership:
                 raise MembershipRefused(f"{identity} was removed before it became a voter.")
         await self._host.add_voter(self._group, identity, deadline)
 
+    async def demote(self, identity: NodeId, deadline: float) -> None:
+        """Take a failed voter's vote. It keeps its row, so it is promoted again if it returns."""
+        voters = self._replica.voters
+        async with self._one_change(deadline):
+            await self._check_removal(identity, deadline)
+            if self._replica.voters != voters or identity in self._live():
+                raise MembershipRefused(f"The voters have changed, or {identity} has returned. Nothing was changed.")
+            await self._host.remove_voter(self._group, identity, deadline)
+
     # ---- upgrades
 
     def lagging(self, level: int = features.LATEST) -> Mapping[str, str]:
@@ -369,7 +378,8 @@ class Membership:
     def is_removed(self) -> bool:
         """Whether this node has applied the loss of both its vote and its row.
 
-        The vote alone is not enough. If the leader fails between the two steps, the next one promotes this node again.
+        The vote alone is not enough. A node that was only demoted is promoted again, and so is one whose removal a
+        failure of the leader has interrupted.
         """
         return self._replica.role() is Role.REMOVED and self._directory.row(self._replica.me) is None
 

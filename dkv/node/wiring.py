@@ -91,6 +91,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         await asyncio.to_thread(check_replicas, storage, identity.cluster)
         replica = await asyncio.to_thread(self._recover, storage, identity, host)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
+        replica.is_still_member = lambda: directory.row(identity.identity) is not None
         store = self._store(identity, host, replica, directory)
         host.after_turn.append(store.follow)
         membership = Membership(

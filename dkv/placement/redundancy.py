@@ -1,8 +1,9 @@
 """Decides how long a new node stays unready in a cluster with an intended size. It does no I/O.
 
-An auto-scaling group stops the next host as soon as the new one is ready. A replaced host still counts as a voter for a
-minute, so that stop could cost a majority. The new node therefore waits until every group can lose any one host. It
-does not wait for what the cluster will not repair by itself, and it gives up if the repair makes no progress.
+An auto-scaling group stops the next host as soon as the new one is ready. A replaced host may still be a voter, in a
+sharded cluster for a minute, so that stop could cost a majority. The new node therefore waits until every group can
+lose any one host. It does not wait for what the cluster will not repair by itself, and it gives up if the repair makes
+no progress.
 """
 
 from __future__ import annotations

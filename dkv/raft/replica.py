@@ -183,6 +183,8 @@ class Replica(Generic[M]):
         self._up: set[NodeId] = set()
         self._role = Role.FOLLOWER
         self._removed = False
+        self.is_still_member: Callable[[], bool] = lambda: False
+        """Whether this replica will get its vote back after losing it. Its role is then that of a learner."""
         self._durable_term = logged.term
         self._durable_index = self._log.last_index
         self._last_tick_at = clock.now()
@@ -841,7 +843,7 @@ class Replica(Generic[M]):
         return self._state.close()
 
     def role(self) -> Role:
-        if self._removed and self.me not in self._log.voters:
+        if self._removed and self.me not in self._log.voters and not self.is_still_member():
             return Role.REMOVED
         if self.me not in self._log.voters:
             return Role.LEARNER

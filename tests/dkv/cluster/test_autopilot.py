@@ -300,6 +300,34 @@ def test_a_missing_member_with_an_intended_size(voters, replicas, missing_s, kin
     assert [decision.kind for decision in autopilot.evaluate(now, NOW + missing_s).news] == kinds
 
 
+@pytest.mark.parametrize(
+    ("voters", "dead", "missing_s", "kinds"),
+    [
+        pytest.param((A, B, C, D), [C], 0, [Kind.DEMOTE], id="replaced"),
+        pytest.param((A, B, C), [C], 60, [], id="not replaced"),
+        pytest.param((A, B, C), [C], DAY_S, [Kind.KEEP], id="not replaced for a day"),
+        pytest.param((A, B, C, D), [B, C, D], 0, [Kind.KEEP], id="no majority would be left"),
+        pytest.param((A, B, D), [C], 59, [], id="demoted, and it may restart"),
+        pytest.param((A, B, D), [C], 60, [Kind.REMOVE], id="demoted a minute ago"),
+        pytest.param((A, B, D), [C, D], 60, [], id="its replacement has failed too"),
+        pytest.param((A, B, D), [C, D], DAY_S, [Kind.KEEP], id="both have failed a day ago"),
+    ],
+)
+def test_a_missing_member_of_one_group_with_an_intended_size(voters, dead, missing_s, kinds) -> None:
+    now = picture(sorted({*voters, C}), voters, dead=dead)
+    autopilot = sized(3)
+    first = autopilot.evaluate(now, NOW).news
+    news = autopilot.evaluate(now, NOW + missing_s).news if missing_s else first
+    assert [decision.kind for decision in news if decision.member == C] == kinds
+
+
+@pytest.mark.parametrize("sign", ["sightings", "linked", "live"])
+def test_a_voter_with_any_sign_of_life_keeps_its_vote(sign) -> None:
+    alive = picture((A, B, C, D))
+    now = msgspec.structs.replace(picture((A, B, C, D), dead=[C]), **{sign: getattr(alive, sign)})
+    assert sized(3).evaluate(now, NOW).change is None
+
+
 def test_the_voter_that_has_been_missing_longest_is_the_surplus_one() -> None:
     autopilot = sized(4)
     autopilot.evaluate(picture((A, B, C, D, E), dead=[E]), NOW)

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING
 
 from dkv.errors import DkvError
 from dkv.raft.contracts import NodeId
+from dkv.slots import HOME
 from tests.sim.shards.process import Process
+from tests.sim.shards.storage import DiskFault
 from tests.sim.truth import Violation
 
 if TYPE_CHECKING:
@@ -24,14 +26,37 @@ async def replace_all_hosts(world: MembersWorld, *, starts_first: bool, is_grace
     world.note("rolling replacements", "start first" if starts_first else "stop first")
     for node in world.rng.sample(old, len(old)):
         if starts_first:
-            await wait_ready(world, world.add())
+            await _add_and_wait(world)
         await _stop(world, node, is_graceful)
         if not starts_first:
-            await wait_ready(world, world.add())
+            await _add_and_wait(world)
         if len(world.voters) < size:
             raise Violation(f"fewer than {size} voters are left: {sorted(world.voters)}")
     await world.majority.heal(world.present())
     await world.check_recovery("after a rolling replacement")
+
+
+async def _add_and_wait(world: MembersWorld) -> None:
+    """The leader often stalls meanwhile, and the newcomer then gets no report from it."""
+    node = world.add()
+    if world.rng.random() < 0.5:
+        await asyncio.sleep(world.rng.uniform(0, 3))
+        await stall_leader(world, world.rng.uniform(0.5, 5), world.rng.choice(("pause", "disk")))
+    await wait_ready(world, node)
+
+
+async def stall_leader(world: MembersWorld, duration_s: float, fault: str) -> None:
+    """``fault`` is "pause" or "disk"."""
+    leader = world.leader(HOME)
+    if leader is None:
+        return
+    world.note("leaders stalled during a replacement", leader.me, fault)
+    if fault == "pause":
+        leader.loop.is_paused = True
+    else:
+        leader.storage.fault = DiskFault.HUNG
+    await asyncio.sleep(duration_s)
+    await world.majority.heal([leader.me])
 
 
 async def is_ready(world: MembersWorld, node: NodeId) -> bool:

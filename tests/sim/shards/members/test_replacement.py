@@ -1,4 +1,4 @@
-"""Replacing hosts, with and without ``--cluster-size``. A surplus voter is removed after 10 s in these worlds."""
+"""Replacing hosts, with and without ``--cluster-size``. A surplus member is removed after 10 s in these worlds."""
 
 import asyncio
 
@@ -6,9 +6,11 @@ import pytest
 
 from dkv.directory import name_in
 from dkv.errors import Timeout
+from dkv.raft.status import Role
 from dkv.slots import HOME
-from tests.sim.shards.members.replacement import is_ready, replace_all_hosts, wait_ready
-from tests.sim.shards.members.steps import N1, N2, N3, N4, add, kill, serves_with, world_of
+from tests.sim.shards.members.replacement import is_ready, replace_all_hosts, stall_leader, wait_ready
+from tests.sim.shards.members.steps import N1, N2, N3, N4, add, kill, links_between, serves_with, world_of, write
+from tests.sim.shards.process import NODES
 from tests.sim.shards.storage import DiskFault
 
 pytestmark = [pytest.mark.plain, pytest.mark.slow]
@@ -27,12 +29,87 @@ def test_a_rolling_replacement_keeps_the_majority(groups, starts_first, is_grace
     world.run(plot)
 
 
+def is_member(world, node):
+    return world.leader(HOME).components.directory.row(node) is not None
+
+
+def test_with_one_group_a_replacement_is_ready_soon_and_can_be_stopped():
+    world = world_of(3, cluster_size=3)
+
+    async def plot():
+        await kill(world, N3)
+        await wait_ready(world, world.add(), 5)
+        assert world.voters == {N1, N2, N4}
+        assert is_member(world, N3)
+        await kill(world, N4)
+        await serves_with(world, [N1, N2])
+        await asyncio.sleep(20)
+        assert is_member(world, N3), "nothing has replaced it now"
+        assert world.voters == {N1, N2, N4}
+        await world.majority.heal([N4])
+        await world.within(3, lambda: not is_member(world, N3), "n3 stays a member")
+
+    world.run(plot)
+
+
+def test_a_demoted_node_votes_again_and_never_counts_as_removed():
+    world = world_of(3, cluster_size=3)
+
+    async def plot():
+        world.links.sever(links_between(N3, NODES))
+        await add(world)
+        await world.within(5, lambda: N3 not in world.voters, "n3 keeps its vote")
+        world.processes[N1].components.membership.promote = lambda identity, deadline: asyncio.sleep(0.5)
+        await world.majority.heal(world.present())
+        returned = world.processes[N3]
+        await world.within(3, lambda: N3 not in returned.home.voters, "n3 does not learn of its demotion")
+        await asyncio.sleep(1)
+        assert returned.home.role() is Role.LEARNER
+        del world.processes[N1].components.membership.promote
+        await wait_ready(world, N3, 3)
+        await asyncio.sleep(15)
+        assert world.voters == {N1, N2, N3, N4}
+
+    world.run(plot)
+
+
+def test_a_sharded_cluster_demotes_no_node():
+    world = world_of(3, 3, cluster_size=3)
+
+    async def plot():
+        await kill(world, N3)
+        await add(world)
+        await asyncio.sleep(4)
+        assert N3 in world.voters
+
+    world.run(plot)
+
+
+@pytest.mark.parametrize("fault", ["pause", "disk"])
+@pytest.mark.parametrize("groups", [1, 3])
+def test_a_new_node_goes_on_waiting_while_the_leader_stalls(groups, fault):
+    world = world_of(3, groups, cluster_size=3)
+
+    async def plot():
+        world.processes[N3].storage.fault = DiskFault.HUNG
+        await write(world)
+        await asyncio.sleep(2)
+        await add(world)
+        await stall_leader(world, 6, fault)
+        await serves_with(world, [N1, N2, N4])
+        assert not await is_ready(world, N4)
+
+    world.run(plot)
+
+
 def test_only_the_new_node_waits_and_only_once():
     world = world_of(3, cluster_size=3)
 
     async def plot():
         await wait_ready(world, N2)
-        await kill(world, N3)
+        world.processes[N3].storage.fault = DiskFault.HUNG  # It stays alive in gossip, and so keeps its vote.
+        await write(world)
+        await asyncio.sleep(2)
         await add(world)
         await kill(world, N2)
         await world.majority.heal([N2])
@@ -84,8 +161,8 @@ def test_a_change_of_leader_does_not_delay_the_removal():
         for leader in (N4, N2):
             await asyncio.sleep(2)
             await world.commands.transfer(leader)
-        assert N3 in world.voters
-        await world.within(5, lambda: N3 not in world.voters, "n3 keeps its vote")
+        assert is_member(world, N3)
+        await world.within(5, lambda: not is_member(world, N3), "n3 stays a member")
 
     world.run(plot)
 
@@ -101,7 +178,7 @@ def test_a_new_leader_does_not_add_up_two_short_absences():
         await kill(world, N3)
         await world.commands.transfer(N2)
         await asyncio.sleep(8)
-        assert N3 in world.voters
+        assert is_member(world, N3)
 
     world.run(plot)
 

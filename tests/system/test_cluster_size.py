@@ -1,0 +1,50 @@
+"""Real nodes with ``--cluster-size`` replace a host."""
+
+import signal
+
+import pytest
+
+from tests.system.processes import cluster, eventually
+from tests.system.releases import released
+
+pytestmark = pytest.mark.slow
+
+SIZE = ("--cluster-size", "3")
+
+
+def members(node):
+    return sorted(member["id"] for member in node.ask("GET", "/nodes").json["members"])
+
+
+def wait_ready(node):
+    eventually(lambda: node.ask("GET", "/readyz").status, 200)
+
+
+def test_a_replacement_is_ready_while_the_old_node_may_still_return(start, tmp_path):
+    (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_surplus_after_s = 3600\n")
+    flags = (*SIZE, "--config", str(tmp_path / "dkv.toml"))
+    n1, n2, n3 = cluster(start, 3, *flags)
+    n3.end(signal.SIGKILL)
+    n4 = start("n4", "--join", n1.ready["gossip"], *flags)
+    wait_ready(n4)
+    eventually(n1.voters, ["n1", "n2", "n4"])
+    assert members(n1) == ["n1", "n2", "n3", "n4"]
+    n4.end(signal.SIGKILL)
+    n2.put("colour", "green")
+    n3 = start("n3", *flags)
+    wait_ready(n3)
+    assert n3.get("colour") == "green"
+    eventually(n1.voters, ["n1", "n2", "n3"])
+
+
+def test_all_hosts_of_the_last_release_are_replaced_one_by_one(start, tmp_path):
+    (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_surplus_after_s = 2\n")
+    flags = (*SIZE, "--config", str(tmp_path / "dkv.toml"))
+    nodes = cluster(released("0.15.0", start, tmp_path), 3, *flags)
+    for name in ("n4", "n5", "n6"):
+        nodes.pop(0).end(signal.SIGKILL)
+        nodes[0].put("last", name)
+        nodes.append(start(name, "--join", nodes[0].ready["gossip"], *flags))
+        wait_ready(nodes[-1])
+    eventually(lambda: members(nodes[0]), ["n4", "n5", "n6"])
+    assert nodes[0].get("last") == "n6"
