@@ -9,7 +9,7 @@ from __future__ import annotations
 import shlex
 import sys
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from pathlib import Path
@@ -28,6 +28,13 @@ from dkv.slots import HOME
 if TYPE_CHECKING:
     from dkv.backup.restore import Founded
     from dkv.backup.survivors import Survivors
+
+_AFTER_RESTORE = (
+    "If its --join names a running node of the original cluster, this node yields: it serves nothing.",
+    "To test the backup, leave --join out. To replace the original, stop all its nodes first.",
+    "Start the first node, then let the others --join with empty directories:",
+)
+_AFTER_RECOVERY = ("Start its first node with your usual flags, then let the others --join with empty directories:",)
 
 
 def offline_commands() -> list[click.Command]:
@@ -119,7 +126,7 @@ def _restore(
                     _warn_of_losses(found)
                 _require_whole(found, partial)
             founded = restore.restore(state, data_dir, name, above=above, wall_ms=_wall_ms())
-        _print_result(founded, data_dir, output, more)
+        _print_result(founded, data_dir, output, more, _AFTER_RESTORE)
 
 
 @click.command("recover", epilog=exit_codes("dkv"))
@@ -192,7 +199,7 @@ def _recover(
             _confirm(is_possible=output != "json")
         founded = recover.recover(found, above=above, wall_ms=_wall_ms())
         line.say("")
-        _print_result(founded, data_dir, output, report)
+        _print_result(founded, data_dir, output, report, _AFTER_RECOVERY)
 
 
 def _require_whole(found: Survivors, partial: bool) -> None:
@@ -310,14 +317,17 @@ def _confirm(*, is_possible: bool) -> None:
         raise KeyboardInterrupt from None
 
 
-def _print_result(founded: Founded, data_dir: Path, output: str | None, more: Mapping[str, Any]) -> None:
+def _print_result(
+    founded: Founded, data_dir: Path, output: str | None, more: Mapping[str, Any], advice: Sequence[str]
+) -> None:
     if output == "json":
         print_json({**founded._asdict(), "data_dir": str(data_dir), **more})
         return
     print_line(
         f"ok, cluster {founded.cluster} begins with {counted(founded.keys, 'key')} at revision {founded.revision}"
     )
-    print_line("Start its first node with your usual flags, then let the others --join with empty directories:")
+    for sentence in advice:
+        print_line(sentence)
     groups = f" --groups {founded.origin_groups}" if founded.origin_groups > 1 else ""
     print_line(f"  dkv serve --id {founded.node} --data-dir {shlex.quote(str(data_dir))}{groups}")
 

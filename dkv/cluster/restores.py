@@ -4,7 +4,9 @@ Each ``dkv restore`` makes a cluster of its own. So restoring on every node, or 
 give clients several stores behind one list of addresses. ``dkv.node.yielding`` finds these *rivals*.
 
 Invariants: a cluster with a second member never yields. Of lone nodes that see each other, exactly one ends up serving.
-A node does not resume just because the restored cluster to which it yields is out of reach, as during a restart.
+A node does not resume just because the restored cluster to which it yields is out of reach, as during a restart. Nor
+does it resume while a node of that cluster or of the original answers, with or without a leader. It begins to yield
+only to a cluster that has a leader, so a restore after a lost majority serves.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ import msgspec
 from dkv.cluster.identity import is_origin_of
 
 RESUME_S: Final = 10.0
-"""A node serves again once it has seen no leader of the original cluster for this long: several elections."""
+"""A node serves again once all nodes of the original cluster have been silent for this long."""
 
 
 class LoneRestore(msgspec.Struct, frozen=True):
@@ -45,28 +47,34 @@ class YieldRule:
     def __init__(self, cluster: str) -> None:
         self.yields_to = ""
         self._cluster = cluster
-        self._leader_seen_at = -inf
+        self._answered_at = -inf
 
-    def decide(self, writes: int, rivals: Sequence[Rival], now: float) -> None:
-        """Update ``yields_to``, given this node's count of writes, and the rivals that have just answered."""
+    def decide(self, writes: int, rivals: Sequence[Rival], now: float, *, is_gone: bool = False) -> None:
+        """Update ``yields_to``, given this node's count of writes, and the rivals that have just answered.
+
+        ``is_gone`` says that all addresses of the cluster to which this node yields have answered without that cluster.
+        """
         established = [rival.cluster for rival in rivals if rival.restore is None and rival.has_leader]
         lone = {rival.cluster: rival.restore for rival in rivals if rival.restore is not None}
         lone[self._cluster] = LoneRestore(writes, self.yields_to)
+        gone = self.yields_to if is_gone else ""
         if established:
             self.yields_to = min(established)
-            self._leader_seen_at = now
-        elif is_origin_of(self.yields_to, self._cluster) and now - self._leader_seen_at < RESUME_S:
+            self._answered_at = now
+        elif any(rival.restore is None and rival.cluster == self.yields_to for rival in rivals):
+            self._answered_at = now
+        elif is_origin_of(self.yields_to, self._cluster) and not is_gone and now - self._answered_at < RESUME_S:
             return
-        elif candidates := self._candidates(lone):
+        elif candidates := self._candidates(lone, gone):
             best = min(candidates, key=lambda cluster: (-lone[cluster].writes, cluster))  # Ids sort by age.
             self.yields_to = "" if best == self._cluster else best
 
-    def _candidates(self, lone: dict[str, LoneRestore]) -> list[str]:
+    def _candidates(self, lone: dict[str, LoneRestore], gone: str) -> list[str]:
         """Return the clusters among which the serving one is chosen, or none if it is out of reach.
 
         Counts change while nodes compare them, so two may yield to each other. The choice is then made again.
         """
         if serving := [cluster for cluster, each in lone.items() if not each.yields_to]:
             return serving
-        absent = {each.yields_to for each in lone.values()} - lone.keys()
+        absent = {each.yields_to for each in lone.values()} - lone.keys() - {gone}
         return list(lone) if all(is_origin_of(cluster, self._cluster) for cluster in absent) else []

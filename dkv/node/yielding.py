@@ -1,7 +1,8 @@
 """Looks for the rivals of a lone restored node, and has the node yield to them. ``dkv.cluster.restores`` decides.
 
 The original cluster is a rival only if this node's ``--join`` names one of its nodes: it also makes contact by itself,
-if this node has a member's address. Another cluster with the same origin is one if either node has a ``--join``.
+if this node has a member's address. Once this node yields to it, all its nodes count. Another cluster with the same
+origin is a rival if either node has a ``--join``.
 
 Invariant: gossip only supplies the addresses to ask. A rival must prove its cluster and our secret by a handshake.
 """
@@ -16,7 +17,7 @@ from typing import Any, Final
 
 import msgspec
 
-from dkv.cluster.discovery import Sighting, sighting
+from dkv.cluster.discovery import Sighting, sighting, sightings
 from dkv.cluster.gossip_agent import GossipAgent
 from dkv.cluster.identity import is_origin_of, origin_of
 from dkv.cluster.member_queries import Call
@@ -52,6 +53,7 @@ log = logging.getLogger(__name__)
 
 class _Status(msgspec.Struct):
     cluster: str = ""
+    phase: str = ""
     leader: dict[str, str] | None = None
     config: dict[str, Any] = {}
     restore: LoneRestore | None = None
@@ -132,12 +134,13 @@ class Yielding:
         if not self._related:
             return
         nodes = list(self._related.values())
-        answers = await asyncio.gather(*map(self._ask, nodes))
-        rivals = {rival: node for rival, node in zip(answers, nodes, strict=True) if rival is not None}
+        answers = list(zip(nodes, await asyncio.gather(*map(self._ask, nodes)), strict=True))
+        rivals = {rival: node for node, status in answers if (rival := self._rival(node, status)) is not None}
         if not self._is_lone() or self._components.membership.is_changing:  # A joiner may be being admitted.
             return
         before = self._rule.yields_to
-        self._rule.decide(self._writes.count(), list(rivals), self._clock.now())
+        is_gone = all(self._has_left(node, status) for node, status in answers if node.cluster == before)
+        self._rule.decide(self._writes.count(), list(rivals), self._clock.now(), is_gone=is_gone)
         if self._rule.yields_to == before:
             return
         if self._rule.yields_to:
@@ -156,12 +159,13 @@ class Yielding:
             if seen is None or not seen.is_alive or seen.cluster == ours:
                 continue
             is_joined_original = is_origin_of(seen.cluster, ours) and view.address in targets
-            if is_joined_original or origin_of(seen.cluster) == origin_of(ours):
+            is_yielded_to = seen.cluster == self._rule.yields_to != ""
+            if is_joined_original or is_yielded_to or origin_of(seen.cluster) == origin_of(ours):
                 self._related.pop(seen.member.rest, None)
                 self._related[seen.member.rest] = seen
         self._related = dict(list(self._related.items())[-ASKED_MAX:])
 
-    async def _ask(self, node: Sighting) -> Rival | None:
+    async def _ask(self, node: Sighting) -> _Status | None:
         claim = (node.member.raft, node.cluster, node.member.identity)
         try:
             if claim not in self._proven:
@@ -169,16 +173,30 @@ class Yielding:
                     await self._prove(*claim)
                 self._proven.add(claim)
             answer = await self._call(node.member.rest, "GET", "/status", None, self._clock.now() + CALL_S)
-            status = msgspec.convert(answer, _Status)
+            return msgspec.convert(answer, _Status)
         except (DkvError, HandshakeRefused, OSError, ValueError, msgspec.ValidationError) as error:
             if self._reminders.is_due(claim, self._clock.now()):
                 log.warning(
                     "cannot tell whether %s serves the same data: %s", node.member.rest, str(error) or "timeout"
                 )
             return None
-        if status.cluster != node.cluster or not (self._config.join or status.config.get("join")):
+
+    def _rival(self, node: Sighting, status: _Status | None) -> Rival | None:
+        if status is None or status.cluster != node.cluster or not (self._config.join or status.config.get("join")):
             return None
         return Rival(node.cluster, status.leader is not None, status.restore)
+
+    def _has_left(self, node: Sighting, status: _Status | None) -> bool:
+        """Whether the process at the address of ``node`` belongs to another cluster, or has an empty data directory.
+
+        A node names no cluster in its status while it loads its data either. Only gossip tells the two apart.
+        """
+        if status is None:
+            return False
+        if status.cluster:
+            return status.cluster != node.cluster
+        empty = [each.member.rest for each in sightings(self._gossip.members()) if each.is_alive and not each.cluster]
+        return status.phase == "starting" and node.member.rest in empty
 
     def _explain(self, rival: Sighting) -> str:
         name = self._config.id

@@ -3,8 +3,10 @@
 import time
 
 import pytest
+from dkv_harness.runtime.awake_clock import AwakeDeadline
 
 from dkv.client import Client
+from dkv.cluster.restores import RESUME_S
 from dkv.node.yielding import POLL_INTERVAL_S
 from tests.system.commands import dkv
 from tests.system.kept_data import settle, take
@@ -29,6 +31,16 @@ def yields(node):
     return "cluster" in node.ask("GET", "/readyz").json.get("checks", ())
 
 
+def read_to_end(events):
+    """A watch that stays open keeps sending heartbeats, so the socket's timeout would never end the read."""
+    deadline = AwakeDeadline(PATIENCE_S)
+    text = b""
+    while line := events.readline():
+        assert not deadline.is_over, "the watch stays open"
+        text += line
+    return text
+
+
 def test_one_of_three_serves_and_the_others_can_join_it(start, tmp_path):
     restore(start("old"), "n1", "n2", "n3")
     n3 = start("n3")
@@ -38,7 +50,7 @@ def test_one_of_three_serves_and_the_others_can_join_it(start, tmp_path):
     n2 = start("n2", *joining(n3))
     n1 = start("n1", *joining(n3))
     eventually(lambda: [yields(node) for node in (n1, n2, n3)], [False, True, True])
-    assert b"n3 was restored" in events.read()
+    assert b"n3 was restored" in read_to_end(events)
     watch.close()
     reads = [("GET", path) for path in ("/v1/kv/colour?level=none", "/v1/backup", "/leader")]
     for method, path in [*reads, ("PUT", "/v1/locks/a?id=b&ttl=9")]:
@@ -87,6 +99,34 @@ def test_a_node_yields_to_the_original_only_if_it_joins_it_and_finds_a_leader(st
     eventually(lambda: yields(n3), True)
     assert "runs the original cluster" in dkv("status", "-n", n3.ready["rest"]).stdout
     n2.end()
-    eventually(lambda: yields(n3), False)
+    eventually(n1.leader, None)
+    time.sleep(RESUME_S + 3 * POLL_INTERVAL_S)
+    assert yields(n3), "n2 may only be rebooting"
+    n3.end()
+    n3 = start("n3", *addresses, *joining(n1))
     assert serves_beside_n1(n3)
     assert n3.get("colour") == "green"
+
+
+def test_a_second_restore_serves_once_the_nodes_of_the_first_are_emptied(start, tmp_path):
+    restore(start("old"), "n1", "n9")
+    n1, n2 = cluster(start, 2)
+    n9 = start("n9", *joining(n1, n2))
+    eventually(lambda: yields(n9), True)
+    n1.end()
+    n2.end()
+    for node in (n1, n2):
+        time.sleep(3 * POLL_INTERVAL_S)
+        assert yields(n9), "a silent node may still have its data"
+        (tmp_path / node.name).rename(tmp_path / f"{node.name}.first")
+        addresses = ("--rest", node.ready["rest"], "--raft", node.ready["raft"], "--gossip", node.ready["gossip"])
+        start(node.name, *addresses, *joining(n9), wait=False)
+    eventually(n9.voters, ["n1", "n2", "n9"])
+    assert n9.get("colour") == "green"
+
+
+def test_restore_warns_of_the_originals_addresses_in_join(start, tmp_path):
+    restore(start("old"))
+    advice = dkv("restore", tmp_path / "saved", "--data-dir", tmp_path / "copy").stdout
+    assert "If its --join names a running node of the original cluster, this node yields" in advice
+    assert advice.splitlines()[-1].startswith("  dkv serve ")

@@ -34,13 +34,32 @@ def test_first_decision(writes, rivals, yields_to):
     assert rule.yields_to == yields_to
 
 
-def test_a_node_resumes_once_the_original_has_long_had_no_leader():
+def test_a_node_resumes_once_the_original_has_long_been_silent():
     rule = YieldRule(B)
     rule.decide(0, [Rival(ORIGINAL, True)], 0)
-    rule.decide(0, [Rival(ORIGINAL, False)], RESUME_S - 1)
+    rule.decide(0, [], RESUME_S - 1)
     assert rule.yields_to == ORIGINAL
     rule.decide(0, [lone(C, 0, ORIGINAL)], RESUME_S)
     assert rule.yields_to == ""
+
+
+@pytest.mark.parametrize("cluster", [ORIGINAL, C])
+@pytest.mark.parametrize("others", [[], [lone(A)]], ids=["alone", "beside a lone node"])
+def test_a_node_keeps_yielding_to_a_cluster_that_answers_without_a_leader(cluster, others):
+    rule = YieldRule(B)
+    rule.decide(9, [Rival(cluster, True)], 0)
+    rule.decide(9, [Rival(cluster, False), *others], 1000)
+    rule.decide(9, [], 1000 + RESUME_S - 1)
+    assert rule.yields_to == cluster
+
+
+@pytest.mark.parametrize("rival", [Rival(ORIGINAL, True), Rival(C, True), lone(C, 1)])
+@pytest.mark.parametrize("older_ones", [[], [A]])
+def test_the_choice_is_made_again_once_the_rival_is_gone(rival, older_ones):
+    rule = YieldRule(B)
+    rule.decide(0, [rival], 0)
+    rule.decide(0, [lone(each, 0, rival.cluster) for each in older_ones], 1, is_gone=True)
+    assert rule.yields_to == (A if older_ones else "")
 
 
 def test_a_node_does_not_resume_while_the_chosen_one_is_down():
