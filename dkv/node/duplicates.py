@@ -4,6 +4,9 @@ Before a node gossips or dials a peer, it tries a handshake at its own recorded 
 the same identity there, this one is the duplicate. It keeps running, but only reports itself to the original. If it
 exited, a supervisor would restart it until the original happened to be down, and it would then vote with old data.
 
+A copy from before a move of the node has an outdated address on record. So until a leader contacts it, a node also asks
+its peers where they reach its identity, and tries a handshake there.
+
 The handshake is made as ``NAME.duplicate.RANDOM.ADDRESS``, which displaces no link, also at older versions. Duplicates
 that this check misses are refused by their peers (``dkv.net.door``).
 """
@@ -12,12 +15,17 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Awaitable, Callable, Iterable
+from collections import deque
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
-from dkv.directory import Directory, MemberInfo
+from dkv.cluster.member_queries import Call
+from dkv.cluster.precedence import Nodes
+from dkv.directory import MemberInfo
+from dkv.errors import DkvError
 from dkv.net.handshake import NAME_BYTES_MAX, HandshakeRefused
 from dkv.runtime.clock import Clock
 
@@ -25,6 +33,17 @@ PROBE_S: Final = 2.0
 """The timeout of a handshake, enough for TLS between continents. A start takes that much longer if the node has moved,
 and its old address is silent.
 """
+
+OWN_ADDRESS_PROBE_S: Final = 0.05
+"""How long a start waits for a handshake at the address that this process advertises, which is enough on a local
+network. A TCP proxy there may hold the connection until this very process listens. The handshake is repeated then.
+"""
+
+RETRY_S: Final = 1.0
+"""The pause before each later search. A node that has only restarted hears its leader sooner, and asks no peer."""
+
+ASKED_MAX: Final = 3
+"""How many peers are asked in one search."""
 
 REPORT_INTERVAL_S: Final = 4.0
 REPORT_VALID_S: Final = 3 * REPORT_INTERVAL_S
@@ -41,46 +60,83 @@ class DuplicateCheck:
         self,
         me: MemberInfo,
         cluster: str,
-        hints: Iterable[MemberInfo],
+        hints: Sequence[MemberInfo],
         prove: Callable[[MemberInfo, str, str, str], Awaitable[None]],
+        call: Call,
         clock: Clock,
     ) -> None:
         """``hints`` are the members of the last run, with this node's recorded address."""
-        self.recorded = next((each.raft for each in hints if each.identity == me.identity), me.raft)
+        self._recorded = next((each.raft for each in hints if each.identity == me.identity), me.raft)
+        self._peers = deque(each.rest for each in hints if each.identity != me.identity)
         self._me = me
         self._cluster = cluster
         self._prove = prove
+        self._call = call
         self._clock = clock
         caller = f"{me.name}{_DUPLICATE}{secrets.token_hex(4)}.{me.rest}"
         self._caller = replace(me, identity=caller.encode("ascii", "replace").decode()[:NAME_BYTES_MAX])
+        self._has_moved = self._recorded != me.raft
+        self._has_timed_out = False
+        """Whether the last probe got no answer in time."""
         self._has_reached_itself = False
         self._reported_at: dict[str, float] = {}
 
-    async def finds_original(self) -> bool:
-        try:
-            async with asyncio.timeout(PROBE_S):
-                await self._prove(self._caller, self.recorded, self._cluster, self._me.identity)
-        except (HandshakeRefused, OSError, ValueError):
-            return False
-        return not self._has_reached_itself
+    async def find_at_start(self) -> str | None:
+        """Return the original's Raft address if it answers at the recorded one. ``find_later`` must follow."""
+        return await self._probe(self._recorded, PROBE_S if self._has_moved else OWN_ADDRESS_PROBE_S)
 
-    async def finds_original_later(self, directory: Directory) -> bool:
-        """Keep looking until the cluster has recorded this node's new address: the original may be cut off from it."""
-        while self.recorded != self._me.raft and directory.row(self._me.identity) != self._me:
-            if await self.finds_original():
-                return True
-            await asyncio.sleep(PROBE_S)
-        return False
+    async def find_anywhere(self) -> str | None:
+        """Return the original's Raft address if it answers at the recorded one, or at the one that the peers list."""
+        return await self._probe(self._recorded) or await self._probe_listed()
 
-    async def keep_reporting(self) -> None:
+    async def find_later(self, is_accepted: Callable[[], bool]) -> str | None:
+        """Keep looking until the cluster has accepted this node at its address: the original may be cut off from it."""
+        found = await self._probe(self._recorded) if self._has_timed_out else None
+        while found is None:
+            await asyncio.sleep(RETRY_S)
+            if is_accepted():
+                return None
+            found = await (self.find_anywhere() if self._has_moved else self._probe_listed())
+        return found
+
+    async def keep_reporting(self, original: str) -> None:
         """As a duplicate, repeat the handshake until cancelled."""
         while True:
             await asyncio.sleep(REPORT_INTERVAL_S)
-            await self.finds_original()
+            await self._probe(original)
+
+    async def _probe(self, address: str, timeout_s: float = PROBE_S) -> str | None:
+        """Return ``address`` if another process proves this node's identity there."""
+        self._has_reached_itself = False
+        self._has_timed_out = False
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._prove(self._caller, address, self._cluster, self._me.identity)
+        except (HandshakeRefused, OSError, ValueError) as error:
+            self._has_timed_out = isinstance(error, TimeoutError)
+            return None
+        return None if self._has_reached_itself else address
+
+    async def _probe_listed(self) -> str | None:
+        """Ask some peers for this node's address, and probe it if it is a third one. The peers take turns."""
+        asked = list(self._peers)[:ASKED_MAX]
+        self._peers.rotate(-ASKED_MAX)
+        for address in set(await asyncio.gather(*map(self._listed_by, asked))):
+            if address and address not in (self._me.raft, self._recorded) and await self._probe(address):
+                return address
+        return None
+
+    async def _listed_by(self, rest: str) -> str | None:
+        try:
+            answer = await self._call(rest, "GET", "/nodes", None, self._clock.now() + PROBE_S)
+            members = msgspec.convert(answer, Nodes).members
+        except (DkvError, msgspec.ValidationError):
+            return None
+        return next((member.raft for member in members if member.identity == self._me.identity), None)
 
     def called_by(self, caller: str) -> None:
         """Note a peer that has passed the handshake."""
-        if caller == self._caller.identity:  # The recorded address is another name of this host.
+        if caller == self._caller.identity:  # The address is another name of this host, or a proxy for it.
             self._has_reached_itself = True
         elif caller.startswith(self._me.name + _DUPLICATE):
             address = caller.split(".", 3)[-1]

@@ -36,6 +36,26 @@ def test_a_copy_stays_out_even_while_the_original_restarts(start: Start, tmp_pat
     assert copy.end() == 0
 
 
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_copy_from_before_a_move_stays_out(start: Start, tmp_path: Path, is_damaged: bool) -> None:
+    n1, _, old = cluster(start, 3)
+    old.end()
+    shutil.copytree(tmp_path / "n3", tmp_path / "moved")
+    (tmp_path / "moved" / "ports.json").unlink()
+    moved = start("n3", "--data-dir", str(tmp_path / "moved"))
+    assert moved.ready["raft"] != old.ready["raft"]
+    eventually(lambda: moved.ask("GET", "/readyz").status, 200)
+    if is_damaged:
+        (tmp_path / "n3" / "journal").unlink()
+    start("n3", "--rest", old.ready["rest"], "--raft", old.ready["raft"], "--gossip", old.ready["gossip"], wait=False)
+    eventually(lambda: f"which answered at {moved.ready['raft']}" in old.output(), True)
+    assert "never start the copy again" in dkv("status", "-n", old.ready["rest"]).stdout
+    moved.end()
+    n1.put("colour", "green")
+    assert start("n3", "--data-dir", str(tmp_path / "moved")).get("colour") == "green"
+    assert old.ask("GET", "/readyz").status == old.ask("GET", "/v1/kv/colour?level=none").status == 503
+
+
 def test_a_copy_halts_when_it_reaches_the_original_later(start: Start, tmp_path: Path) -> None:
     nodes = cluster_with_copy_of_n3(start, tmp_path / "copy")
     for node in nodes:

@@ -1,0 +1,77 @@
+"""Where and when a node looks for another process with its identity."""
+
+import asyncio
+
+import msgspec
+import pytest
+
+from dkv.directory import MemberInfo
+from dkv.errors import Unreachable
+from dkv.node import duplicates
+from dkv.node.duplicates import DuplicateCheck
+from dkv.runtime.clock import MonotonicClock
+
+pytestmark = pytest.mark.asyncio
+
+ME = MemberInfo("n3.1", "n3", "here:1", "here:2")
+PEERS = [MemberInfo(f"p{number}.1", f"p{number}", f"p{number}:1", f"p{number}:2") for number in range(5)]
+
+
+class Network:
+    """``answers`` has "original", "itself" or "silent" for a Raft address. Only the last peer runs."""
+
+    def __init__(self, answers, listed=ME.raft):
+        self.answers = answers
+        self.listed = listed
+        self.probes = []
+        self.check = DuplicateCheck(ME, "c1", [ME, *PEERS], self.prove, self.call, MonotonicClock())
+
+    async def prove(self, caller, address, cluster, identity):
+        self.probes.append(address)
+        match self.answers.get(address):
+            case None:
+                raise ConnectionRefusedError
+            case "silent":
+                await asyncio.Event().wait()
+            case "itself":
+                self.check.called_by(caller.identity)
+
+    async def call(self, rest, method, path, body, deadline):
+        if rest != PEERS[-1].rest:
+            raise Unreachable("It is down.")
+        member = msgspec.structs.asdict(ME) | {"id": "n3", "raft": self.listed, "leader": False, "reachable": True}
+        return {"node": "p4", "cluster": "c1", "members": [member]}
+
+    async def find_later(self, searches):
+        accepted = iter([False] * searches + [True])
+        return await self.check.find_later(lambda: next(accepted))
+
+
+@pytest.fixture(autouse=True)
+def _timeouts(monkeypatch):
+    monkeypatch.setattr(duplicates, "RETRY_S", 0)
+    monkeypatch.setattr(duplicates, "PROBE_S", 3600)
+
+
+@pytest.mark.parametrize(("answer", "found"), [("itself", None), ("original", ME.raft)])
+async def test_a_start_does_not_wait_for_a_proxy_at_its_own_address_but_looks_there_again(answer, found):
+    network = Network({ME.raft: "silent"})
+    async with asyncio.timeout(30):
+        assert await network.check.find_at_start() is None
+    network.answers[ME.raft] = answer
+    assert await network.find_later(0) == found
+
+
+async def test_an_ordinary_restart_makes_one_probe():
+    network = Network({})
+    assert await network.check.find_at_start() is None
+    assert await network.find_later(4) is None
+    assert network.probes == [ME.raft]
+
+
+@pytest.mark.parametrize(("answer", "found"), [("original", "there:2"), ("itself", None), (None, None)])
+async def test_the_address_that_a_peer_lists_is_probed(answer, found):
+    network = Network({"there:2": answer}, listed="there:2")
+    assert await network.check.find_at_start() is None
+    assert await network.find_later(2) == found
+    assert "there:2" in network.probes
