@@ -1,7 +1,8 @@
 """Runs a node as a child process that cannot outlive its parent, with its output going to files.
 
 Signals go only to a child that was not yet reaped, so its process id cannot have been given to another process.
-If that child is a wrapper, they go to the node below it: see ``wrapped_node``.
+If that child is a wrapper, they go to the node below it: see ``wrapped_node``. A node's script may also start other
+processes, such as a pipe for the log. Once the node has ended, they get ``LEFTOVER_GRACE_S`` to finish.
 """
 
 from __future__ import annotations
@@ -26,6 +27,8 @@ POLL_S = 0.05
 """The interval at which a watched process is polled, where the kernel cannot notify us of its end."""
 THROTTLE_PERIOD_S = 0.1
 """The length of one stop-and-run cycle of a throttled process. It equals the default period of a Linux cgroup."""
+LEFTOVER_GRACE_S = 2.0
+"""How long the other processes of a node's script may outlive the node before they are killed."""
 
 
 def watch(pid: int, on_end: Callable[[], None]) -> Callable[[], object] | None:
@@ -61,6 +64,17 @@ async def _until_gone(pid: int, on_end: Callable[[], None]) -> None:
 def _signal_group(leader: int, number: int) -> None:
     with suppress(ProcessLookupError, PermissionError):  # macOS raises PermissionError for a group of zombies.
         os.killpg(leader, number)
+
+
+def _has_living_members(group: int) -> bool:
+    """Whether a process group has a process that is not a zombie."""
+    import psutil  # Imported late: it takes 60 ms, and only a user's node command needs it.
+
+    for pid in psutil.pids():
+        with suppress(psutil.Error, OSError):
+            if os.getpgid(pid) == group and psutil.Process(pid).status() != psutil.STATUS_ZOMBIE:
+                return True
+    return False
 
 
 def _signal_trees(leaders: Sequence[int], number: int) -> None:
@@ -125,7 +139,10 @@ class Child:
         self._process: subprocess.Popen[bytes] | None = None
         self._together: list[subprocess.Popen[bytes]] = []
         self._wrapped: WrappedNode | None = None
+        self._is_node = False
+        """Whether the child is known to be the node itself, and not a wrapper."""
         self._search: asyncio.Task[None] | None = None
+        self._leftovers_deadline_s: float | None = None
         self._on_end: Callable[[Child], None] = lambda _: None
 
     @property
@@ -161,6 +178,8 @@ class Child:
         ``lock_file`` is where the node will write its pid. With it, the command may be a wrapper.
         """
         process = self._begin(command, self._out, on_end)
+        self._is_node = lock_file is None
+        self._leftovers_deadline_s = None
         if lock_file is not None:
             self._search = asyncio.create_task(self._find_node(process.pid, lock_file))
 
@@ -172,6 +191,7 @@ class Child:
                 kill_at_exit(pid)
                 return
             await asyncio.sleep(POLL_S)
+        self._is_node = True
 
     def start_together(self, commands: Sequence[Sequence[str]], on_end: Callable[[Child], None]) -> None:
         """Start a node of a system other than dkv, with one process for each command.
@@ -224,20 +244,34 @@ class Child:
         return None
 
     def _reap_alone(self, process: subprocess.Popen[bytes]) -> int | None:
-        """If the child has ended, kill what it has left behind. Return its exit code once the node is gone too."""
+        """Return the child's exit code once it has ended, and what it has left behind is gone or killed."""
         if not linux.has_ended(process.pid):
             return None
-        self.signal(signal.SIGKILL)
-        if self._wrapped is not None and self._wrapped.is_alive:
-            asyncio.get_running_loop().call_later(POLL_S, self.reap)  # Its end sends us no SIGCHLD.
+        self.is_ending = True
+        if self._wrapped is not None:
+            self._wrapped.signal(signal.SIGKILL)
+        if self._must_wait_for_leftovers(process):
+            asyncio.get_running_loop().call_later(POLL_S, self.reap)  # Their end sends us no SIGCHLD.
             return None
+        _signal_group(process.pid, signal.SIGKILL)
         if self._search is not None:
             self._search.cancel()
+            self._search = None
         wrapped, self._wrapped = self._wrapped, None
         exit_code = process.wait()
         if wrapped is not None and exit_code - SHELL_SIGNAL_BASE in signal.valid_signals():
             return SHELL_SIGNAL_BASE - exit_code
         return exit_code
+
+    def _must_wait_for_leftovers(self, process: subprocess.Popen[bytes]) -> bool:
+        """Whether a child that has ended has left its node behind, or other processes whose grace period still runs."""
+        if self._search is None:  # The testbed's own command starts no other process.
+            return False
+        if self._wrapped is not None and self._wrapped.is_alive:
+            return True
+        if self._leftovers_deadline_s is None:
+            self._leftovers_deadline_s = time.monotonic() + LEFTOVER_GRACE_S
+        return time.monotonic() < self._leftovers_deadline_s and _has_living_members(process.pid)
 
     def reap(self) -> None:
         """Check whether the process has ended, and if so call ``on_end``. Call this at every SIGCHLD."""
@@ -261,11 +295,21 @@ class Child:
         if self._together:
             _signal_trees([process.pid for process in self._together], number)
         elif self._process is not None and self.running:
-            # A wrapper gets no SIGTERM, or it would exit before its node. It may have been paused while it started.
-            if self._wrapped is None or number in (signal.SIGKILL, signal.SIGCONT):
-                _signal_group(self._process.pid, number)
-            if self._wrapped is not None:
-                self._wrapped.signal(number)
+            self._signal_alone(self._process.pid, number)
+
+    def _signal_alone(self, child_pid: int, number: int) -> None:
+        """Signal the node. Until its process is known, signal the child's whole process group."""
+        if self._is_node:
+            with suppress(ProcessLookupError):  # macOS raises it for a zombie.
+                os.kill(child_pid, number)
+        elif self._wrapped is not None:
+            if number == signal.SIGKILL:  # A wrapper gets no SIGTERM, or it would exit before its node.
+                _signal_group(child_pid, number)
+            self._wrapped.signal(number)
+        else:
+            _signal_group(child_pid, number)
+        if number == signal.SIGCONT:
+            _signal_group(child_pid, number)  # The group may have been paused before the node was known.
 
     def hold(self, reason: Hold) -> None:
         """Stop the process until ``release`` has ended this hold and all others."""
