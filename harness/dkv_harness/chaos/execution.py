@@ -187,16 +187,21 @@ def run_or_keep(pair: Pair, path: Path, setting: Setting, *, may_differ: bool = 
 def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool) -> Verdict | None:
     """Return the verdict in ``path`` if it is of the same plan and programs. Otherwise make room for a new run.
 
-    A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for another plan,
-    unless it ``may_differ``.
+    A violation may never show again, so its run is moved aside and not deleted. Raises UsageError for a run with other
+    options, unless the plan ``may_differ``. Another version may draw another plan from the same options, so after a
+    change of the fingerprint only the plans' outlines are compared.
     """
     if (former := load_manifest(path)) is None:
         return None
-    is_same_plan = recorded(former) == recorded(setting) and to_json(load_plan(path)[0]) == to_json(plan)
-    if not (is_same_plan or may_differ):
+    former_plan = load_plan(path)[0]
+    is_same_outline = recorded(former) == recorded(setting) and _outline(former_plan) == _outline(plan)
+    is_same_plan = is_same_outline and to_json(former_plan) == to_json(plan)
+    is_same_version = former.fingerprint == setting.fingerprint
+    has_same_options = is_same_plan if is_same_version else is_same_outline
+    if not (has_same_options or may_differ):
         raise UsageError(f"{path} holds a run with other options: give --out another directory")
     verdict = load_verdict(path)
-    is_same_system = former.fingerprint == setting.fingerprint and (plan.system == "dkv" or has_same_programs(path))
+    is_same_system = is_same_version and (plan.system == "dkv" or has_same_programs(path))
     # A violation stands until the system changes, whichever plan found it.
     if verdict is not None and is_same_system and (is_same_plan or verdict.validity is Validity.INVALID):
         return verdict
@@ -206,6 +211,11 @@ def _kept_verdict(plan: Plan, path: Path, setting: Setting, *, may_differ: bool)
     else:
         shutil.rmtree(path)
     return None
+
+
+def _outline(plan: Plan) -> tuple[object, ...]:
+    """Return the fields of a plan that options give directly, in every version."""
+    return plan.system, plan.nodes, plan.workload, plan.duration_s, plan.clients, plan.rate
 
 
 class Trials:

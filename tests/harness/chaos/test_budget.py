@@ -419,6 +419,34 @@ def test_a_budget_runs_again_after_a_fix_although_other_faults_fire(machine: Mac
     assert "holds a run with other options" in machine.chaos(f"{options} --rate 9").output
 
 
+def run_episodes_as_an_older_version(machine: Machine, monkeypatch: pytest.MonkeyPatch, options: str) -> Result:
+    """Run a series with another fingerprint and without small limits, as version 0.14 did."""
+    with monkeypatch.context() as older:
+        older.setattr(execution, "fingerprint", lambda *_: "an older dkv")
+        older.setattr(commands, "small_limits", lambda *_, **__: {})
+        return machine.chaos(f"--episodes {options}")
+
+
+@pytest.mark.parametrize("options", ["--seeds 1 --time 6", "--budget 70s --seed 1"])
+def test_episodes_run_again_in_the_folder_of_an_older_version(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, options: str
+) -> None:
+    machine.found = lambda run: CRASH if run == 1 else []
+    assert run_episodes_as_an_older_version(machine, monkeypatch, options).exit_code == 1
+    done = machine.chaos(f"--episodes {options}")
+    assert done.exit_code == 0, done.output
+    assert machine.plans[0].episodes.limits == {} != machine.plans[1].episodes.limits
+    assert len([*machine.out.glob("seed-*-before-*/verdict.json")]) == 1
+
+
+@pytest.mark.parametrize("other", ["--time 7", "--nodes 5", "--rate 9", "--tls"])
+def test_the_folder_of_an_older_version_is_refused_for_other_options(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, other: str
+) -> None:
+    assert run_episodes_as_an_older_version(machine, monkeypatch, "--seeds 1 --time 6").exit_code == 0
+    assert "holds a run with other options" in machine.chaos(f"--episodes --seeds 1 --time 6 {other}").output
+
+
 def test_a_budget_includes_the_time_before_its_namespace(machine: Machine, monkeypatch: pytest.MonkeyPatch) -> None:
     inherited = {}
 
