@@ -99,7 +99,8 @@ def up(view: View, run_dir: RunDir, count: int | None, detach: bool, force: bool
     if system != DKV:
         _up_adapted(view, run_dir, spec, detach=detach)
         return
-    plan = startup.prepare(run_dir, spec)
+    with run_dir.ignored_by_git_if_new():
+        plan = startup.prepare(run_dir, spec)
     not_done = startup.passed_over(plan, spec.port_offset, options["fault_ports"])
     names = security.own_names(socket.gethostname())
     supervisor = startup.launch(run_dir, plan.held, attached=not detach, allowed_hosts=names)
@@ -138,7 +139,8 @@ def _up_adapted(view: View, run_dir: RunDir, spec: ClusterSpec, *, detach: bool)
             and context.get_parameter_source(option.name) is ParameterSource.COMMANDLINE
         ):
             raise UsageError(f"{'/'.join(option.opts + option.secondary_opts)} is for dkv, not for {spec.system}")
-    plan = adapted_cluster.prepare(run_dir, spec)
+    with run_dir.ignored_by_git_if_new():
+        plan = adapted_cluster.prepare(run_dir, spec)
     cluster = adapted_cluster.AdaptedCluster(run_dir, plan.roster, random.Random(), lambda _: None)
     supervisor = startup.launch(run_dir, plan.held, attached=not detach)
     try:

@@ -27,6 +27,7 @@ def test_up_down_and_up_again_from_the_data(harness: Harness) -> None:
     begun = harness.up("3").last
     assert (begun["health"], begun["can_lose"], begun["resumed"]) == ("healthy", 1, False)
     assert begun["first_write_s"] > 0
+    assert (harness.directory / ".gitignore").read_text().endswith("\n*\n")
     assert harness.up().code == 1  # one cluster a directory
     assert harness.run("down").code == 0
     assert until_gone(harness) == []

@@ -1,5 +1,6 @@
 """The run directory, which holds a cluster's data, logs and bookkeeping, and by which later commands find it.
 
+    .gitignore          only if `up` has created the directory
     cluster.json        the roster (written atomically)
     lock                held by the supervisor for as long as it lives; has its process id
     control.sock        the supervisor's socket
@@ -24,7 +25,8 @@ import re
 import secrets
 import shutil
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -47,6 +49,8 @@ GOSSIP_KEY_BYTES = 32
 """The size of an AES-256 key, as `serf keygen` makes them."""
 LOG_LINE_BYTES_MAX = 4096
 """The assumed limit of a log line's mean length. It bounds how much is read for the last lines of a log."""
+GITIGNORE = b"# Created by dkv-harness: this folder holds a cluster's secrets and data.\n*\n"
+"""The content of the run directory's .gitignore. A file with any other content is the user's."""
 
 
 class RunDir:
@@ -79,6 +83,11 @@ class RunDir:
     def gossip_key(self) -> Path:
         """The file of the key with which the nodes encrypt their gossip, in base64. It exists only if they do."""
         return self.path / "gossip.key"
+
+    @property
+    def gitignore(self) -> Path:
+        """The file that keeps the directory out of a Git repository around it."""
+        return self.path / ".gitignore"
 
     @property
     def secrets(self) -> Path:
@@ -170,6 +179,25 @@ class RunDir:
         draft.write_text(rosters.encode(roster))
         os.replace(draft, self.path / "cluster.json")
 
+    @contextmanager
+    def ignored_by_git_if_new(self) -> Iterator[None]:
+        """Give the directory a .gitignore if the ``with`` block creates it, or deletes and recreates it.
+
+        An existing directory gets none, because it may hold files that the user wants to commit.
+        """
+        is_ours = not self.path.exists() or self._has_our_gitignore()
+        try:
+            yield
+        finally:
+            if is_ours and self.path.is_dir() and not self.gitignore.exists():
+                self.gitignore.write_bytes(GITIGNORE)
+
+    def _has_our_gitignore(self) -> bool:
+        try:
+            return self.gitignore.read_bytes() == GITIGNORE
+        except OSError:
+            return False
+
     def mask_commands(self) -> None:
         """Take the secrets out of the nodes' commands, once the cluster is only kept as the record of a run."""
         with suppress(OSError, HarnessError):
@@ -250,6 +278,8 @@ class RunDir:
         self.acts.unlink(missing_ok=True)
         for name in ("cluster.json", "cluster.json.new", "control.sock", "supervisor.log", "gossip.key", "lock"):
             (self.path / name).unlink(missing_ok=True)
+        if self._has_our_gitignore():
+            self.gitignore.unlink()
         if self.path.is_dir() and not any(self.path.iterdir()):
             self.path.rmdir()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import base64
 import os
 import stat
+import subprocess
 from pathlib import Path
 
 import pytest
@@ -40,6 +41,48 @@ def test_clean_spares_what_the_harness_did_not_make(run_dir: RunDir) -> None:
 
 def test_clean_removes_an_empty_directory(run_dir: RunDir) -> None:
     run_dir.remove()
+    assert not run_dir.path.exists()
+
+
+def create(run_dir: RunDir) -> None:
+    with run_dir.ignored_by_git_if_new():
+        run_dir.make_gossip_key()
+
+
+def test_git_ignores_a_new_directory_and_clean_deletes_it(tmp_path: Path) -> None:
+    subprocess.run(["git", "init", "--quiet"], cwd=tmp_path, check=True)
+    run_dir = RunDir(tmp_path / "run")
+    create(run_dir)
+    assert subprocess.check_output(["git", "status", "--porcelain"], cwd=tmp_path) == b""
+    run_dir.remove()
+    assert not run_dir.path.exists()
+
+
+def test_an_existing_directory_gets_no_gitignore(tmp_path: Path) -> None:
+    create(RunDir(tmp_path))
+    assert not (tmp_path / ".gitignore").exists()
+
+
+def test_the_users_gitignore_is_neither_changed_nor_deleted(run_dir: RunDir) -> None:
+    run_dir.gitignore.write_text("*\n")
+    create(run_dir)
+    run_dir.remove()
+    assert run_dir.gitignore.read_text() == "*\n"
+
+
+def test_a_recreated_directory_keeps_its_gitignore(tmp_path: Path) -> None:
+    run_dir = RunDir(tmp_path / "run")
+    create(run_dir)
+    with run_dir.ignored_by_git_if_new():
+        run_dir.remove()
+        run_dir.make_gossip_key()
+    assert run_dir.gitignore.exists()
+
+
+def test_a_refused_start_creates_no_directory(tmp_path: Path) -> None:
+    run_dir = RunDir(tmp_path / "run")
+    with pytest.raises(Refused), run_dir.ignored_by_git_if_new():
+        raise Refused("no ports")
     assert not run_dir.path.exists()
 
 
