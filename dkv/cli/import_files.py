@@ -38,6 +38,10 @@ _FOREIGN: Final = (
         f"an export of Consul. Convert it: jq -c '{FROM_CONSUL}' FILE | dkv import",
     ),
     (rb"\A(\xef\xbb\xbf)?\s*\[\s*\{", "a JSON array. Make a line of each element: jq -c '.[]' FILE | dkv import"),
+    (
+        rb'\A(\xef\xbb\xbf)?\s*\{(.*[,{\[])?[ \t\r]*\n[ \t"]',  # An object that continues on the next line.
+        "indented JSON, which is not JSON Lines. Put each object on one line: jq -c . FILE | dkv import",
+    ),
     (rb"\}\r\{", r"text whose lines end with CR alone. Convert it: tr '\r' '\n' < FILE | dkv import"),
 )
 """A pattern for each other format, and the advice to give. The patterns cannot match inside a value of a dkv export,

@@ -253,6 +253,38 @@ def test_another_format_is_named(node: Any, data: bytes, named: str) -> None:
     assert f"Nothing was stored. The file is not an export of dkv, but {named}." in result.stderr
 
 
+INDENTED = "".join(json.dumps({"key": key, "val": "v"}, indent=2) + "\n" for key in "ab")
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        INDENTED.encode(),
+        INDENTED.replace("\n", "\r\n").encode("utf-16"),
+        INDENTED.replace("  ", "").encode("utf-8-sig"),
+        b'\n{"key": "a",\n\t"val": "v"}\n',
+    ],
+    ids=["by jq", "on Windows", "by no spaces", "wrapped"],
+)
+def test_indented_json_is_named(node: Any, data: bytes) -> None:
+    result, sent = imported(node, data)
+    assert (result.exit_code, sent) == (1, [])
+    assert "not JSON Lines. Put each object on one line: jq -c . FILE | dkv import" in result.stderr
+    assert "--from-line" not in result.stderr
+
+
+def test_a_first_line_that_was_cut_off_is_not_taken_for_indented_json(node: Any) -> None:
+    result, _ = imported(node, ('{"key": "a",\n' + line("b")).encode())
+    assert "Line 1 is not a valid line of an export" in result.stderr
+
+
+@pytest.mark.skipif(shutil.which("jq") is None, reason="jq is not installed")
+def test_the_advised_conversion_of_indented_json_works(node: Any) -> None:
+    node.script = [stored(node, 2)]
+    lines = subprocess.run(["jq", "-c", "."], input=INDENTED.encode(), capture_output=True, check=True).stdout
+    assert imported(node, lines)[1] == [("a", "v"), ("b", "v")]
+
+
 def test_a_value_that_holds_another_format_is_not_taken_for_it(node: Any) -> None:
     result, _ = imported(node, line("a", val=json.dumps([ETCD, CONSUL]), ttl=-1).encode())
     assert "Line 1 is not a valid line of an export" in result.stderr
