@@ -84,7 +84,8 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ``found_s`` is when the violation was found, counted from the start of the load. ``ok`` is the number of operations
     that succeeded. ``assumptions`` are those that did not hold. ``kept`` marks the verdict of an earlier command. In a
-    budget, ``varied`` says how the run differs from the others, and ``folder`` names its directory.
+    budget, ``varied`` says how the run differs from the others, and ``folder`` names its directory. ``elapsed_s`` is
+    how long its load ran, or 0 if that is unknown.
     """
 
     seed: int
@@ -98,6 +99,7 @@ class Row(msgspec.Struct, frozen=True, omit_defaults=True):
     kept: bool = False
     varied: str = ""
     folder: str = ""
+    elapsed_s: float = 0.0
 
 
 def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
@@ -108,17 +110,19 @@ def row_of(seed: int, verdict: Verdict, known: Sequence[Known]) -> Row:
     figures = verdict.statistics
     ok = figures["ok"]
     faults = sum(covered_by(verdict).faults.values())
+    elapsed_s = figures.get("elapsed_s", 0.0)  # A run that the budget has cut off has none.
     if verdict.validity is Validity.VALID:
         failed = tuple(f"{each.name}: {each.sentence}" for each in verdict.assumptions if not each.held)
-        return Row(seed, Result.VALID, ok=ok, faults=faults, assumptions=failed)
+        return Row(seed, Result.VALID, ok=ok, faults=faults, assumptions=failed, elapsed_s=elapsed_s)
     if verdict.validity is Validity.UNKNOWN:
-        return Row(seed, Result.UNKNOWN, verdict.sentence, ok=ok, faults=faults)
+        return Row(seed, Result.UNKNOWN, verdict.sentence, ok=ok, faults=faults, elapsed_s=elapsed_s)
     violated = [check for check in verdict.checks if check.validity is Validity.INVALID]
     new = [check for check in violated if not any(entry.covers(check) for entry in known)]
     names = tuple(dict.fromkeys(entry.name for entry in known if any(map(entry.covers, violated))))
     shown = (new or violated)[0]
-    found_s = round(figures.get("violation_seen_s") or max(shown.time_s or 0.0, figures["elapsed_s"]), 1)
-    return Row(seed, Result.NEW if new else Result.KNOWN, f"{shown.name}: {shown.sentence}", names, found_s, ok, faults)
+    found_s = round(figures.get("violation_seen_s") or max(shown.time_s or 0.0, elapsed_s), 1)
+    result = Result.NEW if new else Result.KNOWN
+    return Row(seed, result, f"{shown.name}: {shown.sentence}", names, found_s, ok, faults, elapsed_s=elapsed_s)
 
 
 def worst_failure(rows: Sequence[Row]) -> Row | None:
@@ -194,13 +198,15 @@ def junit(rows: Sequence[Row], reports: Mapping[int, str], dropped: Mapping[int,
     """
     tags = {Result.NEW: "failure", Result.TROUBLE: "error", Result.UNKNOWN: "error", Result.KNOWN: "skipped"}
     suite = ElementTree.Element("testsuite", name="chaos", tests=str(len(rows) + len(dropped)))
+    suite.set("time", f"{sum(row.elapsed_s for row in rows):.3f}")
     for row in rows:
         case = ElementTree.SubElement(suite, "testcase", classname="chaos", name=f"seed {row.seed}")
+        case.set("time", f"{row.elapsed_s:.3f}")
         if row.result in tags:
             report = "\n".join(map(clean, reports.get(row.seed, "").splitlines()))
             ElementTree.SubElement(case, tags[row.result], message=clean(_why(row))).text = report
     for seed, why in dropped.items():
-        case = ElementTree.SubElement(suite, "testcase", classname="chaos", name=f"seed {seed}")
+        case = ElementTree.SubElement(suite, "testcase", classname="chaos", name=f"seed {seed}", time="0.000")
         ElementTree.SubElement(case, "skipped", message=clean(why))
     for name, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
         suite.set(name, str(len(suite.findall(f"testcase/{tag}"))))

@@ -69,6 +69,9 @@ def test_results(runs: str, results: str, code: int, tmp_path: Path, capsys: pyt
     assert [failure.text for failure in suite.iter("failure")] == [
         f"seed\n<{seed}>" for seed, result in enumerate(expected) if result == "new"
     ]
+    times_s = [0.0 if result == "trouble" else 5.0 for result in expected]
+    assert [float(case.attrib["time"]) for case in suite.iter("testcase")] == times_s
+    assert float(suite.attrib["time"]) == sum(times_s)
     summary = (tmp_path / "summary.md").read_text()
     assert [f"| {seed} | {result} |" in summary for seed, result in enumerate(expected)] == [
         result != "valid" for result in expected
