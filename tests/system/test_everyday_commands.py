@@ -131,6 +131,8 @@ def test_join_and_roles(harness):
     assert run_dir.load().names == ("n2",)
 
     run(harness, "join")
-    assert harness.run("remove", "n2").code == 1
+    refused = harness.run("remove", "n2")
+    assert refused.code == 1
+    assert "use `dkv-harness leave`, or `dkv-harness transfer` first" in refused.err
     run(harness, "remove", "leader")
     assert run_dir.load().names == ("n3",)

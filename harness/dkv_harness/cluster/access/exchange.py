@@ -23,6 +23,12 @@ from typing import Any, Protocol
 
 from dkv_harness.runtime.awake_clock import is_heard
 
+ADVICE_AS_COMMANDS = {
+    "POST /leave to it, or transfer its leadership first": "use `dkv-harness leave`, or `dkv-harness transfer` first",
+    "GET /nodes lists": "`dkv-harness status` lists",
+}
+"""The phrases in which a node's error message advises an HTTP request, each with the testbed's commands for that."""
+
 BODY_BYTES_MAX = 8 << 20
 """The default size limit of a reply. Any status reply fits; it guards against another program on the node's port."""
 PARALLEL_MAX = 32
@@ -48,10 +54,13 @@ class Reply:
 
     @property
     def error(self) -> str:
-        """The node's error message, or else the status code."""
-        if isinstance(self.body, dict) and "error" in self.body:
-            return f"{self.body['error']} ({self.body.get('code', self.status)})"
-        return f"status {self.status}"
+        """The node's error message, with advice that names the testbed's commands. Without one, the status code."""
+        if not isinstance(self.body, dict) or "error" not in self.body:
+            return f"status {self.status}"
+        message = str(self.body["error"])
+        for request, command in ADVICE_AS_COMMANDS.items():
+            message = message.replace(request, command)
+        return f"{message} ({self.body.get('code', self.status)})"
 
 
 class Caller(Protocol):

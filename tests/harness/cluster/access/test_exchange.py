@@ -6,10 +6,13 @@ import socket
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
-from dkv_harness.cluster.access.exchange import KeptConnections, Reply, Unanswered, exchange
+from dkv_harness.cluster.access.exchange import ADVICE_AS_COMMANDS, KeptConnections, Reply, Unanswered, exchange
+
+from dkv.cluster import membership
 
 WAIT_S = 60.0
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n"
@@ -65,3 +68,16 @@ def test_closing_does_not_wait_for_a_silent_node_and_keeps_nothing_afterwards() 
         node.sendall(HEAD % 1 + b"1")
         assert reply.result().body == 1
         assert node.recv(1) == b""
+
+
+def test_a_nodes_advice_names_the_testbeds_commands() -> None:
+    message = "The leader cannot remove itself: POST /leave to it, or transfer its leadership first."
+    assert Reply(409, {"error": message, "code": "MEMBERSHIP_REFUSED"}).error == (
+        "The leader cannot remove itself: use `dkv-harness leave`, or `dkv-harness transfer` first. "
+        "(MEMBERSHIP_REFUSED)"
+    )
+
+
+@pytest.mark.parametrize("phrase", ADVICE_AS_COMMANDS)
+def test_nodes_still_use_each_phrase_that_is_replaced(phrase: str) -> None:
+    assert phrase in Path(membership.__file__).read_text()
