@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from dkv.api.server import OnFollower
-from tests.dkv.api.followers import follow
+from tests.dkv.api.followers import follow, standing_clock
 
 pytestmark = pytest.mark.asyncio
 
@@ -153,6 +153,22 @@ async def test_a_leader_that_is_silent_means_unknown_at_the_deadline(start_edge:
         assert (answer.status, answer.body["code"], answer.body["outcome"]) == (504, "TIMEOUT", "unknown")
         timeout = next(line for line in seen[0].split(b"\r\n") if line.lower().startswith(b"x-dkv-timeout"))
         assert 0.0 < float(timeout.split(b": ")[1]) < 2
+
+
+async def test_a_leader_that_answers_once_and_then_falls_silent_means_unknown(start_edge: Any) -> None:
+    """Only a dial that times out at a leader which has just answered means that it is busy and nothing was sent."""
+
+    async def answers_once(writer: asyncio.StreamWriter, count: int) -> bool:
+        if count == 1:
+            writer.write(b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nContent-Length: 2\r\n\r\n{}")
+            await writer.drain()
+        return True
+
+    async with stranger(answers_once) as (rest, _), start_edge(clock=standing_clock()) as follower:
+        follow(follower, rest)
+        assert (await follower.ask("PUT", "/v1/kv/a?forward=1", "1", X_DKV_Timeout="60")).status == 200
+        answer = await follower.ask("PUT", "/v1/kv/a?forward=1", "2", X_DKV_Timeout="300ms")
+    assert (answer.status, answer.body["code"], answer.body["outcome"]) == (504, "TIMEOUT", "unknown")
 
 
 @pytest.mark.parametrize(

@@ -66,6 +66,19 @@ def test_an_attempt_by_its_id_and_its_mark(id, mark, wanted, restart):
     }[wanted]
 
 
+@pytest.mark.usefixtures("two_ids")
+@pytest.mark.parametrize("restart", [lambda machine: machine, reloaded], ids=["running", "from a checkpoint"])
+@pytest.mark.parametrize("lower_mark", [100, None])
+def test_forgetting_an_id_with_a_lower_mark_does_not_lower_the_floor(lower_mark, restart):
+    machine = KeyValue()
+    for command in (put("high", 200), put("low", lower_mark), put("third", 300), put("fourth", 300)):
+        apply(machine, command)
+    machine = restart(machine)
+    assert machine.ids.floor == 200
+    (retried,) = apply(machine, put("high", 200))
+    assert retried.code == Code.MARK_EXPIRED, "the write was applied twice"
+
+
 @pytest.mark.parametrize(
     "command",
     [

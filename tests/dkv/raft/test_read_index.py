@@ -264,6 +264,17 @@ def test_one_question_serves_all_who_came_before_it():
     assert remote.idle
 
 
+def test_a_retried_request_does_not_serve_a_reader_that_arrived_after_its_first_copy():
+    """The answer may be to the first copy, whose index can miss a write that ended before the late reader began."""
+    remote = remote_with("early")
+    assert remote.next_question(0.0, PATIENCE_S) == 41
+    remote.begin("late", PATIENCE_S / 2)
+    assert remote.next_question(PATIENCE_S, PATIENCE_S) == 41
+    assert remote.answered(41, PATIENCE_S) == ["early"]
+    assert remote.next_question(PATIENCE_S, PATIENCE_S) == 42
+    assert remote.answered(42, PATIENCE_S) == ["late"]
+
+
 @pytest.mark.parametrize("ticket", [40, 0, 1, 42])
 def test_an_answer_to_another_question_or_of_an_earlier_life_serves_nobody(ticket):
     """If numbers began at 1 in every life, a restarted follower would take an answer to its former self for its own,
