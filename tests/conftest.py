@@ -19,7 +19,7 @@ from dkv_harness.runtime.linux import processors
 from hypothesis import HealthCheck, settings
 
 import dkv
-from tests import fork_server, loopback
+from tests import fork_server, loopback, tiers
 from tests.connection_errors import connection_errors, node_logs  # noqa: F401 - fixtures of every test
 
 ONE_WORKER = "slow"
@@ -35,6 +35,11 @@ settings.register_profile("dev", TIMELESS)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
 
 
+def is_fast(config: pytest.Config) -> bool:
+    """Whether this run leaves the slow tests out."""
+    return "not slow" in config.getoption("markexpr")
+
+
 def workers_for(cores: int, has_slow_tests: bool) -> int:
     """Tests wait for timers, so there are more workers than cores. Quick tests wait less than real clusters do."""
     workers = cores * 2 if has_slow_tests else cores * 3 // 2
@@ -44,7 +49,7 @@ def workers_for(cores: int, has_slow_tests: bool) -> int:
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_auto_num_workers(config: pytest.Config) -> int:
     """The number for ``-n auto``."""
-    return workers_for(processors(), has_slow_tests="not slow" not in config.getoption("markexpr"))
+    return workers_for(processors(), has_slow_tests=not is_fast(config))
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -66,6 +71,7 @@ def pytest_report_header(config: pytest.Config) -> list[str]:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    tiers.is_fast = is_fast(config)
     if getattr(config, "workerinput", {}).get("own_loopback") == "enter":
         loopback.enter()
     # What a process ignores its children ignore: under a shell's background job none of them would heed Ctrl-C.

@@ -39,6 +39,23 @@ def test_slow_tests_of_all_files_go_to_one_worker(tmp_path: Path) -> None:
     assert len({worker for worker, kind in passed if kind == "slow"}) == 1, output
 
 
+SEEDED = """
+import pytest
+from tests.tiers import scaled
+@pytest.mark.parametrize("seed", range(scaled(10)))
+def test_seed(seed): pass
+"""
+
+
+@pytest.mark.parametrize(("options", "seeds"), [([], 10), (["-m", "not slow"], 3)])
+def test_only_the_fast_tests_try_fewer_seeds(tmp_path: Path, options: list[str], seeds: int) -> None:
+    (tmp_path / "conftest.py").write_text(CONFTEST)
+    (tmp_path / "test_seeded.py").write_text(SEEDED)
+    command = [sys.executable, "-m", "pytest", *options]
+    output = subprocess.check_output(command, cwd=tmp_path, env=os.environ | VARIABLES, text=True)
+    assert f" {seeds} passed" in output
+
+
 SURROUNDINGS = """
 import os, pathlib, pytest, socket
 @pytest.mark.slow

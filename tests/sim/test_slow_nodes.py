@@ -5,8 +5,7 @@ import pytest
 from dkv.raft.slowness import HandsOver, Report, Samples, SlownessDetector, cpu_wait_s
 from tests.sim.clients import Reply
 from tests.sim.world import World
-
-pytestmark = pytest.mark.slow
+from tests.tiers import scaled
 
 QUOTA_PERIOD_S, QUOTA_S = 0.1, 0.01
 
@@ -82,7 +81,7 @@ class SlowWorld(World):
             self.clock.after(QUOTA_PERIOD_S, lambda: self.slow_down(me, cause))
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(scaled(2)))
 @pytest.mark.parametrize("cause", ["disk", "network", "cpu"])
 def test_a_slow_leader_hands_over_once(cause, seed):
     world = SlowWorld(seed)
@@ -96,6 +95,7 @@ def test_a_slow_leader_hands_over_once(cause, seed):
     assert [me for me, detector in world.detectors.items() if detector.slowness] == [slow]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["disk", "network"])
 def test_no_node_hands_over_if_all_are_slow(cause):
     world = SlowWorld(3)
@@ -105,6 +105,7 @@ def test_no_node_hands_over_if_all_are_slow(cause):
     assert world.handovers == []
 
 
+@pytest.mark.slow
 def test_a_leader_whose_disk_stands_still_serves_reads_until_it_is_voted_out():
     world = SlowWorld(4)
     stuck, ends = world.nodes[world.leader], []

@@ -17,6 +17,7 @@ from dkv.client import AsyncClient
 from dkv.errors import LeaderHint, NotLeader
 from tests.dkv.api.conftest import FakeStore
 from tests.dkv.api.raw_requests import GENEROUS_S, request
+from tests.tiers import scaled
 
 # Both servers stand side by side here: no need to run each test with either.
 pytestmark = [pytest.mark.asyncio, pytest.mark.parametrize("start_edge", [True], indirect=True, ids=["both"])]
@@ -210,8 +211,7 @@ async def _reply(reader: asyncio.StreamReader, *, with_body: bool) -> bytes:
     return head + (await reader.readexactly(int(length[1])) if with_body else b"")
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(scaled(8)))
 async def test_the_same_bytes(start_edge: Any, seed: int) -> None:
     rng = random.Random(seed)
     stores = [FakeStore(), FakeStore()]

@@ -9,6 +9,7 @@ import pytest
 
 from dkv.runtime import tls
 from tests.pki import Pki
+from tests.tiers import scaled
 
 pytestmark = pytest.mark.asyncio
 SIZES = (1, 100, tls.SHORT_BYTES - 1, tls.SHORT_BYTES, tls.SHORT_BYTES + 1, 2 * tls.SHORT_BYTES, tls.RECORD_BYTES + 1)
@@ -97,8 +98,7 @@ def visit(tmp_path, monkeypatch):
     return visit
 
 
-@pytest.mark.parametrize("seed", range(10))
-@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(scaled(10)))
 async def test_each_hears_its_own_bytes_however_records_are_cut_and_mixed(visit, seed):
     rng, visitors = random.Random(seed), await visit(5)
     sent = dict.fromkeys(visitors, b"")

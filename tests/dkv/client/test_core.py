@@ -20,6 +20,7 @@ from dkv.client.requests.calls import Call
 from dkv.client.requests.protocol import ABSENT, ERRORS, Answer, Reply, last_index, parse_refusal
 from dkv.client.requests.steps import Done, Event, Failed, Failure, Raise, Send, Step, Wait
 from dkv.errors import Outcome
+from tests.tiers import scaled
 
 A, B, C = "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"
 
@@ -435,8 +436,7 @@ def meet(fate: tuple[str, str, str, str, float], body: bytes, register: Register
     return failures[kind] if kind in failures else refusal(kind)
 
 
-@pytest.mark.slow
-@settings(max_examples=200, deadline=None, derandomize=True)
+@settings(max_examples=scaled(200), deadline=None, derandomize=True)
 @given(
     fates=st.lists(FATES, min_size=40, max_size=40),
     id=st.sampled_from(("", "id")),

@@ -15,6 +15,7 @@ from dkv.config import AutopilotOptions
 from dkv.directory import MemberInfo
 from dkv.gossip.wire.internal_queries import Status
 from dkv.placement.table import Placement
+from tests.tiers import scaled
 
 STABLE_S, DAY_S = 2.0, 86_400.0
 NOW = 1_000_000.0
@@ -224,9 +225,8 @@ def worlds(draw: st.DrawFn) -> Picture:
     )
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(worlds(), st.floats(0, 50), st.booleans()), max_size=12))
-@settings(max_examples=300, derandomize=True, deadline=None)
+@settings(max_examples=scaled(300), derandomize=True, deadline=None)
 def test_the_laws(steps: list[tuple[Picture, float, bool]]) -> None:
     stable_s, gone_s = 5.0, 60.0
     autopilot, now = Autopilot(stable_s, gone_s), 100.0

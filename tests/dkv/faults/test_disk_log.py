@@ -155,7 +155,6 @@ class Life:
         self.storage = None
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("torn", [False, True])
 def test_a_power_loss_at_every_fsync_of_a_life(
     tmp_path_factory,

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from dkv.faults.pipe import OVERTAKEN_S, STRAIGHT, Kind, Pipe, Shape
+from tests.tiers import scaled
 
 
 class Draws(random.Random):
@@ -151,8 +152,7 @@ steps = st.lists(st.tuples(st.floats(0.0, 2.0), st.one_of(st.integers(0, 500), s
 """(pause, a size to put in or a shape to change to)."""
 
 
-@pytest.mark.slow
-@settings(derandomize=True, max_examples=300)
+@settings(derandomize=True, max_examples=scaled(300))
 @given(steps, st.integers(0, 2**32))
 def test_without_loss_and_reorder_all_comes_once_and_in_order_however_the_shape_changes(steps, seed):
     pipe, now, count, out = Pipe(random.Random(seed)), 0.0, 0, []
@@ -171,13 +171,12 @@ def test_without_loss_and_reorder_all_comes_once_and_in_order_however_the_shape_
     assert pipe.waiting_bytes == 0
 
 
-@settings(derandomize=True, max_examples=200)
+@settings(derandomize=True, max_examples=scaled(200))
 @given(
     st.lists(st.tuples(st.floats(0.0, 1.0), st.integers(1, 1000)), min_size=1, max_size=40),
     st.floats(10.0, 1e5),
     st.integers(0, 2**32),
 )
-@pytest.mark.slow
 def test_a_rate_is_obeyed(frames, rate, seed):
     pipe, now, sizes = Pipe(random.Random(seed), Shape(rate_bytes_s=rate, delay_s=0.5)), 0.0, []
     for pause_s, size in frames:

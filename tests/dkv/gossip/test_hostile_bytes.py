@@ -31,6 +31,7 @@ from dkv.gossip.wire.serf_messages import decode_filter, encode_filter
 from dkv.gossip.wire.streams import encode_stream
 from tests.dkv.gossip.peer_wire import decode_stream, peer_packet
 from tests.dkv.gossip.vectors import Vector, vectors
+from tests.tiers import scaled
 
 UDP, TCP = vectors("udp"), vectors("tcp")
 FLIPS_PER_VECTOR = 120
@@ -173,8 +174,7 @@ NOISE = st.lists(
 ).map(b"".join)
 
 
-@pytest.mark.slow
-@settings(derandomize=True, max_examples=400)
+@settings(derandomize=True, max_examples=scaled(400))
 @given(TYPES, NOISE)
 def test_noise(kind: int, noise: bytes) -> None:
     data = bytes((kind,)) + noise

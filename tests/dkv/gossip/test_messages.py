@@ -26,6 +26,7 @@ from dkv.gossip.wire.msgpack import array, fields, integer, raw, text
 from dkv.gossip.wire.particulars import OUR_VERSIONS, Address, Versions, decode_tags, encode_tags
 from dkv.gossip.wire.push_pull import PastEvent, PastEvents, SerfState, decode_state, encode_state
 from dkv.gossip.wire.serf_messages import NodeFilter, TagFilter, UnknownFilter, decode_filter, encode_filter
+from tests.tiers import scaled
 
 U8, U16, U32, U64 = (st.integers(0, 2**bits - 1) for bits in (8, 16, 32, 64))
 NAMES = st.text(min_size=1, max_size=60).filter(str.isprintable)
@@ -88,15 +89,13 @@ TAGS = st.dictionaries(NAMES, NAMES | st.just(""), max_size=3)
 MEMBERS = st.builds(Member, node=NAMES, address=ADDRESSES, tags=TAGS, status=st.sampled_from(Status), versions=VERSIONS)
 
 
-@pytest.mark.slow
-@settings(derandomize=True, max_examples=300)
+@settings(derandomize=True, max_examples=scaled(300))
 @given(MESSAGES)
 def test_messages(message: messages.Message) -> None:
     assert messages.decode(messages.encode(message)) == message
 
 
-@pytest.mark.slow
-@settings(derandomize=True, max_examples=300)
+@settings(derandomize=True, max_examples=scaled(300))
 @given(SERF_MESSAGES)
 def test_serf_messages(message: serf_messages.SerfMessage) -> None:
     assert serf_messages.decode(serf_messages.encode(message)) == message

@@ -28,7 +28,6 @@ def grown(rng: random.Random, depth: int = 0) -> str:
     return f"(?i:{grown(rng, depth + 1)})"
 
 
-@pytest.mark.slow
 def test_as_pythons() -> None:
     rng = random.Random(1)
     found = 0

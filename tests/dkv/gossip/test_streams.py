@@ -25,6 +25,7 @@ from dkv.gossip.wire.particulars import Address
 from dkv.gossip.wire.push_pull import NodeState, PushPull, State
 from dkv.gossip.wire.streams import NOT_DECRYPTABLE, NOT_ENCRYPTED, StreamMessage, StreamReader, encode_stream
 from tests.dkv.gossip.peer_wire import decode_stream, lzw_compress, peer_stream
+from tests.tiers import scaled
 
 KEY, NONCE = b"k" * 16, bytes(NONCE_BYTES)
 ENVELOPES = {
@@ -59,8 +60,7 @@ def test_there_and_back(message: StreamMessage, envelope: Envelope, compressed: 
             decode_stream(data[:size], envelope, dialling=not dialling)
 
 
-@pytest.mark.slow
-@settings(derandomize=True, max_examples=100)
+@settings(derandomize=True, max_examples=scaled(100))
 @given(st.sampled_from(sorted(MESSAGES)), st.sampled_from(sorted(ENVELOPES)), st.booleans(), st.data())
 def test_however_it_is_cut(name: str, envelope_name: str, compressed: bool, data: st.DataObject) -> None:
     message, envelope = MESSAGES[name], ENVELOPES[envelope_name]

@@ -152,7 +152,6 @@ MESSAGES = st.one_of(
 )
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(MESSAGES, st.floats(0, 3)), max_size=40), st.booleans())
 def test_whatever_is_said_it_stays_itself(script: list[tuple[Message, float]], leaves: bool) -> None:
     """It is alive under a rising incarnation until it leaves, and suspects only members that it has."""

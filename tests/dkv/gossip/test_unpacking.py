@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from dkv.gossip.wire import msgpack
 from dkv.gossip.wire.limits import FIELDS_MAX, BadPacket
 from dkv.gossip.wire.msgpack import Value, end_of, fields_of, skim, value_at
+from tests.tiers import scaled
 
 MAX = 2**64 - 1
 TREES = st.recursive(
@@ -26,8 +27,7 @@ def value(data: bytes) -> Value:
     return value_at(data, 0, "it")
 
 
-@pytest.mark.slow
-@settings(derandomize=True, max_examples=100)
+@settings(derandomize=True, max_examples=scaled(100))
 @given(TREES, st.binary(max_size=5))
 def test_stepping_over_anything(tree: Any, rest: bytes) -> None:
     """Written by another library: it must end where that library ended."""
@@ -38,8 +38,7 @@ def test_stepping_over_anything(tree: Any, rest: bytes) -> None:
             end_of(data[:size], 0)
 
 
-@pytest.mark.slow
-@settings(derandomize=True, max_examples=100)
+@settings(derandomize=True, max_examples=scaled(100))
 @given(TREES, st.integers(1, 7))
 def test_stepping_over_what_comes_bit_by_bit(tree: Any, step: int) -> None:
     data, offset, pending = msgspec.msgpack.encode(tree), 0, 1

@@ -19,6 +19,7 @@ from dkv.kv.batches import (
 )
 from dkv.kv.commands import KEY_BYTES_MAX, VALUE_BYTES_MAX, VALUE_BYTES_MOST, Batch, Command, Op, encode_batch, validate
 from dkv.kv.transactions import Transaction, command_of
+from tests.tiers import scaled
 
 COMMANDS = st.builds(
     Command,
@@ -42,9 +43,8 @@ def mutated(request: list[Command]) -> set[str]:
     return {command.key for command in request if command.op in (Op.SET, Op.DELETE)}
 
 
-@pytest.mark.slow
 @given(REQUESTS)
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(derandomize=True, max_examples=scaled(200), deadline=None)
 def test_nothing_is_lost_split_or_mixed_up(requests: list[list[Command]]) -> None:
     payloads = payloads_of(requests)
     assert [request for payload in payloads for request in requests_of(payload)] == requests
@@ -55,9 +55,8 @@ def test_nothing_is_lost_split_or_mixed_up(requests: list[list[Command]]) -> Non
         assert len(keys) == len(set(keys)), "two requests of one payload mutate the same key"
 
 
-@pytest.mark.slow
 @given(REQUESTS)
-@settings(derandomize=True, max_examples=200, deadline=None)
+@settings(derandomize=True, max_examples=scaled(200), deadline=None)
 def test_a_payload_ends_only_for_a_reason(requests: list[list[Command]]) -> None:
     for payload, following in pairwise(payloads_of(requests)):
         request = requests_of(following)[0]

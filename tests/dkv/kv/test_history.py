@@ -12,6 +12,7 @@ from dkv.kv.commands import Batch, Command, Op, encode_batch
 from dkv.kv.history import CLEARED, DELETED, EXPIRED, SEGMENTS_PER_READ, Change, History, Place
 from dkv.kv.state_machine import KeyValue
 from tests.dkv.kv.changes import concerns
+from tests.tiers import scaled
 
 ALL = 10**9
 
@@ -74,8 +75,7 @@ def test_an_expiry_is_told_when_it_is_swept() -> None:
     assert {change.key for change in read_all(machine.history, Place(2)) if change.record is EXPIRED} == {"a", "b"}
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(scaled(12)))
 def test_replaying_changes_gives_the_state(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", rng.choice([1, 5, 100]))

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from dkv.kv import key_order
 from dkv.kv.key_order import KeyOrder, end_of
+from tests.tiers import scaled
 
 KEYS = [
     f"{first}{second}" for first in ("a", "b", "é", "\uffff", "\U0001f600", "\U0010ffff") for second in "0123456789"
@@ -84,9 +85,8 @@ class Ordered:
             assert gone or len(chunk) == len(set(chunk))
 
 
-@pytest.mark.slow
 @given(st.lists(STEPS, max_size=60))
-@settings(derandomize=True, max_examples=400, deadline=None)
+@settings(derandomize=True, max_examples=scaled(400), deadline=None)
 def test_any_script(steps: list[tuple[str, list[str]]]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(key_order, "CHUNK_KEYS", 4)

@@ -14,6 +14,7 @@ from dkv.kv import blocks, expiries, features, locks
 from dkv.kv.commands import Batch, Code, Command, Op, Result, encode_batch
 from dkv.kv.locks import lock, renew_lock, revoke_lock, unlock
 from dkv.kv.state_machine import KeyValue
+from tests.tiers import scaled
 
 
 def ask(id: str, ttl_ms: int = 1000, wait_ms: int = 0, name: str = "jobs") -> Command:
@@ -296,9 +297,8 @@ COMMANDS = st.one_of(
 STEPS = st.lists(st.tuples(st.sampled_from([0, 0, 1, 30, 64, 200]), st.lists(COMMANDS, max_size=4)), max_size=40)
 
 
-@pytest.mark.slow
 @given(STEPS, st.integers(0, 40), st.sampled_from([features.JOURNAL, features.REVOCABLE_LOCKS]))
-@settings(derandomize=True, max_examples=400, deadline=None)
+@settings(derandomize=True, max_examples=scaled(400), deadline=None)
 def test_any_script(steps: list[tuple[int, list[Command]]], load_at: int, level: int) -> None:
     """One machine applies everything; another one begins with its snapshot, which is read after it went on."""
     machine, twin, now = KeyValue(), Twin(5000 if level == features.REVOCABLE_LOCKS else float("inf")), 1000

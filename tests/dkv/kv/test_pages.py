@@ -14,6 +14,7 @@ from dkv.kv.commands import Batch, Command, Op, Row, encode_batch
 from dkv.kv.read_views import ReadView
 from dkv.kv.state_machine import KeyValue
 from dkv.kv.structs import Page, Query
+from tests.tiers import scaled
 
 KEYS = [f"{first}{second}" for first in ("a", "b/", "é", "\U0010ffff") for second in ("", "1", "2", "3")]
 PREFIXES = ["", "a", "b", "b/", "b/1", "c", "é", "\U0010ffff"]
@@ -104,9 +105,8 @@ LIMITS = [
 ]
 
 
-@pytest.mark.slow
 @given(st.lists(STEPS, max_size=40))
-@settings(derandomize=True, max_examples=500, deadline=None)
+@settings(derandomize=True, max_examples=scaled(500), deadline=None)
 def test_any_script(steps: list[Batch | Query | str]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         for module, name, limit in LIMITS:

@@ -112,7 +112,6 @@ def live_rows(machine: KeyValue) -> dict[str, object]:
     return {key: row for key in [*KEYS, features.KEY] if (row := machine.get(key)) is not None}
 
 
-@pytest.mark.slow
 @given(st.lists(STEPS, max_size=40))
 @settings(derandomize=True, max_examples=400, deadline=None)
 def test_any_script(steps: list[Batch | str | int]) -> None:

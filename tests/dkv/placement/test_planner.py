@@ -18,6 +18,7 @@ from dkv.placement.orders import MoveOrder, SettingsOrder
 from dkv.placement.reports import DRAIN_S, ClusterReport, GroupReport, NodeReport, ReportTracker
 from dkv.placement.table import AUTO, PER_NODE, Settings
 from dkv.slots import HOME, SLOTS, slot_of
+from tests.tiers import scaled
 
 
 class Cluster:
@@ -150,8 +151,7 @@ def test_a_keys_slot_never_changes():
     assert slot_of("123456789") == 0x26  # The check value of CRC-32 is 0xCBF43926.
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(scaled(40)))
 def test_it_is_even_whoever_comes_and_goes(seed):
     rng = random.Random(seed)
     cluster = Cluster(rng.randint(1, 8), rng.choice([AUTO, 2, 6, 9]), rng.choice([3, 5]))
@@ -250,8 +250,7 @@ def test_large_slots_move_a_few_at_a_time():
     assert len(slots.move_of(cluster.table, cluster.picture(), cluster.table.slots_of(1), 2, "").slots) == 4
 
 
-@pytest.mark.parametrize("seed", range(20))
-@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(scaled(20)))
 def test_hot_slots_are_spread_and_then_rest(seed):
     cluster, rng = Cluster(5), random.Random(seed)
     for rank in range(1, 2000):

@@ -37,7 +37,6 @@ def messages_of(kind):
 MESSAGES = st.one_of([messages_of(kind) for kind in KINDS])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
 @given(data=st.data())
 def test_what_goes_in_comes_out(kind, data):

@@ -23,6 +23,7 @@ from dkv.watch.merge import START, Merge, Offsets
 from dkv.watch.resume import completed, outline_of
 from dkv.watch.watchers import Watchers
 from tests.dkv.watch.fake_connection import Connection
+from tests.tiers import scaled
 
 KEYS = [f"{tag}{number}" for tag, number in product(("a", "ab", "b", "{t}"), range(3))]
 PREFIXES = ["", "a", "ab", "b1", "{t}"]
@@ -268,8 +269,7 @@ class World:
                 assert heard == facts[len(facts) - len(heard) if client.known is None else client.known[key] :], key
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", [*range(25), 127, 319])
+@pytest.mark.parametrize("seed", [*range(scaled(25)), 127, 319])
 def test_each_key_is_heard_once_and_in_order(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(seed)
     monkeypatch.setattr(history_module, "SEGMENT_CHANGES", world.rng.choice([2, 10, 1000]))

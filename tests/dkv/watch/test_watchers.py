@@ -20,6 +20,7 @@ from dkv.watch.merge import Merge
 from dkv.watch.watchers import Watchers
 from tests.dkv.kv.changes import concerns
 from tests.dkv.watch.fake_connection import Connection, token
+from tests.tiers import scaled
 
 KINDS = {DELETED: "delete", EXPIRED: "expire", CLEARED: "delete_prefix"}
 
@@ -149,8 +150,7 @@ def _behind(order: list[Place], place: Place) -> int:
     return sum((each.index, each.count or far) <= (place.index, place.count or far) for each in order)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(20)))
 def test_nothing_is_missed_and_nothing_comes_twice(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     world = World(seed)
     rng = world.rng

@@ -14,10 +14,10 @@ from dkv.gossip.memberlist.profiles import LAN
 from tests.sim.gossip.misfortunes import agree, unlucky
 from tests.sim.gossip.settings import Settings, without_lifeguard
 from tests.sim.gossip.world import World
+from tests.tiers import scaled
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(20)))
 def test_after_misfortunes_all_agree(seed: int) -> None:
     agree(unlucky(seed))
 

@@ -15,6 +15,7 @@ from dkv.raft.configuration import encode_change
 from dkv.raft.contracts import NO_OP, CheckpointCorrupt, CheckpointHeader, DiskFull, Entry
 from dkv.raft.storage.checkpoint import FOOTER_BYTES, PROLOGUE, RECORD, RECORD_BYTES_MAX, FileCheckpoints, encode_start
 from dkv.runtime import files
+from tests.tiers import scaled
 
 A, B = "a.00000001", "b.00000002"
 BLOCKS = [b"one" * 1000, b"", b"three" * 300, bytes(range(256)) * 20]
@@ -197,8 +198,7 @@ def test_a_snapshot_cannot_bring_a_foreign_pickle_into_the_log(store, tmp_path):
 # ---- damage
 
 
-@pytest.mark.slow
-@settings(max_examples=300, derandomize=True, deadline=None)
+@settings(max_examples=scaled(300), derandomize=True, deadline=None)
 @given(data=st.data())
 def test_no_flipped_bit_and_no_cut_goes_unnoticed(tmp_path_factory, data):
     directory = tmp_path_factory.mktemp("c")

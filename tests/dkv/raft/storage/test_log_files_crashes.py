@@ -1,10 +1,6 @@
 """A crash is no damage, and damage after a crash is harmless or found: seeded lives of a log beside a dumb twin."""
 
-import pytest
-
 from tests.sim import crashes
-
-pytestmark = pytest.mark.slow
 
 SEEDS = range(60)
 EXERCISED = {

@@ -21,6 +21,7 @@ from dkv.raft.options import Options
 from dkv.raft.storage import segments
 from dkv.raft.storage.data_directory import RESERVE_BYTES_MAX
 from dkv.raft.storage.storage import Storage
+from tests.tiers import scaled
 
 A, B = "a.00000001", "b.00000002"
 
@@ -199,8 +200,7 @@ def same(loaded, twin, written_commit_index):
 VERBS = ["append", "append", "truncate", "trim", "reset", "hard state", "commit index", "commit", "commit", "crash"]
 
 
-@pytest.mark.slow
-@settings(max_examples=60, derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
+@settings(max_examples=scaled(60), derandomize=True, deadline=None, suppress_health_check=list(HealthCheck))
 @given(steps=st.lists(st.tuples(st.sampled_from(VERBS), st.sampled_from([1, 7]), st.integers(0, 30)), max_size=40))
 @pytest.mark.parametrize("level", [JOURNAL, LATEST])
 def test_a_reload_equals_a_dumb_twin(level, steps, tmp_path_factory, make_entry):
