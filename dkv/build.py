@@ -14,6 +14,7 @@ import sysconfig
 import tempfile
 import traceback
 from contextlib import suppress
+from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,6 +36,7 @@ for each in extensions:
     each.extra_compile_args = [*each.extra_compile_args, *{flags!r}]
 library = extensions[0]
 assert library.name == "{package}.hot__mypyc", library.name
+library.include_dirs.insert(0, {runtime_folder!r})
 if parallel_flags := {parallel_flags!r}:
     library.extra_compile_args += parallel_flags
     library.extra_link_args = [*library.extra_compile_args, "-w"]
@@ -58,6 +60,12 @@ PARALLEL_FLAGS: Final = ["-flto=auto", "-flto-partition=balanced"]
 GCC still decides what to inline for the whole library, and then generates the code in parts, in parallel if ``make`` is
 installed.
 """
+
+RUNTIME_FOLDER: Final = "runtime"
+"""The folder with our corrected file of mypyc's C runtime. The compiler searches it before mypyc's own folder."""
+
+DEPRECATED_THROW: Final = "PyObject_CallFunctionObjArgs(_m, type, value, traceback, NULL)"
+CORRECTED_THROW: Final = "PyObject_CallOneArg(_m, value)"
 
 
 class Compile(BuildHookInterface):
@@ -91,7 +99,13 @@ class Compile(BuildHookInterface):
         self.app.display_waiting(f"Compiling {len(files)} modules, which takes some minutes.")
         flags = [*FLAGS, QUICK_PARSE_FLAG]
         cores = os.cpu_count() or 1
-        options = {"flags": flags, "parallel_flags": _parallel_flags(scratch), "cores": cores}
+        _write_corrected_runtime(scratch / RUNTIME_FOLDER)
+        options = {
+            "flags": flags,
+            "parallel_flags": _parallel_flags(scratch),
+            "cores": cores,
+            "runtime_folder": RUNTIME_FOLDER,
+        }
         compilers = [
             subprocess.Popen(
                 [sys.executable, "-c", SETUP.format(package=package.name, files=own, **options)], cwd=scratch
@@ -117,6 +131,17 @@ def _is_wanted() -> bool:
 
 def _compiler() -> list[str]:
     return shlex.split(os.environ.get("CC") or sysconfig.get_config_var("CC") or "cc")
+
+
+def _write_corrected_runtime(folder: Path) -> None:
+    """Write a copy of mypyc's ``misc_ops.c`` in which a coroutine calls ``throw`` with one argument, as Python's do.
+
+    A cancelled coroutine passes the exception on to what it awaits. mypyc calls ``throw(type, value, traceback)`` for
+    that, which is deprecated since Python 3.12. Under ``-W error`` the warning would replace the cancellation.
+    """
+    source = resources.files("mypyc").joinpath("lib-rt", "misc_ops.c").read_text(encoding="utf-8")
+    folder.mkdir()
+    (folder / "misc_ops.c").write_text(source.replace(DEPRECATED_THROW, CORRECTED_THROW), encoding="utf-8")
 
 
 def _parallel_flags(scratch: Path) -> list[str]:

@@ -1,5 +1,6 @@
 # Every push to main or to a pull request: chaos, a load test, what .ci/run does, the quick tests on the other Pythons
-# and the oldest libraries, and on macOS what is promised there. Every night: chaos for long, with everything on.
+# and the oldest libraries, the compiled form on the newest Python, and on macOS what is promised there. Every night:
+# chaos for long, with everything on.
 name: ci
 
 on:
@@ -124,6 +125,25 @@ jobs:
             .ci/run
       - run: pip install -e '.[dev]'
       - run: pytest -n auto -m "not slow"
+
+  compiled:
+    if: github.event_name != 'schedule'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v6
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.15"
+          cache: pip
+          cache-dependency-path: |
+            pyproject.toml
+            .ci/run
+      - run: pip install -e '.[dev]'
+      - name: What runs compiled in a user's process, with warnings as errors
+        run: >-
+          .ci/compiled tests/test_compiled.py tests/test_compiled_cancellation.py tests/dkv/client/test_clients.py
+          tests/harness/fixtures/test_warnings_as_errors.py
 
   lowest:
     if: github.event_name != 'schedule'
