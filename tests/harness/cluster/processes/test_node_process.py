@@ -81,6 +81,17 @@ async def test_a_process_that_outlasts_the_grace_period_is_killed(tmp_path, monk
     await until(lambda: is_gone(leftover))
 
 
+@pytest.mark.parametrize("victim", ["wrapper", "node"])
+async def test_a_wrapper_and_its_node_end_together(tmp_path, victim):
+    async with started(tmp_path, f"sh -c '{NODE}'; exit $?") as child:
+        await until_node_is_found(child)
+        node = psutil.Process(child.pid)
+        (node.parent() if victim == "wrapper" else node).kill()
+        await until(lambda: not child.running)
+    assert is_gone(node)
+    assert child.exit_code == -signal.SIGKILL
+
+
 async def test_resuming_reaches_what_was_paused_before_the_node_was_known(tmp_path, monkeypatch):
     monkeypatch.setattr(node_process, "LEFTOVER_GRACE_S", 0)
     async with started(tmp_path, "sleep 300 & exec sleep 300") as child:
