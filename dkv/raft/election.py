@@ -33,9 +33,9 @@ QUICK_TRIES = 3
 of the timeout is still many round trips of any network that dkv is made for.
 """
 
-DEAF_SHARE = 0.75
-"""A leader that has run for this share of ``check_quorum_s`` without a message from anyone is *deaf*. That is twice the
-longest time between an idle follower's replies.
+SILENCE_SHARE = 0.75
+"""A leader that has run for this share of ``check_quorum_s`` without a message from anyone assumes that it can only
+send. That is twice the longest time between an idle follower's replies.
 """
 
 
@@ -56,7 +56,7 @@ class Elections:
         self.leader_heard_at = float("-inf")
         self._grants: set[NodeId] = set()
         self._quick_tries = 0
-        self._may_give_way = False
+        self._may_defer = False
         self.pre_vote_term: int | None = None
         """The term that the running pre-vote round is for."""
         self.deadline = 0.0
@@ -74,7 +74,7 @@ class Elections:
         self.leader_heard_at = now
         self.pre_vote_term = None
         self._quick_tries = 0
-        self._may_give_way = False
+        self._may_defer = False
         self.rearm(now)
 
     def voted(self, now: float) -> None:
@@ -86,16 +86,16 @@ class Elections:
         """Note that the leader's process closed its connection: end the stickiness and cut the timer short."""
         self.leader_heard_at = float("-inf")
         self._quick_tries = QUICK_TRIES
-        self._may_give_way = True
+        self._may_defer = True
         self.deadline = min(self.deadline, now + self._options.leader_lost_jitter_s * self._rng.random())
 
-    def give_way(self, now: float) -> None:
-        """Let a rival go first, since after ``lost_leader`` all followers stand at once and could split the vote.
+    def defer_to_rival(self, now: float) -> None:
+        """Let a rival go first, since after ``lost_leader`` all followers campaign at once and could split the vote.
 
         This is done only once, because the rival may be one that hears no answers.
         """
-        if self._may_give_way:
-            self._may_give_way = False
+        if self._may_defer:
+            self._may_defer = False
             self.pre_vote_term = None
             self.deadline = now + self._options.election_timeout_min_s / QUICK_DIVISOR
 
@@ -159,9 +159,9 @@ class Candidate:
         self.has_heard = False
         """Set for every message, and cleared by ``step``. A flag costs less than reading the clock."""
         self._heard_at = clock.now()
-        self.is_deaf = False
-        """A deaf leader may still be heard. It sends no appends, which would keep its followers from replacing it."""
-        self._told_to_stand = False
+        self.hears_nobody = False
+        """Such a leader may still be heard. It sends no appends, which would keep its followers from replacing it."""
+        self._has_timeout_now = False
         self._transferred = False
         self.elections = Elections(options, rng, clock.now())
         if log.voters == (me,):
@@ -182,12 +182,12 @@ class Candidate:
             self._heard_at = now
         self._check_hearing(now)
         if self._library.is_leader or self._me not in self._log.voters:
-            self._told_to_stand = False
+            self._has_timeout_now = False
             return
         if now >= self.elections.deadline:
             self.elections.begin_pre_vote(self._library.term + 1, self._me, now)
             self._send_pre_votes()
-        is_transfer, self._told_to_stand = self._told_to_stand, False
+        is_transfer, self._has_timeout_now = self._has_timeout_now, False
         if is_transfer or self.elections.pre_vote_won(self._log.voters):
             self._campaign(transferred=is_transfer)
 
@@ -196,9 +196,9 @@ class Candidate:
         if self.has_heard or not self._library.is_leader or len(self._log.voters) < 3:
             self.has_heard = False
             self._heard_at = now
-            self.is_deaf = False
-        elif not self.is_deaf and now - self._heard_at > DEAF_SHARE * self._options.check_quorum_s:
-            self.is_deaf = True
+            self.hears_nobody = False
+        elif not self.hears_nobody and now - self._heard_at > SILENCE_SHARE * self._options.check_quorum_s:
+            self.hears_nobody = True
             self._send_pre_votes()
 
     def _send_pre_votes(self) -> None:
@@ -216,8 +216,8 @@ class Candidate:
     def on_pre_vote(self, sender: NodeId, request: PreVote) -> None:
         """Answer a pre-vote, without changing term or vote.
 
-        A pre-vote from the leader itself says that it is deaf, or has stepped down. Its followers need not wait out
-        the election timeout as well.
+        A pre-vote from the leader itself says that it hears nobody, or has stepped down. Its followers need not wait
+        out the election timeout as well.
         """
         if sender == self._library.leader and request.term >= self._library.term and self.refuses_votes:
             self.elections.lost_leader(self._clock.now())
@@ -226,7 +226,7 @@ class Candidate:
         granted = request.next_term > self._library.term and theirs >= ours and not self.refuses_votes
         is_ahead = self.elections.pre_vote_term is None or theirs > ours or sender < self._me
         if granted and is_ahead and sender != self._library.leader:
-            self.elections.give_way(self._clock.now())
+            self.elections.defer_to_rival(self._clock.now())
         self._send(sender, PreVoteReply(self._library.term, request.next_term, granted))
 
     def on_pre_vote_reply(self, sender: NodeId, reply: PreVoteReply) -> None:
@@ -245,7 +245,7 @@ class Candidate:
 
     def on_timeout_now(self, sender: NodeId, message: TimeoutNow) -> None:
         if message.term == self._library.term and sender == self._library.leader:
-            self._told_to_stand = True
+            self._has_timeout_now = True
 
     def on_higher_term(self, sender: NodeId, term: int) -> None:
         """Adopt a higher term, but only from a voter or a learner. A learner with a higher term would otherwise never

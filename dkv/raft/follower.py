@@ -47,7 +47,7 @@ class Follower(Generic[M]):
         log: Log,
         library: Library,
         guard: Guard,
-        candidacy: Candidate,
+        candidate: Candidate,
         state: State[M],
         clock: Clock,
         apply_s: float,
@@ -56,7 +56,7 @@ class Follower(Generic[M]):
         self._log = log
         self._library = library
         self._guard = guard
-        self._candidacy = candidacy
+        self._candidate = candidate
         self._state = state
         self._clock = clock
         self._send = send
@@ -70,14 +70,14 @@ class Follower(Generic[M]):
         every read would cost more.
         """
         self._read_at = float("-inf")
-        self._patient_reply: AppendReply | None = None
-        """The last reply to the leader, if it said that this follower is patient."""
+        self._lazy_reply: AppendReply | None = None
+        """The last reply to the leader, if it said that this follower is lazy."""
         self.apply_s = apply_s
         self._applied_at = float("-inf")
         self.deferred_index = 0
         """The commit index at the last tick that left entries unapplied. A read has to wait for this index."""
         self.short_appends = 0
-        self.owes_tick = False
+        self.has_postponed_tick = False
         self.ticked_index = log.last_index
         """The log's last index at the last tick."""
 
@@ -86,7 +86,7 @@ class Follower(Generic[M]):
         ``is_awaited`` says that a read waits for one of them.
         """
         library = self._library
-        if library.is_leader or library.commit_index <= library.applied_index or self.owes_tick:
+        if library.is_leader or library.commit_index <= library.applied_index or self.has_postponed_tick:
             return False
         is_read = is_awaited or self.was_read or now - self._read_at <= RECENT_READ_S
         if is_read or not 0 <= now - self._applied_at < self.apply_s:
@@ -101,20 +101,20 @@ class Follower(Generic[M]):
         return self._applied_at + 2 * self.apply_s if self.deferred_index > self._library.applied_index else NEVER
 
     def answers_first(self) -> bool:
-        """Return whether to postpone this tick. If so, set ``owes_tick``, which starts the next turn at once.
+        """Return whether to postpone this tick. If so, set ``has_postponed_tick``, which starts the next turn at once.
 
         The leader is waiting for the reply to new entries that are not committed, so the follower writes those and
         replies first, and applies the older, committed entries afterwards. That is worth a second turn only if those
         take longer to apply than a turn does.
         """
-        self.owes_tick = (
-            not self.owes_tick
+        self.has_postponed_tick = (
+            not self.has_postponed_tick
             and not self._library.is_leader
             and self._log.last_index != self.ticked_index
             and self._log.last_index > self._library.commit_index > self._library.applied_index
             and self._unapplied_bytes() > APPLIED_FIRST_BYTES_MAX
         )
-        return self.owes_tick
+        return self.has_postponed_tick
 
     def _unapplied_bytes(self) -> int:
         """Return the size of the committed entries that are not applied, counted only up to the limit."""
@@ -131,7 +131,7 @@ class Follower(Generic[M]):
         Raises ``BadMessage`` for entries that the library must not see, ``FatalError`` if the leader contradicts a
         committed entry, and ``Damaged`` if this replica has lost entries that it acknowledged.
         """
-        if self._candidacy.refuses_old(sender, message.term):
+        if self._candidate.refuses_old(sender, message.term):
             return
         self._guard.check_entries(message)
         self._guard.check_memory(message, self._log, self._library.term)
@@ -157,7 +157,7 @@ class Follower(Generic[M]):
             and message.previous_term == last.term == message.term == library.term
             and sender == library.leader
             and self.apply_s > 0  # Other groups depend on an eager replica, and judge by its turns whether it is led.
-            and self._candidacy.refuses_votes
+            and self._candidate.refuses_votes
             and self.heard_at - self._read_at > RECENT_READ_S
         )
         if is_idle:
@@ -169,7 +169,7 @@ class Follower(Generic[M]):
         """Install a snapshot that is ready, or start pulling one. The leader sends a notice when its log no longer has
         the entries that this replica needs.
         """
-        if self._candidacy.refuses_old(sender, notice.term):
+        if self._candidate.refuses_old(sender, notice.term):
             return
         self._heard_leader()
         self._library.deliver(sender, notice)
@@ -202,20 +202,20 @@ class Follower(Generic[M]):
             self.was_read = False
             self._read_at = self.heard_at
         reply = self._guard.judge_reply(reply, self._answering, self._library.commit_index)
-        self._patient_reply = None
+        self._lazy_reply = None
         if reply.success and self.heard_at - self._read_at > RECENT_READ_S:
-            self._patient_reply = reply = AppendReply(reply.term, reply.next_index, True, reply.reset, patient=True)
+            self._lazy_reply = reply = AppendReply(reply.term, reply.next_index, True, reply.reset, lazy=True)
         return reply
 
     @property
-    def owes_word(self) -> bool:
-        """Whether a client has begun to watch or read here, while the leader takes this follower for patient."""
-        return self.was_read and self._patient_reply is not None
+    def must_request_updates(self) -> bool:
+        """Whether a client has begun to watch or read here, while the leader takes this follower for lazy."""
+        return self.was_read and self._lazy_reply is not None
 
-    def end_patience(self) -> None:
-        """Repeat the last reply without its ``patient``, so that the leader sends at once what it has held back."""
-        last = self._patient_reply
-        self._patient_reply = None
+    def request_updates(self) -> None:
+        """Repeat the last reply without its ``lazy``, so that the leader sends at once what it has held back."""
+        last = self._lazy_reply
+        self._lazy_reply = None
         leader = self._library.leader
         if last is not None and leader is not None and last.term == self._library.term:
             self._send(leader, AppendReply(last.term, last.next_index, True, last.reset))
@@ -232,4 +232,4 @@ class Follower(Generic[M]):
 
     def _heard_leader(self) -> None:
         self.heard_at = self._clock.now()
-        self._candidacy.heard_leader()
+        self._candidate.heard_leader()

@@ -106,7 +106,7 @@ class Guard:
             return message
         term = log.term_at(log.first_index)
         assert term is not None, "the log lacks the entry at its first index"
-        return _following(message, log.first_index, term, message.entries[known:])
+        return _follower(message, log.first_index, term, message.entries[known:])
 
     def skip_matching(self, message: AppendEntries, log: LogView, commit_index: int) -> AppendEntries:
         """Drop the entries that our log has already (Raft §5.3, Figure 2 step 3: delete only on conflict).
@@ -122,13 +122,13 @@ class Guard:
         if matching == len(message.entries):
             last_term = log.term_at(log.last_index)
             assert last_term is not None, "the log lacks the entry at its last index"
-            return _following(message, log.last_index, last_term, [])
+            return _follower(message, log.last_index, last_term, [])
         conflict = message.entries[matching]
         if conflict.index <= log.last_index:
             self.refuse_contradiction(conflict.index, commit_index)
         term = log.term_at(conflict.index - 1)
         assert term is not None, f"the log lacks the entry before the conflict at {conflict.index}"
-        return _following(message, conflict.index - 1, term, message.entries[matching:])
+        return _follower(message, conflict.index - 1, term, message.entries[matching:])
 
     def limit_commit(self, message: AppendEntries, proven_index: int) -> AppendEntries:
         """Cap the commit index at ``proven_index``, up to which this message proves that our log equals the leader's
@@ -203,7 +203,7 @@ class Guard:
         return last.index > applied_index and log.term_at(last.index) != last.term
 
 
-def _following(message: AppendEntries, index: int, term: int, entries: list[Entry]) -> AppendEntries:
+def _follower(message: AppendEntries, index: int, term: int, entries: list[Entry]) -> AppendEntries:
     return AppendEntries(message.term, index, term, message.commit_index, entries)
 
 

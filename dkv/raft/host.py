@@ -336,9 +336,9 @@ class Host:
         elif isinstance(message, AppendEntries) and message.quiet and self._takes_without_turn(hosted, sender, message):
             hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))
             self._timer.set(self._next_timer())
-        elif self._has_no_turn and hosted.replica.needs_no_turn(sender, message):
+        elif self._has_no_turn and hosted.replica.may_receive_between_turns(sender, message):
             self._receive_between_turns(hosted, sender, message)
-        elif self._is_flushing and hosted.replica.needs_no_flush(sender, message):
+        elif self._is_flushing and hosted.replica.may_receive_during_flush(sender, message):
             self._receive_beside_commit(hosted, sender, message)
         elif self._inbox_bytes + len(body) > INBOX_BYTES_MAX:
             self._refuse_frame("inbox_full", f"from {sender}: {self._inbox_bytes} bytes are already queued")
@@ -597,7 +597,7 @@ class Host:
             if self._is_flushing:
                 self.hit("answer.before")
                 for hosted in self._active:
-                    hosted.replica.release()
+                    hosted.replica.deliver_outcomes()
                 self._after_turn(self._active)
         else:
             self._end_commit(started, self._storage.commit)
@@ -621,7 +621,7 @@ class Host:
                 hosted.replica.serve_reads()
             self._send_all(reading, early=True)
             for hosted in reading:
-                hosted.replica.release()
+                hosted.replica.deliver_outcomes()
                 self.wake_by(hosted.replica.reads_timer(), hosted.replica.group)
             if is_flushing and any(hosted.applied_index != hosted.replica.applied_index for hosted in reading):
                 self._after_turn(reading)
@@ -662,12 +662,12 @@ class Host:
         short_of_room = self.space.room() is not Room.ALL
         for hosted in self._active:
             replica = hosted.replica
-            replica.settle(short_of_room=short_of_room)
+            replica.after_commit(short_of_room=short_of_room)
             hosted.lacking_bytes = replica.lacking_bytes
         self.space.checkpoint_bytes = sum([hosted.lacking_bytes for hosted in self._groups.values()])
         self._after_turn(self._active)
         for hosted in self._active:
-            if hosted.has_work or hosted.replica.more_to_do():
+            if hosted.has_work or hosted.replica.has_more_work():
                 hosted.has_work = self._needs_next_turn = True
             else:
                 hosted.due = min(hosted.replica.next_timer(), hosted.source.next_timer(hosted.replica))

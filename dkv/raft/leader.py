@@ -39,7 +39,7 @@ candidate that is about to win.
 class Leader:
     """Decides when appends are sent and to which followers, and tracks the followers' replies.
 
-    ``up`` holds the peers to which this node has a sending link. A *patient* follower is one at which no client
+    ``up`` holds the peers to which this node has a sending link. A *lazy* follower is one at which no client
     watches, or reads without asking the leader. A busy leader may leave such a follower out of a round of appends
     (``thrifty_quorum``), and sends it what a linearizable read needs together with the read index.
     """
@@ -65,10 +65,10 @@ class Leader:
         self._up = up
         self._early_s = options.heartbeat_s * EARLY_SHARE
         self._thrifty_quorum = ThriftyQuorum(options)
-        self._patient: list[NodeId] = []
+        self._lazy_followers: list[NodeId] = []
         self._term_start = 0
         self._sent_index = self._told_commit_index = self._seen_commit_index = 0
-        self.owes_news = False
+        self.must_send_commit_index = False
         """Whether the followers are to be sent the commit index in the next turn, which should follow at once."""
         self._elected_at = -NEVER
         self._replied_at: dict[NodeId, float] = {}
@@ -89,16 +89,16 @@ class Leader:
         """Reset the state for a new leadership. The library appends the term's first entry next."""
         self._term_start = self._sent_index = self._log.last_index + 1
         self._outbox.forget_sent()
-        self._patient = []
+        self._lazy_followers = []
         self._thrifty_quorum.addressed(self._clock.now(), everybody=True)
         self._elected_at = self._clock.now()
         self._replied_at = {}
 
-    def replicate(self, now: float, *, hurries: bool) -> None:
+    def replicate(self, now: float, *, includes_all: bool) -> None:
         """Send new entries at once, and a new commit index one turn later. Call after the library's tick.
 
         The delay saves a message: a client that was just answered often writes again at once, and the commit index then
-        travels with the new entries. With ``hurries``, no follower is left out.
+        travels with the new entries. With ``includes_all``, no follower is left out.
         """
         last_index = self._log.last_index
         commit_index = self._library.commit_index
@@ -106,30 +106,30 @@ class Leader:
         if commit_index != self._seen_commit_index:
             self._seen_commit_index = commit_index
             thrifty_quorum.reached_majority(now)
-        if hurries:
-            self._hurry_all()
-        spared: list[NodeId] = []
+        if includes_all:
+            self._include_all()
+        left_out: list[NodeId] = []
         if last_index != self._sent_index:
             needed = thrifty_quorum.begin(self._log.voters, now)
             if needed is not None:
-                spared = [node for node in self._patient if node not in needed]
+                left_out = [node for node in self._lazy_followers if node not in needed]
         elif now < thrifty_quorum.due and now < self._library.heartbeat_due - self._early_s:
-            if not self.owes_news and commit_index == self._told_commit_index:
+            if not self.must_send_commit_index and commit_index == self._told_commit_index:
                 return
             if thrifty_quorum.is_busy:
-                spared = self._patient
-            if spared and len(spared) == len(self._log.voters) - 1:  # No follower waits for the commit index.
+                left_out = self._lazy_followers
+            if left_out and len(left_out) == len(self._log.voters) - 1:  # No follower waits for the commit index.
                 thrifty_quorum.addressed(now, everybody=False)
-                self.owes_news = False
+                self.must_send_commit_index = False
                 return
-            if not self.owes_news:
-                self.owes_news = True
+            if not self.must_send_commit_index:
+                self.must_send_commit_index = True
                 return
         self._sent_index = last_index
         self._told_commit_index = commit_index
-        self.owes_news = False
-        thrifty_quorum.addressed(now, everybody=not spared)
-        self._library.replicate(spared)
+        self.must_send_commit_index = False
+        thrifty_quorum.addressed(now, everybody=not left_out)
+        self._library.replicate(left_out)
 
     def next_timer(self) -> float:
         """Return when the next heartbeat is due, or the round for the followers that were left out, if that is
@@ -137,32 +137,34 @@ class Leader:
         """
         return min(self._library.heartbeat_due, self._thrifty_quorum.due)
 
-    def hurry(self, node: NodeId) -> None:
+    def include(self, node: NodeId) -> None:
         """Stop leaving ``node`` out of rounds, for example because a client is waiting there. If a round was skipped,
         have the missing entries sent without the usual delay.
         """
-        if node in self._patient:
-            self._patient.remove(node)
-            self.owes_news = self.owes_news or (self._thrifty_quorum.is_owing and self._library.is_leader)
+        if node in self._lazy_followers:
+            self._lazy_followers.remove(node)
+            self.must_send_commit_index = self.must_send_commit_index or (
+                self._thrifty_quorum.has_left_out and self._library.is_leader
+            )
 
-    def level(self, node: NodeId, index: int) -> None:
+    def send_held_back(self, node: NodeId, index: int) -> None:
         """Send a follower the entries and the commit index that were held back, and that a read at ``index`` needs."""
-        is_held_back = node in self._patient or index > self._told_commit_index
+        is_held_back = node in self._lazy_followers or index > self._told_commit_index
         if is_held_back and not self._outbox.has_told(node, index):
             self._library.replicate_to(node)
 
     def lost(self, node: NodeId) -> None:
         """Note that the link to ``node`` is gone. The other followers may now be needed, so none is left out."""
         self._thrifty_quorum.lost(node)
-        self._hurry_all()
+        self._include_all()
 
-    def _hurry_all(self) -> None:
-        for patient in list(self._patient):
-            self.hurry(patient)
+    def _include_all(self) -> None:
+        for node in list(self._lazy_followers):
+            self.include(node)
 
     def deposed(self) -> None:
         """Note the end of this leadership. The next leader will announce the commit index."""
-        self.owes_news = False
+        self.must_send_commit_index = False
 
     def send(self, node: NodeId, message: AppendEntries | SnapshotNotice) -> None:
         """Queue a message of the library. The library goes on until it has offered the whole log, or is stopped."""
@@ -183,10 +185,10 @@ class Leader:
         if not self._library.is_leader or not self._guard.accepts_reply(reply, sender, self._library.term, audience):
             return
         self._replied_at[sender] = self._clock.now()
-        if not reply.patient:
-            self.hurry(sender)
-        elif sender not in self._patient and sender in self._log.voters:
-            self._patient.append(sender)
+        if not reply.lazy:
+            self.include(sender)
+        elif sender not in self._lazy_followers and sender in self._log.voters:
+            self._lazy_followers.append(sender)
         if reply.success:
             self._outbox.confirmed(sender, reply.next_index - 1, self._replied_at[sender])
         if reply.success and reply.next_index > self._library.commit_index + 1:
@@ -232,7 +234,7 @@ class Leader:
         since = self._clock.now() - CAUGHT_UP_CONTACT_S
         return any(replied_at > since and self._fills_link(node) for node, replied_at in self._replied_at.items())
 
-    def needs_no_tick(self, sender: NodeId, reply: AppendReply) -> bool:
+    def can_only_commit(self, sender: NodeId, reply: AppendReply) -> bool:
         """Whether all that a tick could do for ``reply`` is to commit (``Library.may_commit``)."""
         return reply.success and not self._outbox.is_waiting(sender)
 

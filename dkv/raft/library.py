@@ -211,12 +211,12 @@ class Library:
         """Do only that part of a tick which applies the committed entries."""
         self._engine._SyncObj__applyLogEntries()
 
-    def replicate(self, spared: Sequence[NodeId] = ()) -> None:
+    def replicate(self, left_out: Sequence[NodeId] = ()) -> None:
         """As the leader, send each peer the entries that it lacks, or only the commit index if it lacks none. Peers in
-        ``spared`` are skipped.
+        ``left_out`` are skipped.
         """
         connected: set[object] = self._engine._SyncObj__connectedNodes
-        self._send_appends(connected, [peer for node in spared if (peer := Peer(node)) in connected])
+        self._send_appends(connected, [peer for node in left_out if (peer := Peer(node)) in connected])
 
     def replicate_to(self, node: NodeId) -> None:
         """Like ``replicate``, for one peer. It does not count as a heartbeat, which the other peers are still owed."""

@@ -52,14 +52,14 @@ class AppendReply(_Message, frozen=True, tag=2):
 
     ``success``: the follower's log equals the leader's before ``next_index``.
     ``reset``: the leader should send again from ``next_index`` on.
-    ``patient``: no client watches at this follower or reads there without a read index, so it may be left out of rounds
+    ``lazy``: no client watches at this follower or reads there without a read index, so it may be left out of rounds
     (``thrifty_quorum``).
     """
 
     next_index: Number
     success: bool
     reset: bool
-    patient: bool = False
+    lazy: bool = False
 
 
 class RequestVote(_Message, frozen=True, tag=3):

@@ -4,8 +4,9 @@ A replica is deterministic and driven from outside, in *turns* (``host``). Messa
 After ``tick`` and the caller's commit of the log to disk, messages come out, and requests' outcomes are passed to their
 callbacks (*tickets*). A replica has no thread, socket or clock of its own, so the simulator runs this same class.
 
-Invariant: nothing that ``tick`` or ``receive`` produced leaves before that commit (``take_messages``, ``settle``),
-except the messages and outcomes that do not depend on it (``take_early_messages``, ``release``).
+Invariant: nothing that ``tick`` or ``receive`` produced leaves before that commit (``take_messages``,
+``after_commit``), except the messages and outcomes that do not depend on it (``take_early_messages``,
+``deliver_outcomes``).
 """
 
 from __future__ import annotations
@@ -48,18 +49,18 @@ class Dispatch:
     def __init__(
         self,
         library: Library,
-        candidacy: Candidate,
-        following: Follower[Any],
-        leading: Leader,
+        candidate: Candidate,
+        follower: Follower[Any],
+        leadership: Leader,
         readers: Readers,
         state: State[Any],
         clock: Clock,
         send: Callable[[NodeId, m.Message], None],
     ) -> None:
         self._library = library
-        self._candidacy = candidacy
-        self._following = following
-        self._leading = leading
+        self._candidate = candidate
+        self._follower = follower
+        self._leadership = leadership
         self._readers = readers
         self._state = state
         self._clock = clock
@@ -69,9 +70,9 @@ class Dispatch:
         """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
         match message:
             case m.AppendEntries():
-                self._following.on_append(sender, message)
+                self._follower.on_append(sender, message)
             case m.AppendReply():
-                self._leading.on_append_reply(sender, message)
+                self._leadership.on_append_reply(sender, message)
             case m.ReadProbe():
                 self._on_read_probe(sender, message)
             case m.ReadProbeReply():
@@ -82,35 +83,35 @@ class Dispatch:
             case m.ReadIndexReply():
                 self._readers.answered(message.ticket, message.index, self._clock.now())
             case m.RequestVote():
-                self._candidacy.on_request_vote(sender, message)
+                self._candidate.on_request_vote(sender, message)
             case m.Vote():
-                self._candidacy.on_vote(sender, message)
+                self._candidate.on_vote(sender, message)
             case m.PreVote():
-                self._candidacy.on_pre_vote(sender, message)
+                self._candidate.on_pre_vote(sender, message)
             case m.PreVoteReply():
-                self._candidacy.on_pre_vote_reply(sender, message)
+                self._candidate.on_pre_vote_reply(sender, message)
             case m.HigherTerm():
-                self._candidacy.on_higher_term(sender, message.term)
+                self._candidate.on_higher_term(sender, message.term)
             case m.TimeoutNow():
-                self._candidacy.on_timeout_now(sender, message)
+                self._candidate.on_timeout_now(sender, message)
             case m.SnapshotNotice():
-                self._following.on_snapshot_notice(sender, message)
+                self._follower.on_snapshot_notice(sender, message)
             case m.SnapshotPull():
                 self._state.serve(sender, message, self._library.term, self._clock.now())
             case m.SnapshotChunk():
                 self._state.take(sender, message, self._library.term, self._clock.now())
 
     def _on_read_probe(self, sender: NodeId, probe: m.ReadProbe) -> None:
-        if not self._candidacy.refuses_old(sender, probe.term) and probe.term == self._library.term:
+        if not self._candidate.refuses_old(sender, probe.term) and probe.term == self._library.term:
             self._send(sender, m.ReadProbeReply(probe.term, probe.round))
 
     def _on_read_probe_reply(self, sender: NodeId, reply: m.ReadProbeReply) -> None:
         if reply.term != self._library.term or not self._library.is_leader:
             return
         if reply.round == m.RECEIVING:
-            self._leading.on_receiving(sender)
+            self._leadership.on_receiving(sender)
         elif reply.round >= m.RECEIPT:
-            self._leading.on_receipt(sender, reply.round - m.RECEIPT)
+            self._leadership.on_receipt(sender, reply.round - m.RECEIPT)
         else:
             self._readers.confirmed(sender, reply.round)
 
@@ -127,7 +128,7 @@ _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 
 
 def _is_of_read(message: m.Message) -> bool:
-    """A receipt is not: it may cause appends, which only a turn sends."""
+    """Whether the message belongs to a read. Receipts do not, because they may cause appends, which need a turn."""
     if isinstance(message, m.ReadProbeReply):
         return message.round < m.RECEIPT
     return isinstance(message, m.OF_READS)
@@ -137,9 +138,9 @@ class Replica(Generic[M]):
     """This node's member of one Raft group. ``M`` is the type of its state machine.
 
     In each turn the caller passes in messages and requests, and then calls ``tick``, ``take_early_messages``, the
-    storage's commit, ``take_messages`` and ``settle``, in that order. While a slow commit runs it may call ``release``,
-    and, if ``is_term_durable``, pass in reads and what ``needs_no_flush``, and call ``advance`` and ``serve_reads``.
-    Reads are also served between two turns: see ``needs_no_turn``.
+    storage's commit, ``take_messages`` and ``after_commit``, in that order. While a slow commit runs it may call
+    ``deliver_outcomes``. If ``is_term_durable``, it may also pass in reads and what ``may_receive_during_flush``, and
+    call ``advance`` and ``serve_reads``. Reads are also served between two turns: see ``may_receive_between_turns``.
     """
 
     def __init__(
@@ -206,7 +207,7 @@ class Replica(Generic[M]):
             role_changed=self._role_changed,
         )
         self._learners = Learners(self._library, self._up.__contains__)
-        self._candidacy = Candidate(
+        self._candidate = Candidate(
             me=me,
             log=self._log,
             library=self._library,
@@ -218,18 +219,18 @@ class Replica(Generic[M]):
             is_connected=lambda: bool(self._up),
             send=self._send,
         )
-        self._following = Follower(
+        self._follower = Follower(
             log=self._log,
             library=self._library,
             guard=self.guard,
-            candidacy=self._candidacy,
+            candidate=self._candidate,
             state=self._state,
             clock=clock,
             apply_s=options.apply_s,
             send=self._send,
         )
         self._stragglers = Stragglers()
-        self._leading = Leader(
+        self._leadership = Leader(
             log=self._log,
             library=self._library,
             guard=self.guard,
@@ -239,11 +240,11 @@ class Replica(Generic[M]):
             up=self._up,
             options=options,
         )
-        handlers = (self._candidacy, self._following, self._leading, self._readers, self._state)
+        handlers = (self._candidate, self._follower, self._leadership, self._readers, self._state)
         self._dispatch = Dispatch(self._library, *handlers, clock, self._send)
         self._proposals = Proposals(self._library, self._end)
         self._changes = Changes(
-            me, self._log, self._library, self._learners, options, self._leading.progress, self._finish
+            me, self._log, self._library, self._learners, options, self._leadership.progress, self._finish
         )
         self._handover = Handover(self._library, options, self._finish)
 
@@ -267,7 +268,7 @@ class Replica(Generic[M]):
         if node in self._up:
             self._up.discard(node)
             self._outbox.link_down(node)
-            self._leading.lost(node)
+            self._leadership.lost(node)
             self._library.disconnected(node, learner=node in self._learners)
         if reset:
             self.peer_lost(node)
@@ -285,18 +286,18 @@ class Replica(Generic[M]):
 
     def receive(self, sender: NodeId, message: m.Message) -> None:
         """Handle a message from a member of the cluster. Raises ``FatalError`` if it breaks an invariant."""
-        self._candidacy.has_heard = True
+        self._candidate.has_heard = True
         self._dispatch.receive(sender, message)
 
     def awaits_contact(self, node: NodeId) -> bool:
         """Whether a heartbeat or a reply from ``node`` is overdue. It may be queued behind a large message."""
         now = self._clock.now()
         if self._library.is_leader:
-            silent_s = now - self._leading.contact_at(node)
+            silent_s = now - self._leadership.contact_at(node)
             is_counted = node in self._log.voters and node in self._up
             return is_counted and self._options.check_quorum_s / 2 < silent_s < ARRIVING_S_MAX
         is_overdue = now - self.elections.leader_heard_at > 1.5 * self._options.heartbeat_s
-        return is_overdue and node == self.leader and now - self._following.heard_at < ARRIVING_S_MAX
+        return is_overdue and node == self.leader and now - self._follower.heard_at < ARRIVING_S_MAX
 
     def bytes_arrived(self, node: NodeId) -> None:
         """Count bytes of an append or a snapshot, of any group, as contact with ``node``.
@@ -305,28 +306,28 @@ class Replica(Generic[M]):
         """
         if not self.awaits_contact(node):
             return
-        self._candidacy.has_heard = True
+        self._candidate.has_heard = True
         if self._library.is_leader:
             self._library.heard(node)
         else:
-            self._candidacy.heard_leader()
+            self._candidate.heard_leader()
             self._send(node, m.ReadProbeReply(self._library.term, m.RECEIVING))
 
     def is_filling_link(self) -> bool:
         """Whether this leader sends a snapshot or entries as fast as a follower takes them."""
-        return self._state.catch_up.is_sending(self._clock.now()) or self._leading.is_filling_link()
+        return self._state.catch_up.is_sending(self._clock.now()) or self._leadership.is_filling_link()
 
     # ---- requests
 
-    def needs_no_turn(self, sender: NodeId, message: m.Message) -> bool:
+    def may_receive_between_turns(self, sender: NodeId, message: m.Message) -> bool:
         """Whether ``message`` may be received between two turns, because it changes nothing that goes to disk. The
         caller then asks ``needs_turn``, and for a message of a read calls ``serve_reads``.
         """
         if isinstance(message, m.AppendReply):
-            return self._leading.needs_no_tick(sender, message) and not self._is_reconfiguring
+            return self._leadership.can_only_commit(sender, message) and not self._is_reconfiguring
         return _is_of_read(message) and message.term == self._durable_term == self._library.term
 
-    def needs_no_flush(self, sender: NodeId, message: m.Message) -> bool:
+    def may_receive_during_flush(self, sender: NodeId, message: m.Message) -> bool:
         """Whether ``message`` may be received while the turn's commit is written.
 
         The library counts the leader's own copy of every entry. So a reply must wait if it acknowledges an entry that
@@ -335,16 +336,16 @@ class Replica(Generic[M]):
         if not self.is_term_durable:
             return False
         if isinstance(message, m.AppendReply):
-            return message.next_index <= self._durable_index + 1 and self.needs_no_turn(sender, message)
+            return message.next_index <= self._durable_index + 1 and self.may_receive_between_turns(sender, message)
         return _is_of_read(message)
 
     def needs_turn(self) -> bool:
-        """Whether what was received between two turns lets a tick commit, apply what a read waits for, or send news."""
+        """Whether what was received between two turns lets a tick commit, apply what a read waits for, or must send."""
         library = self._library
         if library.is_leader:
-            return self._leading.owes_news or library.may_commit()
+            return self._leadership.must_send_commit_index or library.may_commit()
         is_awaited = library.commit_index > library.applied_index and self._readers.awaits(library.commit_index)
-        return is_awaited or self._following.owes_word
+        return is_awaited or self._follower.must_request_updates
 
     def awaits_probes(self) -> bool:
         """Whether this leader's oldest round of reads lacks its majority, so that ``serve_reads`` has no work."""
@@ -362,9 +363,9 @@ class Replica(Generic[M]):
 
     def take_idle_heartbeat(self, sender: NodeId, message: m.AppendEntries) -> bool:
         """Between two turns, take a heartbeat that only restarts the election timer. False if it needs a turn."""
-        is_taken = not self._readers.is_asking and self._following.take_idle_heartbeat(sender, message)
+        is_taken = not self._readers.is_asking and self._follower.take_idle_heartbeat(sender, message)
         if is_taken:
-            self._last_tick_at = self._following.heard_at  # Or the next tick would take the gap for a pause.
+            self._last_tick_at = self._follower.heard_at  # Or the next tick would take the gap for a pause.
         return is_taken
 
     @property
@@ -372,21 +373,21 @@ class Replica(Generic[M]):
         """Whether the current term is on disk, so that messages of this term may be sent before the turn's commit."""
         return self._durable_term == self._library.term
 
-    def attend(self) -> bool:
+    def note_local_reader(self) -> bool:
         """Note that a client watches here, or reads without a read index, so that the leader keeps this replica up to
         date. Return whether the leader has yet to be told, which the next turn does.
         """
-        self._following.was_read = True
-        return self._following.owes_word
+        self._follower.was_read = True
+        return self._follower.must_request_updates
 
     def apply_eagerly(self) -> None:
         """Apply committed entries at once from now on, even if no client reads here."""
-        self._following.apply_s = 0.0
+        self._follower.apply_s = 0.0
 
     @property
     def deferred_index(self) -> int:
         """The index up to which entries are committed but may have been left unapplied, because no client read."""
-        return self._following.deferred_index
+        return self._follower.deferred_index
 
     def propose(self, payload: bytes, ticket: Ticket) -> None:
         """Append ``payload`` if this replica leads. The ticket gets what ``StateMachine.apply`` returns for it."""
@@ -402,7 +403,7 @@ class Replica(Generic[M]):
 
     def wait_applied(self, index: int, ticket: Ticket) -> None:
         """Complete the ticket once ``index`` is applied on this node, which lets a client read its own writes."""
-        self.attend()
+        self.note_local_reader()
         self._readers.await_applied(index, ticket)
 
     def add_voter(self, node: NodeId, ticket: Ticket) -> None:
@@ -441,12 +442,12 @@ class Replica(Generic[M]):
     def tick(self) -> None:
         """Do the turn's work: run timers and elections, commit and apply entries, and queue appends and probes."""
         now = self._clock.now()
-        if self._following.owes_word:
-            self._following.end_patience()
-        defers = self._following.defers(now, is_awaited=self._readers.awaits(self._library.commit_index))
-        if not defers and self._following.answers_first():
+        if self._follower.must_request_updates:
+            self._follower.request_updates()
+        defers = self._follower.defers(now, is_awaited=self._readers.awaits(self._library.commit_index))
+        if not defers and self._follower.answers_first():
             return
-        self._candidacy.step(now, self._last_tick_at)
+        self._candidate.step(now, self._last_tick_at)
         for node in self._outbox.take_resumed(now):
             if node in self._up:
                 self._library.connected(node)
@@ -457,19 +458,19 @@ class Replica(Generic[M]):
         has_led = self._library.is_leader
         self._library.tick(applies=not defers)
         if self._library.is_leader:
-            self._leading.replicate(now, hurries=self._is_reconfiguring)
+            self._leadership.replicate(now, includes_all=self._is_reconfiguring)
         elif has_led:  # No majority has answered. A pre-vote tells the followers that still hear this replica.
             self.elections.deadline = now
         self._handover.step(now, is_committed=self._library.commit_index >= self._log.last_index)
         self._read_step(now)
         if not self._state.catch_up.is_empty:
             self._changes.note_snapshots(self._state.catch_up.sent_share, now)
-            self._state.catch_up.observe(self._leading.progress(), self._library.commit_index, now)
+            self._state.catch_up.observe(self._leadership.progress(), self._library.commit_index, now)
         if now >= self._stragglers.due:
-            self._stragglers.observe(self._leading.progress(), self._up, self._library.commit_index, now)
+            self._stragglers.observe(self._leadership.progress(), self._up, self._library.commit_index, now)
         self._state.tick(self._library.applied_index, now)
         self._last_tick_at = now
-        self._following.ticked_index = self._log.last_index
+        self._follower.ticked_index = self._log.last_index
 
     def advance(self) -> None:
         """While the turn's commit is written, commit and apply what does not depend on it.
@@ -503,14 +504,14 @@ class Replica(Generic[M]):
         """Return the remaining messages. Call after the turn's commit."""
         return self._outbox.take()
 
-    def settle(self, *, short_of_room: bool = False) -> None:
+    def after_commit(self, *, short_of_room: bool = False) -> None:
         """Deliver the tickets' outcomes, and write a part of a checkpoint if one is due. Call after the commit."""
         self._durable_term = self._log.term
         self._durable_index = self._log.last_index
-        self.release()
-        self._state.settle(self._library.applied_index, short_of_room=short_of_room)
+        self.deliver_outcomes()
+        self._state.after_commit(self._library.applied_index, short_of_room=short_of_room)
 
-    def release(self) -> None:
+    def deliver_outcomes(self) -> None:
         """Deliver the tickets' outcomes if the term is on disk. May be called while the turn's commit is written.
 
         An outcome depends only on committed entries, and those are on a majority of the disks: the leader counts its
@@ -562,7 +563,7 @@ class Replica(Generic[M]):
         return self._state.repairs
 
     def catch_up_counts(self) -> CatchUpCounts:
-        return CatchUpCounts(self._following.short_appends, self._outbox.full_windows, self._state.retried_snapshots)
+        return CatchUpCounts(self._follower.short_appends, self._outbox.full_windows, self._state.retried_snapshots)
 
     def open_checkpoint(self) -> CheckpointFile:
         """Open the newest durable checkpoint. The caller closes it."""
@@ -582,21 +583,25 @@ class Replica(Generic[M]):
         """The disk space that the next checkpoint needs, if the last attempt found the disk full; otherwise 0."""
         return self._state.lacking_bytes
 
-    def more_to_do(self) -> bool:
+    def has_more_work(self) -> bool:
         """Whether another turn should follow at once, because there is progress to make without any input."""
         alone_and_behind = self._is_alone and self._log.last_index > self._library.commit_index
-        owes = self._following.owes_tick or self._following.owes_word or self._leading.owes_news
-        return alone_and_behind or self._state.has_more_to_do or owes
+        is_due = (
+            self._follower.has_postponed_tick
+            or self._follower.must_request_updates
+            or self._leadership.must_send_commit_index
+        )
+        return alone_and_behind or self._state.has_more_work or is_due
 
     def next_timer(self) -> float:
         """The clock time at which a tick is due even if nothing comes in."""
         heartbeat_s = self._options.heartbeat_s
         regular = self._last_tick_at + heartbeat_s / 2
         if self._library.is_leader:
-            due = min(self._leading.next_timer(), self.reads_timer())
+            due = min(self._leadership.next_timer(), self.reads_timer())
             return min(due, regular) if self._is_reconfiguring else due
         # The leader's next heartbeat will cause a turn anyway, so the timer needs to fire only if that is late.
-        due = min(max(regular, self._following.heard_at + 1.25 * heartbeat_s), self._following.apply_due)
+        due = min(max(regular, self._follower.heard_at + 1.25 * heartbeat_s), self._follower.apply_due)
         due = min(due, self.reads_timer())
         return min(due, self.elections.deadline) if self.me in self._log.voters else due
 
@@ -624,14 +629,14 @@ class Replica(Generic[M]):
     def _library_sends(self, node: NodeId, message: LibraryMessage) -> None:
         match message:
             case m.AppendEntries() | m.SnapshotNotice():
-                if not self._candidacy.is_deaf:
-                    self._leading.send(node, message)
+                if not self._candidate.hears_nobody:
+                    self._leadership.send(node, message)
             case m.AppendReply():
-                reply = self._following.judge(message)
+                reply = self._follower.judge(message)
                 if reply is not None:
                     self._send(node, reply)
             case m.RequestVote() | m.Vote():
-                self._candidacy.sends(node, message)
+                self._candidate.sends(node, message)
             case m.TimeoutNow():
                 self._send(node, message)
 
@@ -652,14 +657,14 @@ class Replica(Generic[M]):
         self._role = _ROLES[new]
         now = self._clock.now()
         if new == LEADER:
-            self._leading.became_leader()
+            self._leadership.became_leader()
             self._readers.became_leader()
         elif old == LEADER:
-            self._following.heard_at = now
-            if self._leading.has_committed:
-                led_until = min(self._last_tick_at, self._unrivalled_until(now))
-                self._following.lag.deposed(self._library.commit_index, self.applied_index, led_until)
-            self._leading.deposed()
+            self._follower.heard_at = now
+            if self._leadership.has_committed:
+                led_until = min(self._last_tick_at, self._votes_refused_until(now))
+                self._follower.lag.deposed(self._library.commit_index, self.applied_index, led_until)
+            self._leadership.deposed()
             self._readers.deposed(now)
             self._changes.deposed()
             self._proposals.deposed()
@@ -670,7 +675,7 @@ class Replica(Generic[M]):
 
     def _readers_send(self, node: NodeId, message: m.Message) -> None:
         if isinstance(message, m.ReadIndexReply):
-            self._leading.level(node, message.index)
+            self._leadership.send_held_back(node, message.index)
         self._send(node, message)
 
     def _end(self, ticket: Ticket, value: Any, error: DkvError | None) -> None:
@@ -682,14 +687,14 @@ class Replica(Generic[M]):
     @property
     def elections(self) -> Elections:
         """The election timer."""
-        return self._candidacy.elections
+        return self._candidate.elections
 
     @property
     def can_serve_reads(self) -> bool:
         """Whether this replica leads and has committed an entry of its own term. Only then does it know all earlier
         commits (Raft §8).
         """
-        return self._leading.can_serve_reads
+        return self._leadership.can_serve_reads
 
     @property
     def is_leader(self) -> bool:
@@ -718,7 +723,7 @@ class Replica(Generic[M]):
         """Whether a leader is worth waiting for: this replica has links to a majority, and has not been without a
         leader for longer than an election with one split vote takes.
         """
-        silent_s = self._clock.now() - self._following.heard_at
+        silent_s = self._clock.now() - self._follower.heard_at
         is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
         return is_recent and is_majority({self.me, *self._up}, self._log.voters)
 
@@ -727,7 +732,7 @@ class Replica(Generic[M]):
 
         The time before ``since`` does not count.
         """
-        silent_s = self._clock.now() - max(self._following.heard_at, self._opened_at, since)
+        silent_s = self._clock.now() - max(self._follower.heard_at, self._opened_at, since)
         return self.leader is None and silent_s >= 2 * self._options.election_timeout_max_s
 
     @property
@@ -740,20 +745,20 @@ class Replica(Generic[M]):
         """Whether this replica has applied the commit index that it first heard from a leader, or its own as one."""
         if self.can_serve_reads:
             return self.applied_index >= self._library.commit_index
-        return 0 <= self._following.first_commit_index <= self.applied_index
+        return 0 <= self._follower.first_commit_index <= self.applied_index
 
     @property
     def state_age_s(self) -> float:
         """How long ago this replica heard the newest commit index that it has applied. It is 0 at a working leader."""
         now = self._clock.now()
         if not self.is_leader or self._log.term_at(self.applied_index) != self.term:  # A new leader may lag too.
-            return now - self._following.lag.current_at(self.applied_index)
+            return now - self._follower.lag.current_at(self.applied_index)
         worked_at = now if self.leader == self.me else self._last_tick_at
-        return now - min(worked_at, self._unrivalled_until(now))
+        return now - min(worked_at, self._votes_refused_until(now))
 
-    def _unrivalled_until(self, now: float) -> float:
+    def _votes_refused_until(self, now: float) -> float:
         """Return until when a majority refuses to elect another leader, judging by its last replies to this one."""
-        return self._leading.majority_heard_at(self.me, now) + self._options.election_timeout_min_s
+        return self._leadership.majority_heard_at(self.me, now) + self._options.election_timeout_min_s
 
     @property
     def current_at(self) -> float:
@@ -762,9 +767,9 @@ class Replica(Generic[M]):
         heard_at = self._clock.now() - age_s
         if self.can_serve_reads:
             return heard_at
-        return min(heard_at, self._following.lag.backlog_since) - self._rivalled_s()
+        return min(heard_at, self._follower.lag.backlog_since) - self._stale_leader_window_s()
 
-    def _rivalled_s(self) -> float:
+    def _stale_leader_window_s(self) -> float:
         """Return for how long this replica may still hear a leader after the other voters have replaced it."""
         options = self._options
         voters = self._log.voters
@@ -775,7 +780,7 @@ class Replica(Generic[M]):
 
     @property
     def leader_heard_at(self) -> float:
-        return self._following.heard_at
+        return self._follower.heard_at
 
     @property
     def confirmation_s_max(self) -> float:
@@ -798,7 +803,9 @@ class Replica(Generic[M]):
         """Return the time until which the group counts as having a leader with a majority, if no further message
         arrives.
         """
-        heard_at = self._leading.majority_heard_at(self.me, now) if self.is_leader else self.elections.leader_heard_at
+        heard_at = (
+            self._leadership.majority_heard_at(self.me, now) if self.is_leader else self.elections.leader_heard_at
+        )
         # A majority replies to heartbeats at least twice in ``check_quorum_s``.
         return heard_at + max(self._options.election_timeout_min_s, self._options.check_quorum_s / 2)
 
@@ -823,7 +830,7 @@ class Replica(Generic[M]):
     def backlogs(self) -> list[PeerBacklog]:
         """At a leader, return what is left to send to each peer that answers, and is a learner or far behind."""
         found = []
-        for node, peer in self._leading.progress().items():
+        for node, peer in self._leadership.progress().items():
             if node not in self._up:
                 continue
             snapshot = self._state.catch_up.backlog(node)
@@ -855,7 +862,7 @@ class Replica(Generic[M]):
         log = self._log
         now = self._clock.now()
         leader = self.leader
-        heard_at = self._last_tick_at if library.is_leader else self._following.heard_at
+        heard_at = self._last_tick_at if library.is_leader else self._follower.heard_at
         return ReplicaStatus(
             group=self.group,
             me=self.me,
@@ -871,7 +878,7 @@ class Replica(Generic[M]):
             checkpoint_index=self._state.checkpoint_index,
             voters=log.voters,
             learners=self._learners.all(),
-            peers=self._leading.progress(),
+            peers=self._leadership.progress(),
             can_serve_reads=self.can_serve_reads,
             leader_contact_s=0.0 if leader == self.me else now - heard_at,
             applied_count=self._state.applied_count,

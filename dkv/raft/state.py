@@ -447,7 +447,7 @@ class State(Generic[M]):
         return self._checkpointing.index
 
     @property
-    def has_more_to_do(self) -> bool:
+    def has_more_work(self) -> bool:
         """Whether another turn should follow, to go on writing a checkpoint or freeing memory."""
         return self._checkpointing.is_writing or bool(self._retiring) or not self._is_tidy
 
@@ -459,7 +459,7 @@ class State(Generic[M]):
         self.applied_count += len(results)
         return results
 
-    def settle(self, applied_index: int, *, short_of_room: bool) -> None:
+    def after_commit(self, applied_index: int, *, short_of_room: bool) -> None:
         """Do one step each of checkpointing, freeing old machines and housekeeping. Call after a turn's commit."""
         if self._has_just_started and self._installed is None:  # Not in the constructor, which runs in a thread.
             self._checkpointing.finish_trim()

@@ -7,7 +7,7 @@ like a link with that delay, so safety does not depend on this file.
 
 Invariant: a follower that was left out gets a message by the time ``ThriftyQuorum.due``, which is soon once no round
 reaches its majority any more. So a follower that stalls delays one round, and the follower that answers instead takes
-its place; and all followers are level soon after the last write.
+its place; and all followers have caught up soon after the last write.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FULL_ROUND_SHARE: Final = 0.75
 """A round goes to all followers if this fraction of ``spare_s`` has passed since the last such round. That saves an
 extra round just for the followers that were left out.
 """
-PATIENCE_SHARE: Final = 0.25
+STALL_SHARE: Final = 0.25
 """All followers are addressed when no round has reached its majority for this fraction of ``spare_s``."""
 
 
@@ -45,7 +45,7 @@ class ThriftyQuorum:
         return self._rounds >= self._busy_rounds and self._spare_s > 0
 
     @property
-    def is_owing(self) -> bool:
+    def has_left_out(self) -> bool:
         """Whether a follower was left out of a round and has not been sent a message since."""
         return self.due < NEVER
 
@@ -71,11 +71,11 @@ class ThriftyQuorum:
 
     def reached_majority(self, now: float) -> None:
         """Note that a round has its majority, so that the followers that were left out can wait longer."""
-        if self.is_owing:
+        if self.has_left_out:
             self.due = self._due_after(now)
 
     def _due_after(self, now: float) -> float:
-        return min(now + self._spare_s * PATIENCE_SHARE, self._everybody_at + self._spare_s)
+        return min(now + self._spare_s * STALL_SHARE, self._everybody_at + self._spare_s)
 
     def answered(self, node: NodeId) -> None:
         """Rank ``node`` first, because it answered before the round had its majority."""

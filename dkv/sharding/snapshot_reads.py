@@ -224,7 +224,7 @@ class SnapshotReads:
                 await local.wait(place, deadline)
                 return self._require_open(local)
             if local.must_wait(place):
-                local.store.attend()  # A busy leader would hold back the entry that frees the keys.
+                local.store.note_local_reader()  # A busy leader would hold back the entry that frees the keys.
             try:
                 await local.wait(place, min(deadline, self._routing.clock.now() + FOLLOWER_WAIT_S))
             except Timeout:

@@ -124,7 +124,7 @@ class Sharding:
         self.routing.follow()
         # Get home's entries promptly: writers of the moving slots wait for the next table.
         if self.routing.table.move is not None:
-            home.attend()
+            home.note_local_reader()
         self.revocation.follow()
         now = self._dependencies.clock.now()
         if self.host.pacing.is_due(now):

@@ -431,16 +431,16 @@ class GroupStore:
         self.finish_read(read)
         return None
 
-    def attend(self) -> None:
+    def note_local_reader(self) -> None:
         """Have the leader keep this replica up to date from now on, because a request here needs the next entries."""
-        if self._replica.attend():
+        if self._replica.note_local_reader():
             self._host.wake(self._group)
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
         """Complete the ticket with a read index, once this node has applied it. That index covers every write that was
         acknowledged before this call. The caller is a watch, for which the replica is then kept up to date.
         """
-        self.attend()
+        self.note_local_reader()
         return self._await_index(ticket, deadline)
 
     def _await_index(self, ticket: Ticket, deadline: float) -> Waiter:
@@ -457,7 +457,7 @@ class GroupStore:
         ``DkvError``.
         """
         if read.level is not _LINEARIZABLE:
-            self.attend()
+            self.note_local_reader()
         applied_index = self._replica.applied_index
         needed = read.min_index
         if read.level is _NONE and self._host.phase is _IDLE:  # A stalled turn would apply nothing.

@@ -166,7 +166,7 @@ class Feed:
         """See ``waits.Source``."""
         if self._groups is not None:
             return await self._groups.read_key(key, deadline)
-        self._replica.attend()  # A wait for the key's next change follows.
+        self._replica.note_local_reader()  # A wait for the key's next change follows.
         read = await self._store.read((key,), Level.LINEARIZABLE, deadline=deadline)
         if self._groups is not None:  # The cluster was sharded meanwhile, so the index may be no revision.
             raise elsewhere()
@@ -179,7 +179,7 @@ class Feed:
         if self._groups is not None and group != HOME:
             return self._groups.open_track(group, revision, on_news)
         self._on_home_news = on_news
-        self._store.attend()
+        self._store.note_local_reader()
         return self.home, self._close_home_track
 
     def _close_home_track(self) -> None:
@@ -187,10 +187,10 @@ class Feed:
 
     def _after_turn(self) -> None:
         if self._on_home_news is not None:
-            self._replica.attend()
+            self._replica.note_local_reader()
             self._on_home_news()
         if is_watched := self._followers and self.audience():
-            self._replica.attend()
+            self._replica.note_local_reader()
         if self._groups is not None:
             self._groups.follow()
         if is_watched or self._groups is not None:
@@ -257,7 +257,7 @@ class Feed:
             beginning.probe = self._contact.probe()
             self._store.begin_index(beginning, deadline=deadline)
         else:
-            self._store.attend()
+            self._store.note_local_reader()
             self.admit(beginning, 0)
 
     def admit(self, beginning: Beginning, index: int) -> None:

@@ -84,10 +84,10 @@ class HistoryServer:
         until = pull.until
         if after is not None and until is None:
             polled = self._routing.hosted(pull.group)
-            polled.store.attend()
+            polled.store.note_local_reader()
             await self._poll(ReplicaTrack(polled.replica), after)
         local = self._routing.hosted(pull.group)
-        local.store.attend()
+        local.store.note_local_reader()
         track = ReplicaTrack(local.replica)
         history = track.history
         revision = track.revision

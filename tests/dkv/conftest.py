@@ -27,7 +27,7 @@ from tests.dkv.membership_stage import N2, N3, Cluster, member
 
 
 class MemoryReplica:
-    """Commits and applies in ``settle`` whatever was proposed, unless it is told to hold or refuse it."""
+    """Commits and applies in ``after_commit`` whatever was proposed, unless it is told to hold or refuse it."""
 
     def __init__(self, me: NodeId) -> None:
         self.group = 1
@@ -62,7 +62,7 @@ class MemoryReplica:
     deferred_index = 0
     is_committing_change = False
 
-    def attend(self) -> None:
+    def note_local_reader(self) -> None:
         pass
 
     def propose(self, payload: bytes, ticket: Any) -> None:
@@ -119,7 +119,7 @@ class MemoryReplica:
     def reads_timer(self) -> float:
         return float("inf")
 
-    def release(self) -> None:
+    def deliver_outcomes(self) -> None:
         if not self.hold:
             readers, self.readers = self.readers, []
             for reader in readers:
@@ -143,7 +143,7 @@ class MemoryReplica:
     lacking_bytes = 0
 
     def make_room(self) -> None: ...
-    def settle(self, *, short_of_room: bool = False) -> None:
+    def after_commit(self, *, short_of_room: bool = False) -> None:
         if self.hold:
             return
         entries, self.entries = self.entries, []
@@ -165,7 +165,7 @@ class MemoryReplica:
         for ticket, value in [*tickets, *((reader, self.last_index) for reader in readers)]:
             ticket.complete(value)
 
-    def more_to_do(self) -> bool:
+    def has_more_work(self) -> bool:
         return False
 
     def next_timer(self) -> float:

@@ -130,12 +130,16 @@ MUTANTS = (
         "only reads go on beside the commit",
         "tcp",
         (
-            (Replica, "needs_no_flush", lambda *_: True),
+            (Replica, "may_receive_during_flush", lambda *_: True),
             (Replica, "advance", lambda _: None),
             (Replica, "serve_reads", Replica.tick),
         ),
     ),
-    Mutant("a leader counts only what its disk has", "tcp", ((Replica, "needs_no_flush", Replica.needs_no_turn),)),
+    Mutant(
+        "a leader counts only what its disk has",
+        "tcp",
+        ((Replica, "may_receive_during_flush", Replica.may_receive_between_turns),),
+    ),
     Mutant("term and vote are on disk", "tcp", ((Disk, "set_hard_state", lambda self, term, vote: None),)),
     Mutant("a matching tail is not cut", "chaos", ((Guard, "skip_matching", _keep),)),
     Mutant("what is compacted is identical", "chaos", ((Guard, "skip_compacted", _keep),)),

@@ -85,14 +85,14 @@ class Node:
         if not self.alive:
             return
         message = decode(data)
-        if self._has_no_turn and self.replica.needs_no_turn(sender, message):
+        if self._has_no_turn and self.replica.may_receive_between_turns(sender, message):
             self.replica.receive(sender, message)
             if self.replica.needs_turn():
                 self.wake()
             elif not self.replica.awaits_probes():
                 self.wake_reads()
             return
-        if self._serves_reads and self.replica.needs_no_flush(sender, message):
+        if self._serves_reads and self.replica.may_receive_during_flush(sender, message):
             self.replica.receive(sender, message)
         else:
             self._inbox.append((sender, data))
@@ -109,7 +109,7 @@ class Node:
         if self._has_no_turn and self.replica.is_term_durable:
             self.replica.serve_reads()
             self._leave_early()
-            self.replica.release()
+            self.replica.deliver_outcomes()
         else:
             self.wake()
 
@@ -133,7 +133,7 @@ class Node:
             self.replica.advance()
             self.replica.serve_reads()
             self._leave_early()
-            self.replica.release()
+            self.replica.deliver_outcomes()
 
     def propose(self, commands: Sequence[Command], ticket: Ticket) -> None:
         self._proposals.append((commands, ticket))
@@ -177,7 +177,7 @@ class Node:
         self.flush_times.record(flush_s, now)
         self.world.clock.after(flush_s, self._commit)
         if self._commits_in_thread:
-            self.replica.release()
+            self.replica.deliver_outcomes()
 
     def _commit(self) -> None:
         if not self.alive:
@@ -196,7 +196,7 @@ class Node:
             return
         self._busy = False
         self.world.looked_at(self)
-        if self._inbox or self._proposals or self._needs_turn or self.replica.more_to_do():
+        if self._inbox or self._proposals or self._needs_turn or self.replica.has_more_work():
             self.wake()
 
     def _leave_early(self) -> None:
@@ -205,7 +205,7 @@ class Node:
 
     def _leave(self) -> None:
         self._send(self.replica.take_messages())
-        self.replica.settle()
+        self.replica.after_commit()
         self.held.tidy(self.world.clock.time)
 
     def _send(self, messages: list[tuple[NodeId, Message]]) -> None:

@@ -96,7 +96,7 @@ class Player:
         yield from self.replica.take_early_messages()
         self.disk.commit()
         yield from self.replica.take_messages()
-        self.replica.settle()
+        self.replica.after_commit()
 
 
 class Stage:

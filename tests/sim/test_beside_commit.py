@@ -30,12 +30,12 @@ def go_on_beside_commit(stage, sender, me):
     """Do what the host does meanwhile, and return the kinds of message that were sent."""
     replica = stage[me]
     for data in list(stage.wires[sender, me]):
-        if replica.needs_no_flush(sender, decode(data)):
+        if replica.may_receive_during_flush(sender, decode(data)):
             stage.wires[sender, me].remove(data)
             replica.receive(sender, decode(data))
     replica.advance()
     replica.serve_reads()
-    replica.release()
+    replica.deliver_outcomes()
     return send_early(stage, me)
 
 
@@ -64,7 +64,7 @@ def test_a_lone_voter_waits_for_its_own_disk():
 
 
 def test_a_follower_that_reads_is_told_of_a_commit_without_the_leaders_flush(stage):
-    stage[B].attend()
+    stage[B].note_local_reader()
     stage.write(A, "colour", "green")
     stage.turn(A)
     stage.deliver(A, B)

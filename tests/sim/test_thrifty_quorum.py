@@ -132,12 +132,12 @@ def test_reads_at_one_follower_do_not_put_off_the_heartbeat():
 def test_a_follower_at_which_a_client_watches_is_kept_level():
     stage = busy()
     assert stage[C].applied_index < stage[A].applied_index
-    assert stage[C].attend()
-    assert stage[C].more_to_do()
+    assert stage[C].note_local_reader()
+    assert stage[C].has_more_work()
     stage.turn(C)
     stage.talk(A, B, C)
     assert stage[C].applied_index == stage[A].applied_index
-    assert not stage[C].attend()
+    assert not stage[C].note_local_reader()
     for _ in range(30):
         round_of(stage)
         assert stage[C].applied_index == stage[A].applied_index
@@ -152,7 +152,7 @@ def test_the_leadership_goes_at_once_to_a_follower_that_was_left_out():
 
 
 def test_a_follower_of_an_older_version_is_never_patient():
-    assert decode(b"\x95\x02\x07\x09\xc3\xc2") == AppendReply(7, 9, success=True, reset=False, patient=False)
+    assert decode(b"\x95\x02\x07\x09\xc3\xc2") == AppendReply(7, 9, success=True, reset=False, lazy=False)
 
 
 def test_a_probe_is_confirmed_without_a_turn_only_in_the_term_that_is_on_disk():
@@ -172,7 +172,7 @@ def test_only_the_reply_that_completes_a_majority_needs_a_turn():
         stage.deliver(A, follower)
         stage.turn(follower)
         reply = decode(stage.wires[follower, A].pop())
-        assert stage[A].needs_no_turn(follower, reply)
+        assert stage[A].may_receive_between_turns(follower, reply)
         stage[A].receive(follower, reply)
         needs.append(stage[A].needs_turn())
     assert needs == [False, True]
@@ -185,7 +185,7 @@ def test_a_follower_at_which_nobody_reads_applies_in_portions_and_at_once_for_a_
     while stage[B].deferred_index <= stage[B].applied_index:
         round_of(stage)
     assert stage[B].next_timer() <= stage.time + 2 * OPTIONS.apply_s
-    stage[B].attend()
+    stage[B].note_local_reader()
     stage.turn(B)
     assert stage[B].applied_index >= stage[B].deferred_index
     stage = busy()

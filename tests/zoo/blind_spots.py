@@ -27,7 +27,7 @@ _MUTANTS = (
         "leader-counts-unflushed-copy",
         "The leader counts its own copy before its flush, so a power loss drops a committed, acknowledged write.",
         Replica,
-        "needs_no_flush",
+        "may_receive_during_flush",
         before(
             "return message.next_index <=",
             "if self.is_leader and message.success and message.next_index > self._durable_index + 1 and ACTS('*'):",

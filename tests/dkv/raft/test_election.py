@@ -27,7 +27,7 @@ class Stand:
         self.log = log_of(2, TERM, voters=voters)
         self.library = FakeLibrary(A, term=TERM, leader=leader)
         self.learners = Learners(self.library, lambda node: False)
-        self.candidacy = Candidate(
+        self.candidate = Candidate(
             me=A,
             log=self.log,
             library=self.library,
@@ -39,13 +39,13 @@ class Stand:
             is_connected=lambda: self.up,
             send=self.sent,
         )
-        self.elections = self.candidacy.elections
+        self.elections = self.candidate.elections
 
     def now(self):
         return self.time
 
     def step(self, *, slept_s=0.0):
-        self.candidacy.step(self.time, self.time - slept_s)
+        self.candidate.step(self.time, self.time - slept_s)
         return self.library.take_calls()
 
     def step_when_due(self):
@@ -75,7 +75,7 @@ def test_a_timer_that_ran_out_asks_every_voter_and_changes_nothing():
 def test_a_pre_vote_of_a_majority_begins_the_election(reply, campaigns):
     stand = Stand()
     stand.step_when_due()
-    stand.candidacy.on_pre_vote_reply(B, reply)
+    stand.candidate.on_pre_vote_reply(B, reply)
     assert stand.step() == ([("campaign",)] if campaigns else [])
     assert stand.step() == [], "once"
 
@@ -83,7 +83,7 @@ def test_a_pre_vote_of_a_majority_begins_the_election(reply, campaigns):
 @pytest.mark.parametrize("role", ["leader", "learner"])
 def test_who_leads_or_does_not_vote_never_stands(role):
     stand = Stand(leader=A) if role == "leader" else Stand((B, C), leader=B)
-    stand.candidacy.on_timeout_now(stand.library.leader, TimeoutNow(TERM))
+    stand.candidate.on_timeout_now(stand.library.leader, TimeoutNow(TERM))
     assert stand.step_when_due() == []
     assert stand.sent == []
     stand.library.leader = B
@@ -102,7 +102,7 @@ def test_a_lone_voter_stands_at_once_and_needs_no_link():
 def test_without_a_link_nobody_stands():
     stand = Stand()
     stand.step_when_due()
-    stand.candidacy.on_pre_vote_reply(B, PreVoteReply(TERM, TERM + 1, True))
+    stand.candidate.on_pre_vote_reply(B, PreVoteReply(TERM, TERM + 1, True))
     stand.up = False
     assert stand.step() == []
 
@@ -128,7 +128,7 @@ def test_after_a_long_sleep_the_timer_begins_anew():
 )
 def test_a_pre_vote_is_answered_by_the_logs(request_, granted):
     stand = Stand()
-    stand.candidacy.on_pre_vote(B, request_)
+    stand.candidate.on_pre_vote(B, request_)
     assert stand.sent == [(B, PreVoteReply(TERM, request_.next_term, granted))]
     assert stand.library.calls == []
 
@@ -137,26 +137,26 @@ def test_a_pre_vote_is_answered_by_the_logs(request_, granted):
 def test_whoever_has_a_leader_refuses_pre_votes_and_votes(loyal_to):
     stand = Stand(leader=loyal_to)
     if loyal_to == B:
-        stand.candidacy.heard_leader()
-    stand.candidacy.on_pre_vote(C, PRE_VOTE)
+        stand.candidate.heard_leader()
+    stand.candidate.on_pre_vote(C, PRE_VOTE)
     assert stand.sent == [(C, PreVoteReply(TERM, TERM + 1, False))]
-    stand.candidacy.on_request_vote(C, RequestVote(TERM + 1, 3, TERM, transfer=False))
+    stand.candidate.on_request_vote(C, RequestVote(TERM + 1, 3, TERM, transfer=False))
     assert stand.library.take_calls() == []
     wanted = RequestVote(TERM + 1, 3, TERM, transfer=True)
-    stand.candidacy.on_request_vote(C, wanted)
+    stand.candidate.on_request_vote(C, wanted)
     assert stand.library.take_calls() == [("deliver", C, wanted)], "the leader itself asked for this election"
 
 
 def test_without_a_leader_a_vote_request_is_the_librarys_to_judge():
     stand, request = Stand(), RequestVote(TERM + 1, 3, TERM, transfer=False)
-    stand.candidacy.on_request_vote(C, request)
+    stand.candidate.on_request_vote(C, request)
     assert stand.library.take_calls() == [("deliver", C, request)]
 
 
 def test_each_voters_vote_reaches_the_library_once():
     stand = Stand()
     for sender, vote in ((B, Vote(TERM)), (B, Vote(TERM)), (C, Vote(TERM - 1))):
-        stand.candidacy.on_vote(sender, vote)
+        stand.candidate.on_vote(sender, vote)
     assert stand.library.calls == [("deliver", B, Vote(TERM))]
 
 
@@ -165,26 +165,26 @@ def test_each_voters_vote_reaches_the_library_once():
 )
 def test_only_the_present_leader_may_tell_to_stand(sender, term, stands):
     stand = Stand(leader=B)
-    stand.candidacy.on_timeout_now(sender, TimeoutNow(term))
+    stand.candidate.on_timeout_now(sender, TimeoutNow(term))
     assert stand.step() == ([("campaign",)] if stands else [])
 
 
 def test_requests_of_a_transfer_say_so_and_those_after_it_do_not():
     stand = Stand(leader=B)
     request = RequestVote(TERM + 1, 3, TERM, transfer=False)
-    stand.candidacy.sends(C, request)
-    stand.candidacy.on_timeout_now(B, TimeoutNow(TERM))
+    stand.candidate.sends(C, request)
+    stand.candidate.on_timeout_now(B, TimeoutNow(TERM))
     stand.step()
-    stand.candidacy.sends(C, request)
-    stand.candidacy.heard_leader()
-    stand.candidacy.sends(C, request)
+    stand.candidate.sends(C, request)
+    stand.candidate.heard_leader()
+    stand.candidate.sends(C, request)
     assert [message.transfer for _, message in stand.sent] == [False, True, False]
 
 
 def test_a_vote_that_is_given_puts_ones_own_candidacy_off():
     stand = Stand()
     stand.time += 50
-    stand.candidacy.sends(B, Vote(TERM))
+    stand.candidate.sends(B, Vote(TERM))
     assert stand.sent == [(B, Vote(TERM))]
     assert stand.elections.deadline >= stand.time + OPTIONS.election_timeout_min_s
 
@@ -201,15 +201,15 @@ def test_a_vote_that_is_given_puts_ones_own_candidacy_off():
 def test_higher_terms_are_adopted_from_those_who_have_a_say(sender, term, adopted):
     stand = Stand()
     stand.learners.attach(D)
-    stand.candidacy.on_higher_term(sender, term)
-    stand.candidacy.on_pre_vote_reply(sender, PreVoteReply(term, term + 1, False))
+    stand.candidate.on_higher_term(sender, term)
+    stand.candidate.on_pre_vote_reply(sender, PreVoteReply(term, term + 1, False))
     assert stand.library.calls == ([("adopt_term", sender, term)] * 2 if adopted else [])
 
 
 @pytest.mark.parametrize(("term", "refused"), [(TERM - 1, True), (TERM, False), (TERM + 1, False)])
 def test_the_sender_of_an_old_term_is_told_that_its_time_is_over(term, refused):
     stand = Stand()
-    assert stand.candidacy.refuses_old(B, term) is refused
+    assert stand.candidate.refuses_old(B, term) is refused
     assert stand.sent == ([(B, HigherTerm(TERM))] if refused else [])
 
 
@@ -339,8 +339,8 @@ def test_without_a_pre_vote_nothing_is_won():
 @pytest.mark.parametrize(("sender", "term", "is_lost"), [(B, TERM, True), (B, TERM - 1, False), (C, TERM, False)])
 def test_a_pre_vote_of_the_leader_itself_says_that_it_has_stepped_down(sender, term, is_lost):
     stand = Stand(leader=B)
-    stand.candidacy.heard_leader()
-    stand.candidacy.on_pre_vote(sender, PreVote(term, term + 1, 3, TERM))
+    stand.candidate.heard_leader()
+    stand.candidate.on_pre_vote(sender, PreVote(term, term + 1, 3, TERM))
     assert (stand.elections.deadline <= stand.time + OPTIONS.leader_lost_jitter_s) == is_lost
 
 
@@ -350,5 +350,5 @@ def test_of_two_followers_that_stand_at_once_one_gives_way_and_only_once(last_in
     stand.elections.lost_leader(stand.time)
     for wanted in (gives_way, False):
         stand.step_when_due()
-        stand.candidacy.on_pre_vote(B, PreVote(TERM, TERM + 1, last_index, TERM))
+        stand.candidate.on_pre_vote(B, PreVote(TERM, TERM + 1, last_index, TERM))
         assert (stand.elections.pre_vote_term is None) == wanted

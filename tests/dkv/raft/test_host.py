@@ -73,11 +73,11 @@ class FakeReplica:
         self.diary.append(f"receive {sender}")
         self.outbox.append((sender, Vote(term=1)))
 
-    def needs_no_turn(self, sender: NodeId, message: Message) -> bool:
+    def may_receive_between_turns(self, sender: NodeId, message: Message) -> bool:
         return isinstance(message, (AppendReply, *OF_READS))
 
-    def needs_no_flush(self, sender: NodeId, message: Message) -> bool:
-        return self.needs_no_turn(sender, message)
+    def may_receive_during_flush(self, sender: NodeId, message: Message) -> bool:
+        return self.may_receive_between_turns(sender, message)
 
     def confirms(self, probe: ReadProbe) -> bool:
         return False
@@ -119,7 +119,7 @@ class FakeReplica:
 
     is_term_durable = True
 
-    def release(self) -> None:
+    def deliver_outcomes(self) -> None:
         pass
 
     def serve_reads(self) -> None:
@@ -128,14 +128,14 @@ class FakeReplica:
     def make_room(self) -> None:
         self.diary.append("make room")
 
-    def settle(self, *, short_of_room: bool = False) -> None:
+    def after_commit(self, *, short_of_room: bool = False) -> None:
         self.diary.append("settle")
         if self.answers:
             tickets, self.tickets = self.tickets, []
             for ticket, value in tickets:
                 ticket.complete(value)
 
-    def more_to_do(self) -> bool:
+    def has_more_work(self) -> bool:
         self.busy_turns -= 1
         return self.busy_turns >= 0
 

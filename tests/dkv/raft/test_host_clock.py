@@ -41,9 +41,9 @@ class Sleeper:
     lacking_bytes = applied_index = 0
     is_leader = False
 
-    def settle(self, *, short_of_room: bool = False) -> None: ...
+    def after_commit(self, *, short_of_room: bool = False) -> None: ...
 
-    def more_to_do(self) -> bool:
+    def has_more_work(self) -> bool:
         return False
 
     # as its own source

@@ -270,7 +270,7 @@ def test_a_replaced_state_is_freed_faster_while_memory_is_short(is_short, steps_
     state.limit_log(0.5, 0, is_short=is_short)
     steps = iter([None] * 50)
     state._retiring.append(steps)
-    state.settle(8, short_of_room=False)
+    state.after_commit(8, short_of_room=False)
     assert len([*steps]) == steps_left
 
 
@@ -278,7 +278,7 @@ def test_a_replica_that_crashed_before_its_trim_trims_in_its_first_turn():
     stand = Stand(index=8, checkpoints=(8,))
     state = state_on(stand)
     assert stand.log.first_index == 0
-    state.settle(8, short_of_room=False)
+    state.after_commit(8, short_of_room=False)
     assert stand.log.first_index == 7
 
 
