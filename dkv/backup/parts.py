@@ -133,9 +133,9 @@ class Excerpts:
         """Have an ordinary checkpoint written if the newest is still a restored backup (a seed, see ``bootstrap``)."""
         replica = self._routing.home.replica
         if index := replica.status().checkpoint_index:
-            with suppress(DiskFull), closing(replica.open_checkpoint()) as file:
+            with suppress(DiskFull), closing(replica.state.open_checkpoint()) as file:
                 if is_seed(file) and self._host.space.fits(replica.machine.size_bytes):
-                    replica.want_checkpoint(index + 1)
+                    replica.state.want_checkpoint(index + 1)
 
     async def _current(self, group: GroupId, deadline: float) -> LocalGroup:
         """Return this node's replica, once it has applied everything that was acknowledged before this call."""
@@ -153,7 +153,7 @@ class Excerpts:
         index = request.index or replica.applied_index
         written = replica.status().checkpoint_index
         # Ask for a checkpoint only if it fits on the disk. Otherwise the node would refuse sets because of a backup.
-        has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.lacking_bytes or space.full)
+        has_room = (request.index or space.fits(machine.size_bytes)) and not (replica.state.lacking_bytes or space.full)
         if (excerpt := self._open(local)) is not None:
             excerpt.close()
             state_bytes = machine.size_bytes + ROW_BYTES * machine.count + machine.ids.size_bytes
@@ -162,7 +162,7 @@ class Excerpts:
                 return replica.me, 0
         elif not has_room:
             raise NoSpace(f"The disk of {self._name} has no room for another checkpoint. {ASK_ANOTHER}")
-        replica.want_checkpoint(index)
+        replica.state.want_checkpoint(index)
         self._host.wake(local.id)
         return replica.me, index
 
@@ -217,12 +217,12 @@ class Excerpts:
         """Open an excerpt of the currently applied state, or return None if a newer checkpoint is needed for that."""
         replica = local.replica
         index = replica.status().checkpoint_index
-        entries = replica.applied_since(index or GENESIS[-1].index)
-        if entries is None or replica.has_bad_checkpoint:
+        entries = replica.log.between(index or GENESIS[-1].index, replica.applied_index)
+        if entries is None or replica.state.has_bad_checkpoint:
             return None
         try:
             with ExitStack() as stack:
-                file = stack.enter_context(closing(replica.open_checkpoint())) if index else None
+                file = stack.enter_context(closing(replica.state.open_checkpoint())) if index else None
                 if file is not None and is_seed(file):
                     return None
                 excerpt = Excerpt(file, entries)
@@ -249,5 +249,5 @@ class Excerpts:
             yield chunk
 
     def _found_damaged(self, local: LocalGroup, index: int, error: Exception) -> None:
-        local.replica.rewrite_checkpoint(index, error)
+        local.replica.state.rewrite_checkpoint(index, error)
         self._host.wake(local.id)

@@ -506,7 +506,7 @@ class Membership:
             return refusal_to_remove(identity, voters, self._live()) if identity in voters else None
 
         def can_decide() -> bool:
-            return not self._replica.is_committing_change and (why_not() is None or not self._awaited())
+            return not self._replica.voter_changes.is_pending and (why_not() is None or not self._awaited())
 
         await self._wait_as_leader(can_decide, deadline)
         refusal = why_not()

@@ -46,7 +46,7 @@ async def apply_flags(config: Config, sharding: Sharding) -> None:
     reminders = Reminders()
     while order_of(config.groups, config.replicas, routing.table) is not None:
         try:
-            if routing.home.replica.can_serve_reads:
+            if routing.home.replica.leadership.can_serve_reads:
                 await routing.confirm(routing.clock.now() + WRITE_S)
                 if (order := order_of(config.groups, config.replicas, routing.table)) is not None:
                     await sharding.balancer.configure(order, routing.clock.now() + WRITE_S)

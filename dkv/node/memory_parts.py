@@ -70,8 +70,8 @@ class MemoryParts:
         return {
             "keys": sum(map(estimate_bytes, machines)),
             "ids": sum(machine.ids_bytes for machine in machines),
-            "log": sum(replica.log_memory_bytes - replica.catch_up_bytes for replica in self._replicas()),
-            "catch_up": sum(replica.catch_up_bytes for replica in self._replicas()),
+            "log": sum(replica.log.memory_bytes - replica.state.catch_up_bytes for replica in self._replicas()),
+            "catch_up": sum(replica.state.catch_up_bytes for replica in self._replicas()),
             "history": sum(each.own_bytes for each in changes),
             "scans": _views_bytes(machines),
             "bodies": self._requests.bodies_bytes(),
@@ -148,14 +148,14 @@ def _changes_of(machine: KeyValue, mirrors: list[History]) -> _Changes:
 
 def _limit_logs(replicas: list[Replica[KeyValue]], budget: Budget, *, is_short: bool) -> None:
     """Logs get their share in proportion to their states. For a catch-up, a group may take what the others leave."""
-    overhead = sum(each.log_memory_bytes for each in replicas) / max(1, sum(each.log_bytes for each in replicas))
-    held_bytes = sum(each.catch_up_bytes for each in replicas)
+    overhead = sum(each.log.memory_bytes for each in replicas) / max(1, sum(each.log.size_bytes for each in replicas))
+    held_bytes = sum(each.state.catch_up_bytes for each in replicas)
     fraction = budget.log_fraction(
         sum(each.machine.size_bytes for each in replicas), overhead, may_borrow=not held_bytes
     )
     left_bytes = budget.catch_up_bytes - held_bytes
     for replica in replicas:
-        replica.limit_log(fraction, left_bytes + replica.catch_up_bytes, is_short=is_short)
+        replica.state.limit_log(fraction, left_bytes + replica.state.catch_up_bytes, is_short=is_short)
 
 
 def _views(machine: KeyValue) -> list[ReadView]:

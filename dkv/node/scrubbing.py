@@ -86,7 +86,7 @@ class Scrubber:
             await self._read(read_through(checkpoints, index))
         except CheckpointCorrupt as error:
             await self._host.between_turns()
-            replica.rewrite_checkpoint(index, error)
+            replica.state.rewrite_checkpoint(index, error)
             self._host.wake(group)
 
     async def _read(self, sizes: Iterator[int]) -> None:

@@ -559,7 +559,7 @@ def _backlogs(components: Components) -> list[Backlog]:
     return [
         Backlog(name_in(peer.node), replica.group, name_in(replica.me), peer.remaining_bytes, peer.has_snapshot)
         for replica in components.host.leaders()
-        for peer in replica.backlogs()
+        for peer in replica.leadership.backlogs()
     ]
 
 
@@ -567,7 +567,7 @@ def _catch_up(components: Components) -> dict[str, int]:
     """Return the sums of the ``CatchUpCounts`` of this node's replicas."""
     total = Counter[str]()
     for local in components.sharding.groups():
-        total.update(to_builtins(local.replica.catch_up_counts()))
+        total.update(to_builtins(local.replica.status().catch_up))
     return dict(total)
 
 

@@ -86,12 +86,14 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             except DiskFull as error:
                 raise NoSpace(f"No node can join now, because this node cannot save its identity: {error}.") from None
 
+        def has_row() -> bool:
+            return directory.row(identity.identity) is not None
+
         host, peers = self._host_and_peers(storage, identity)
         # Recovery blocks, so it runs in a thread and /livez answers meanwhile.
         await asyncio.to_thread(check_replicas, storage, identity.cluster)
-        replica = await asyncio.to_thread(self._recover, storage, identity, host)
+        replica = await asyncio.to_thread(self._recover, storage, identity, host, is_still_member=has_row)
         host.after_turn.append(FileFormat(lambda: replica.machine, storage.raise_format, host.background).follow)
-        replica.is_still_member = lambda: directory.row(identity.identity) is not None
         store = self._store(identity, host, replica, directory)
         host.after_turn.append(store.follow)
         membership = Membership(
@@ -265,7 +267,13 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         return host, peers
 
     def _recover(
-        self, storage: Storage, identity: Identity, host: Host, group: GroupId = HOME, groups: int = 1
+        self,
+        storage: Storage,
+        identity: Identity,
+        host: Host,
+        group: GroupId = HOME,
+        groups: int = 1,
+        is_still_member: Callable[[], bool] = bool,
     ) -> Replica[KeyValue]:
         def load(blocks: Iterator[bytes]) -> KeyValue:
             # kv and raft do not import each other, so each has its own exception for an unreadable state.
@@ -287,6 +295,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
             options=staggered(shared(self.config.raft_options, groups), identity.name),
             background=partial(host.background, group=group),
             hit=host.hit,
+            is_still_member=is_still_member,
         )
 
 

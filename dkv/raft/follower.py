@@ -73,6 +73,7 @@ class Follower(Generic[M]):
         self._lazy_reply: AppendReply | None = None
         """The last reply to the leader, if it said that this follower is lazy."""
         self.apply_s = apply_s
+        """``Options.apply_s``. Set it to 0 to have entries applied at once, even if no client reads here."""
         self._applied_at = float("-inf")
         self.deferred_index = 0
         """The commit index at the last tick that left entries unapplied. A read has to wait for this index."""
@@ -211,6 +212,13 @@ class Follower(Generic[M]):
     def must_request_updates(self) -> bool:
         """Whether a client has begun to watch or read here, while the leader takes this follower for lazy."""
         return self.was_read and self._lazy_reply is not None
+
+    def note_local_reader(self) -> bool:
+        """Note that a client watches here, or reads without a read index, so that the leader keeps this replica up to
+        date. Return whether the leader has yet to be told, which the next turn does.
+        """
+        self.was_read = True
+        return self.must_request_updates
 
     def request_updates(self) -> None:
         """Repeat the last reply without its ``lazy``, so that the leader sends at once what it has held back."""

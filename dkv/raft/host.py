@@ -206,6 +206,11 @@ class Phase(StrEnum):
 _IDLE: Final = Phase.IDLE  # Each message asks for this phase, and Python 3.11 is slow to look up a member of an enum.
 
 
+def _is_of_durable_term(probe: ReadProbe, replica: Replica[Any]) -> bool:
+    """Whether the probe may be confirmed between two turns: its term is the replica's, and is on disk."""
+    return probe.term == replica.term and replica.is_term_durable
+
+
 class Host:
     """Holds this node's replicas and runs their turns. Its methods are called on the event loop's thread."""
 
@@ -279,7 +284,7 @@ class Host:
     def is_filling_links(self) -> bool:
         """Whether this node replicates large writes or serves a catch-up, so that its pings may wait in a queue."""
         led = [hosted for hosted in self._groups.values() if hosted.replica.is_leader]
-        return any(hosted.source.has_large_writes() or hosted.replica.is_filling_link() for hosted in led)
+        return any(hosted.source.has_large_writes() or hosted.replica.leadership.is_filling_link() for hosted in led)
 
     def overdue_writes(self, group: GroupId, proposed_before: float) -> list[OverdueWrite]:
         return self._groups[group].source.overdue_writes(proposed_before)
@@ -329,7 +334,7 @@ class Host:
         hosted = self._groups.get(group)
         if hosted is None:  # This is normal for a moment while a replica moves between nodes.
             self.refused_frames["unknown_group"] = self.refused_frames.get("unknown_group", 0) + 1
-        elif isinstance(message, ReadProbe) and self._serves_reads and hosted.replica.confirms(message):
+        elif isinstance(message, ReadProbe) and self._serves_reads and _is_of_durable_term(message, hosted.replica):
             self.hit("send.before")
             self._send(sender, [(group, encode(ReadProbeReply(message.term, message.round)))])
             self.hit("send.after")
@@ -663,7 +668,7 @@ class Host:
         for hosted in self._active:
             replica = hosted.replica
             replica.after_commit(short_of_room=short_of_room)
-            hosted.lacking_bytes = replica.lacking_bytes
+            hosted.lacking_bytes = replica.state.lacking_bytes
         self.space.checkpoint_bytes = sum([hosted.lacking_bytes for hosted in self._groups.values()])
         self._after_turn(self._active)
         for hosted in self._active:
@@ -723,7 +728,7 @@ class Host:
         self._phase = Phase.STALLED
         self.space.full = True
         for hosted in self._groups.values():
-            hosted.replica.make_room()
+            hosted.replica.state.make_room()
             hosted.source.refuse(no_space(Room.NONE))
         self._loop.call_later(STALL_RETRY_S, self._retry)
 

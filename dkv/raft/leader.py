@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from dkv.errors import DkvError, LeadershipLost, MembershipRefused, Outcome
 from dkv.errors import Timeout as DeadlinePassed
+from dkv.raft.catch_up import CatchUp
 from dkv.raft.contracts import NodeId, Ticket
 from dkv.raft.guard import Guard
 from dkv.raft.library import Library
@@ -21,7 +22,8 @@ from dkv.raft.messages import RECEIPT, AppendEntries, AppendReply, ReadProbe, Sn
 from dkv.raft.options import Options
 from dkv.raft.outbox import Outbox
 from dkv.raft.pysyncobj_engine import FAIL_REASON
-from dkv.raft.status import CAUGHT_UP_CONTACT_S, PeerProgress
+from dkv.raft.status import CAUGHT_UP_CONTACT_S, CAUGHT_UP_LAG_S, PeerBacklog, PeerProgress
+from dkv.raft.stragglers import SILENT_S
 from dkv.raft.thrifty_quorum import ThriftyQuorum
 from dkv.runtime.clock import NEVER, Clock
 
@@ -52,6 +54,7 @@ class Leader:
         guard: Guard,
         learners: Learners,
         outbox: Outbox,
+        catch_up: CatchUp,
         clock: Clock,
         up: Collection[NodeId],
         options: Options,
@@ -61,6 +64,7 @@ class Leader:
         self._guard = guard
         self._learners = learners
         self._outbox = outbox
+        self._catch_up = catch_up
         self._clock = clock
         self._up = up
         self._early_s = options.heartbeat_s * EARLY_SHARE
@@ -230,7 +234,9 @@ class Leader:
             self._library.heard(sender)
 
     def is_filling_link(self) -> bool:
-        """Whether a follower that answers gets entries as fast as its link takes them."""
+        """Whether a follower that answers gets a snapshot or entries as fast as its link takes them."""
+        if self._catch_up.is_sending(self._clock.now()):
+            return True
         since = self._clock.now() - CAUGHT_UP_CONTACT_S
         return any(replied_at > since and self._fills_link(node) for node, replied_at in self._replied_at.items())
 
@@ -252,6 +258,20 @@ class Leader:
         now = self._clock.now()
         matches = self._library.match_indexes()
         return {node: self._progress_of(node, match_index, now) for node, match_index in matches.items()}
+
+    def backlogs(self) -> list[PeerBacklog]:
+        """Return what is left to send to each peer that answers, and is a learner or far behind."""
+        found = []
+        for node, peer in self.progress().items():
+            if node not in self._up:
+                continue
+            snapshot = self._catch_up.backlog(node)
+            if snapshot is not None:
+                unsent_bytes, index = snapshot
+                found.append(PeerBacklog(node, unsent_bytes + self._log.bytes_after(index), has_snapshot=True))
+            elif peer.answered_within(SILENT_S) and (node in self._learners or peer.lag_s > CAUGHT_UP_LAG_S):
+                found.append(PeerBacklog(node, peer.lag_bytes, has_snapshot=False))
+        return found
 
     def _progress_of(self, node: NodeId, match_index: int, now: float) -> PeerProgress:
         lag_bytes = max(0, self._log.bytes_after(match_index) - self._log.bytes_after(self._library.commit_index))

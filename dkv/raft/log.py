@@ -17,6 +17,7 @@ from typing import Final
 
 from dkv.raft.configuration import is_change, voters_at
 from dkv.raft.contracts import Entry, GroupLog, LoggedState, NodeId
+from dkv.raft.messages import REGULAR
 
 ENTRY_OVERHEAD_BYTES: Final = 160
 """The memory of an entry besides its command's bytes: a tuple, a bytes object, an index and a place in the list."""
@@ -92,6 +93,19 @@ class Log:
             return self.entries[begin:]
         end = bisect_left(self._offsets, self._offsets[begin] + size_bytes, begin + 1)
         return self.entries[begin:end]
+
+    def between(self, after_index: int, last_index: int) -> list[Entry] | None:
+        """Return the entries after ``after_index`` up to ``last_index``, or None if the log begins too late."""
+        first = self.first_index
+        return self.entries[after_index + 1 - first : last_index + 1 - first] if after_index >= first else None
+
+    def last_payload_after(self, index: int) -> bytes | None:
+        """Return the newest payload for the state machine among the entries after ``index``, if there is one."""
+        for position in range(self.last_index, index, -1):
+            command = self.entry(position).command
+            if command[0] == REGULAR:
+                return command[1:]
+        return None
 
     def bytes_after(self, index: int) -> int:
         """Return the size of the log's entries after ``index``."""

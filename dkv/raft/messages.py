@@ -112,6 +112,27 @@ class ReadProbeReply(_Message, frozen=True, tag=10):
     round: Number
 
 
+class Receiving(_Message, frozen=True, tag=10):
+    """Says that the leader's bytes are arriving, and confirms no read. It is sent as a ``ReadProbeReply`` of round 0.
+
+    A leader of version 0.14 or older ignores it, whereas any ``AppendReply`` would make it send another window.
+    """
+
+    round: Number = 0
+
+
+class Receipt(_Message, frozen=True, tag=10):
+    """Says that the append that ends at ``index`` has left the link, and confirms no read. It is the ``ReadProbeReply``
+    to a probe of round ``RECEIPT + index``, so followers send it without waiting for a flush.
+    """
+
+    round: Number
+
+    @property
+    def index(self) -> int:
+        return self.round - RECEIPT
+
+
 class ReadIndexRequest(_Message, frozen=True, tag=11):
     """A follower's request for a read index. ``ticket`` numbers the request, and the reply repeats it."""
 
@@ -147,7 +168,7 @@ class SnapshotChunk(_Message, frozen=True, tag=15):
     data: bytes
 
 
-Message = (
+WireMessage = (
     AppendEntries
     | AppendReply
     | RequestVote
@@ -164,21 +185,14 @@ Message = (
     | SnapshotPull
     | SnapshotChunk
 )
-
-RECEIVING: Final = 0
-"""The ``round`` of a ``ReadProbeReply`` that confirms no read, and only says that the leader's bytes are arriving.
-
-A leader of version 0.14 or older ignores it, whereas any ``AppendReply`` would make it send another window.
-"""
+Message = WireMessage | Receiving | Receipt
 
 RECEIPT: Final = 2**62
-"""A ``ReadProbe`` of round ``RECEIPT + index`` follows the append that ends at ``index``. Its reply is a *receipt*: it
-confirms no read, but says that the append has left the link. Followers send it without waiting for a flush.
-"""
+"""A ``ReadProbe`` of round ``RECEIPT + index`` follows the append up to ``index``, and asks for a ``Receipt``."""
 
-OF_READS = (ReadProbe, ReadProbeReply, ReadIndexRequest, ReadIndexReply)
+OF_READS = (ReadProbe, ReadProbeReply, Receiving, ReadIndexRequest, ReadIndexReply)
 """The messages of ReadIndex. Handling them changes neither log nor term, so they can be handled while the log is being
-flushed to disk.
+flushed to disk. A ``Receipt`` is not among them, because it may cause appends, which only a turn sends.
 """
 
 EARLY = (AppendEntries, SnapshotNotice, TimeoutNow, *OF_READS)
@@ -188,10 +202,10 @@ They need only the sender's term to be on disk (thesis §10.2.1: a leader sends 
 yet). Votes and replies to appends count towards a majority, so they must wait for the flush.
 """
 
-NAMES: dict[int, str] = {kind.__struct_config__.tag: kind.__name__ for kind in get_args(Message)}
+NAMES: dict[int, str] = {kind.__struct_config__.tag: kind.__name__ for kind in get_args(WireMessage)}
 """The name of each message type, by its tag."""
 
-_decoder: msgspec.msgpack.Decoder[Message] = msgspec.msgpack.Decoder(Message)
+_decoder: msgspec.msgpack.Decoder[WireMessage] = msgspec.msgpack.Decoder(WireMessage)
 
 
 class BadMessage(Exception):
@@ -204,9 +218,12 @@ encode: Final[Callable[[Message], bytes]] = msgspec.msgpack.Encoder().encode
 def decode(data: bytes) -> Message:
     """Decode a message, or raise ``BadMessage``. Checks types and shapes; ``Guard`` checks the entries' content."""
     try:
-        return _decoder.decode(data)
+        message = _decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:  # RecursionError: deep nesting
         raise BadMessage(str(error)) from None
+    if type(message) is not ReadProbeReply or 0 < message.round < RECEIPT:
+        return message
+    return Receipt(message.term, message.round) if message.round else Receiving(message.term)
 
 
 def name_of(data: bytes) -> str:

@@ -19,9 +19,10 @@ from dkv.errors import DkvError, NotLeader
 from dkv.faults.points import Hit, pass_by
 from dkv.raft import messages as m
 from dkv.raft.configuration import ChangeOp, decode_change
-from dkv.raft.contracts import CheckpointFile, CheckpointStore, Entry, GroupId, GroupLog, NodeId, StateMachine, Ticket
-from dkv.raft.election import Candidate, Elections, is_majority
+from dkv.raft.contracts import CheckpointStore, GroupId, GroupLog, NodeId, StateMachine, Ticket
+from dkv.raft.election import Candidate
 from dkv.raft.follower import Follower
+from dkv.raft.freshness import Freshness
 from dkv.raft.guard import Guard
 from dkv.raft.leader import Handover, Leader, Proposals
 from dkv.raft.library import Library, LibraryMessage
@@ -34,9 +35,9 @@ from dkv.raft.pysyncobj_engine import LEADER
 from dkv.raft.read_index import TICKET_BITS, Readers, no_leader
 from dkv.raft.snapshots import Background
 from dkv.raft.state import State
-from dkv.raft.status import CAUGHT_UP_LAG_S, CatchUpCounts, PeerBacklog, ReplicaStatus, Role
+from dkv.raft.status import CatchUpCounts, ReplicaStatus, Role
 from dkv.raft.storage.recovery import recovery_point
-from dkv.raft.stragglers import SILENT_S, Stragglers
+from dkv.raft.stragglers import Stragglers
 from dkv.runtime.clock import NEVER, Clock
 
 
@@ -75,13 +76,17 @@ class Dispatch:
                 self._leadership.on_append_reply(sender, message)
             case m.ReadProbe():
                 self._on_read_probe(sender, message)
-            case m.ReadProbeReply():
-                self._on_read_probe_reply(sender, message)
+            case m.ReadProbeReply() if self._leads(message.term):
+                self._readers.confirmed(sender, message.round)
             case m.ReadIndexRequest():
                 if self._library.is_leader:
                     self._readers.asked(sender, message, self._library.term)
             case m.ReadIndexReply():
                 self._readers.answered(message.ticket, message.index, self._clock.now())
+            case m.Receiving() if self._leads(message.term):
+                self._leadership.on_receiving(sender)
+            case m.Receipt() if self._leads(message.term):
+                self._leadership.on_receipt(sender, message.index)
             case m.RequestVote():
                 self._candidate.on_request_vote(sender, message)
             case m.Vote():
@@ -105,15 +110,8 @@ class Dispatch:
         if not self._candidate.refuses_old(sender, probe.term) and probe.term == self._library.term:
             self._send(sender, m.ReadProbeReply(probe.term, probe.round))
 
-    def _on_read_probe_reply(self, sender: NodeId, reply: m.ReadProbeReply) -> None:
-        if reply.term != self._library.term or not self._library.is_leader:
-            return
-        if reply.round == m.RECEIVING:
-            self._leadership.on_receiving(sender)
-        elif reply.round >= m.RECEIPT:
-            self._leadership.on_receipt(sender, reply.round - m.RECEIPT)
-        else:
-            self._readers.confirmed(sender, reply.round)
+    def _leads(self, term: int) -> bool:
+        return term == self._library.term and self._library.is_leader
 
 
 M = TypeVar("M", bound=StateMachine)
@@ -127,13 +125,6 @@ _REGULAR: Final = bytes([m.REGULAR])
 _ROLES: Final = (Role.FOLLOWER, Role.CANDIDATE, Role.LEADER)
 
 
-def _is_of_read(message: m.Message) -> bool:
-    """Whether the message belongs to a read. Receipts do not, because they may cause appends, which need a turn."""
-    if isinstance(message, m.ReadProbeReply):
-        return message.round < m.RECEIPT
-    return isinstance(message, m.OF_READS)
-
-
 class Replica(Generic[M]):
     """This node's member of one Raft group. ``M`` is the type of its state machine.
 
@@ -141,6 +132,12 @@ class Replica(Generic[M]):
     storage's commit, ``take_messages`` and ``after_commit``, in that order. While a slow commit runs it may call
     ``deliver_outcomes``. If ``is_term_durable``, it may also pass in reads and what ``may_receive_during_flush``, and
     call ``advance`` and ``serve_reads``. Reads are also served between two turns: see ``may_receive_between_turns``.
+
+    Only the replica changes its ``log``. Callers reach all that is not part of a turn through these parts:
+
+    - ``state``: checkpoints, snapshots and their memory;
+    - ``freshness``: whether there is a leader, and how old the applied state may be;
+    - ``follower``, ``leadership`` and ``voter_changes``: what it is doing in each role.
     """
 
     def __init__(
@@ -158,8 +155,12 @@ class Replica(Generic[M]):
         options: Options,
         background: Background,
         hit: Hit = pass_by,
+        is_still_member: Callable[[], bool] = bool,
     ) -> None:
-        """Open the log and load the checkpoint; later ticks apply the newer entries. Blocks; raises ``Damaged``."""
+        """Open the log and load the checkpoint; later ticks apply the newer entries. Blocks; raises ``Damaged``.
+
+        ``is_still_member()`` says that this replica gets its vote back after losing it. It is a learner meanwhile.
+        """
         self.group = group
         self.me = me
         self._clock = clock
@@ -167,12 +168,12 @@ class Replica(Generic[M]):
         self._hit = hit
         logged = log.load()
         start = recovery_point(logged, checkpoints.headers())
-        self._log = Log(log, logged)
-        self._log.commit_index = start.commit_index
-        self._state: State[M] = State(
+        self.log = Log(log, logged)
+        self.log.commit_index = start.commit_index
+        self.state: State[M] = State(
             cluster=cluster,
             group=group,
-            log=self._log,
+            log=self.log,
             start=start,
             checkpoints=checkpoints,
             new_machine=new_machine,
@@ -184,21 +185,17 @@ class Replica(Generic[M]):
         self._up: set[NodeId] = set()
         self._role = Role.FOLLOWER
         self._removed = False
-        self.is_still_member: Callable[[], bool] = lambda: False
-        """Whether this replica will get its vote back after losing it. Its role is then that of a learner."""
+        self._is_still_member = is_still_member
         self._durable_term = logged.term
-        self._durable_index = self._log.last_index
-        self._last_tick_at = clock.now()
-        self._opened_at = self._last_tick_at
-        self._stored_commit_index = start.commit_index
+        self._durable_index = self.log.last_index
         self._ends: list[tuple[Ticket, Any, DkvError | None]] = []
 
-        self.guard = Guard(me)
+        self._guard = Guard(me)
         self._readers = Readers(me, options, self._readers_send, first_ticket=rng.getrandbits(TICKET_BITS))
         self._outbox = Outbox(options)
         self._library = Library(
             me=me,
-            log=self._log,
+            log=self.log,
             options=options,
             clock=clock,
             send=self._library_sends,
@@ -209,49 +206,61 @@ class Replica(Generic[M]):
         self._learners = Learners(self._library, self._up.__contains__)
         self._candidate = Candidate(
             me=me,
-            log=self._log,
+            log=self.log,
             library=self._library,
             learners=self._learners,
-            guard=self.guard,
+            guard=self._guard,
             clock=clock,
             rng=rng,
             options=options,
             is_connected=lambda: bool(self._up),
             send=self._send,
         )
-        self._follower = Follower(
-            log=self._log,
+        self.follower = Follower(
+            log=self.log,
             library=self._library,
-            guard=self.guard,
+            guard=self._guard,
             candidate=self._candidate,
-            state=self._state,
+            state=self.state,
             clock=clock,
             apply_s=options.apply_s,
             send=self._send,
         )
         self._stragglers = Stragglers()
-        self._leadership = Leader(
-            log=self._log,
+        self.leadership = Leader(
+            log=self.log,
             library=self._library,
-            guard=self.guard,
+            guard=self._guard,
             learners=self._learners,
             outbox=self._outbox,
+            catch_up=self.state.catch_up,
             clock=clock,
             up=self._up,
             options=options,
         )
-        handlers = (self._candidate, self._follower, self._leadership, self._readers, self._state)
+        self.freshness = Freshness(
+            me=me,
+            log=self.log,
+            library=self._library,
+            elections=self._candidate.elections,
+            follower=self.follower,
+            leadership=self.leadership,
+            up=self._up,
+            clock=clock,
+            options=options,
+        )
+        handlers = (self._candidate, self.follower, self.leadership, self._readers, self.state)
         self._dispatch = Dispatch(self._library, *handlers, clock, self._send)
         self._proposals = Proposals(self._library, self._end)
-        self._changes = Changes(
-            me, self._log, self._library, self._learners, options, self._leadership.progress, self._finish
+        self.voter_changes = Changes(
+            me, self.log, self._library, self._learners, options, self.leadership.progress, self._finish
         )
         self._handover = Handover(self._library, options, self._finish)
 
     @property
     def machine(self) -> M:
         """The state machine as applied so far. Installing a snapshot replaces it, so do not keep a reference."""
-        return self._state.machine
+        return self.state.machine
 
     # ---- links
 
@@ -268,7 +277,7 @@ class Replica(Generic[M]):
         if node in self._up:
             self._up.discard(node)
             self._outbox.link_down(node)
-            self._leadership.lost(node)
+            self.leadership.lost(node)
             self._library.disconnected(node, learner=node in self._learners)
         if reset:
             self.peer_lost(node)
@@ -276,7 +285,7 @@ class Replica(Generic[M]):
     def peer_lost(self, node: NodeId) -> None:
         """Note that the peer's process closed a link. If that peer leads, do not wait out the election timeout."""
         if node == self._library.leader:
-            self.elections.lost_leader(self._clock.now())
+            self._candidate.elections.lost_leader(self._clock.now())
 
     def _peer_joined(self, node: NodeId) -> None:
         if node in self._up:
@@ -293,11 +302,11 @@ class Replica(Generic[M]):
         """Whether a heartbeat or a reply from ``node`` is overdue. It may be queued behind a large message."""
         now = self._clock.now()
         if self._library.is_leader:
-            silent_s = now - self._leadership.contact_at(node)
-            is_counted = node in self._log.voters and node in self._up
+            silent_s = now - self.leadership.contact_at(node)
+            is_counted = node in self.log.voters and node in self._up
             return is_counted and self._options.check_quorum_s / 2 < silent_s < ARRIVING_S_MAX
-        is_overdue = now - self.elections.leader_heard_at > 1.5 * self._options.heartbeat_s
-        return is_overdue and node == self.leader and now - self._follower.heard_at < ARRIVING_S_MAX
+        is_overdue = now - self._candidate.elections.leader_heard_at > 1.5 * self._options.heartbeat_s
+        return is_overdue and node == self.leader and now - self.follower.heard_at < ARRIVING_S_MAX
 
     def bytes_arrived(self, node: NodeId) -> None:
         """Count bytes of an append or a snapshot, of any group, as contact with ``node``.
@@ -311,11 +320,7 @@ class Replica(Generic[M]):
             self._library.heard(node)
         else:
             self._candidate.heard_leader()
-            self._send(node, m.ReadProbeReply(self._library.term, m.RECEIVING))
-
-    def is_filling_link(self) -> bool:
-        """Whether this leader sends a snapshot or entries as fast as a follower takes them."""
-        return self._state.catch_up.is_sending(self._clock.now()) or self._leadership.is_filling_link()
+            self._send(node, m.Receiving(self._library.term))
 
     # ---- requests
 
@@ -324,8 +329,8 @@ class Replica(Generic[M]):
         caller then asks ``needs_turn``, and for a message of a read calls ``serve_reads``.
         """
         if isinstance(message, m.AppendReply):
-            return self._leadership.can_only_commit(sender, message) and not self._is_reconfiguring
-        return _is_of_read(message) and message.term == self._durable_term == self._library.term
+            return self.leadership.can_only_commit(sender, message) and not self._is_reconfiguring
+        return isinstance(message, m.OF_READS) and message.term == self._durable_term == self._library.term
 
     def may_receive_during_flush(self, sender: NodeId, message: m.Message) -> bool:
         """Whether ``message`` may be received while the turn's commit is written.
@@ -337,57 +342,37 @@ class Replica(Generic[M]):
             return False
         if isinstance(message, m.AppendReply):
             return message.next_index <= self._durable_index + 1 and self.may_receive_between_turns(sender, message)
-        return _is_of_read(message)
+        return isinstance(message, m.OF_READS)
 
     def needs_turn(self) -> bool:
         """Whether what was received between two turns lets a tick commit, apply what a read waits for, or must send."""
         library = self._library
         if library.is_leader:
-            return self._leadership.must_send_commit_index or library.may_commit()
+            return self.leadership.must_send_commit_index or library.may_commit()
         is_awaited = library.commit_index > library.applied_index and self._readers.awaits(library.commit_index)
-        return is_awaited or self._follower.must_request_updates
+        return is_awaited or self.follower.must_request_updates
 
     def awaits_probes(self) -> bool:
         """Whether this leader's oldest round of reads lacks its majority, so that ``serve_reads`` has no work."""
-        return self._readers.lacks_majority(self._log.voters)
+        return self._readers.lacks_majority(self.log.voters)
 
     def reads_timer(self) -> float:
         """The clock time at which a tick is due for the reads that wait."""
         if not self._library.is_leader:
             return self._readers.next_question_at()
-        return self._readers.next_timer() if self.can_serve_reads else NEVER
-
-    def confirms(self, probe: m.ReadProbe) -> bool:
-        """Whether the probe may be confirmed between two turns: its term is ours and on disk. Changes no state."""
-        return probe.term == self._durable_term == self._library.term
+        return self._readers.next_timer() if self.leadership.can_serve_reads else NEVER
 
     def take_idle_heartbeat(self, sender: NodeId, message: m.AppendEntries) -> bool:
         """Between two turns, take a heartbeat that only restarts the election timer. False if it needs a turn."""
-        is_taken = not self._readers.is_asking and self._follower.take_idle_heartbeat(sender, message)
+        is_taken = not self._readers.is_asking and self.follower.take_idle_heartbeat(sender, message)
         if is_taken:
-            self._last_tick_at = self._follower.heard_at  # Or the next tick would take the gap for a pause.
+            self.freshness.ticked_at = self.follower.heard_at  # Or the next tick would take the gap for a pause.
         return is_taken
 
     @property
     def is_term_durable(self) -> bool:
         """Whether the current term is on disk, so that messages of this term may be sent before the turn's commit."""
         return self._durable_term == self._library.term
-
-    def note_local_reader(self) -> bool:
-        """Note that a client watches here, or reads without a read index, so that the leader keeps this replica up to
-        date. Return whether the leader has yet to be told, which the next turn does.
-        """
-        self._follower.was_read = True
-        return self._follower.must_request_updates
-
-    def apply_eagerly(self) -> None:
-        """Apply committed entries at once from now on, even if no client reads here."""
-        self._follower.apply_s = 0.0
-
-    @property
-    def deferred_index(self) -> int:
-        """The index up to which entries are committed but may have been left unapplied, because no client read."""
-        return self._follower.deferred_index
 
     def propose(self, payload: bytes, ticket: Ticket) -> None:
         """Append ``payload`` if this replica leads. The ticket gets what ``StateMachine.apply`` returns for it."""
@@ -403,7 +388,7 @@ class Replica(Generic[M]):
 
     def wait_applied(self, index: int, ticket: Ticket) -> None:
         """Complete the ticket once ``index`` is applied on this node, which lets a client read its own writes."""
-        self.note_local_reader()
+        self.follower.note_local_reader()
         self._readers.await_applied(index, ticket)
 
     def add_voter(self, node: NodeId, ticket: Ticket) -> None:
@@ -422,13 +407,13 @@ class Replica(Generic[M]):
         Until the clock time ``drain_until``, the transfer waits for the entries in flight to be committed.
         """
         if self._library.is_leader:
-            self._handover.begin(target, self._log.voters, self.me, ticket, self._clock.now(), drain_until)
+            self._handover.begin(target, self.log.voters, self.me, ticket, self._clock.now(), drain_until)
         else:
             self._finish(ticket, self._not_leading())
 
     def _change(self, op: ChangeOp, node: NodeId, ticket: Ticket) -> None:
         if self._library.is_leader:
-            self._changes.begin(op, node, ticket, self._clock.now())
+            self.voter_changes.begin(op, node, ticket, self._clock.now())
         else:
             self._finish(ticket, self._not_leading())
 
@@ -442,35 +427,35 @@ class Replica(Generic[M]):
     def tick(self) -> None:
         """Do the turn's work: run timers and elections, commit and apply entries, and queue appends and probes."""
         now = self._clock.now()
-        if self._follower.must_request_updates:
-            self._follower.request_updates()
-        defers = self._follower.defers(now, is_awaited=self._readers.awaits(self._library.commit_index))
-        if not defers and self._follower.answers_first():
+        if self.follower.must_request_updates:
+            self.follower.request_updates()
+        defers = self.follower.defers(now, is_awaited=self._readers.awaits(self._library.commit_index))
+        if not defers and self.follower.answers_first():
             return
-        self._candidate.step(now, self._last_tick_at)
+        self._candidate.step(now, self.freshness.ticked_at)
         for node in self._outbox.take_resumed(now):
             if node in self._up:
                 self._library.connected(node)
         if self._library.is_leader:
-            self._changes.step(now)
+            self.voter_changes.step(now)
             if not self._handover.is_pending:
                 self._proposals.hand_over()
         has_led = self._library.is_leader
         self._library.tick(applies=not defers)
         if self._library.is_leader:
-            self._leadership.replicate(now, includes_all=self._is_reconfiguring)
+            self.leadership.replicate(now, includes_all=self._is_reconfiguring)
         elif has_led:  # No majority has answered. A pre-vote tells the followers that still hear this replica.
-            self.elections.deadline = now
-        self._handover.step(now, is_committed=self._library.commit_index >= self._log.last_index)
+            self._candidate.elections.deadline = now
+        self._handover.step(now, is_committed=self._library.commit_index >= self.log.last_index)
         self._read_step(now)
-        if not self._state.catch_up.is_empty:
-            self._changes.note_snapshots(self._state.catch_up.sent_share, now)
-            self._state.catch_up.observe(self._leadership.progress(), self._library.commit_index, now)
+        if not self.state.catch_up.is_empty:
+            self.voter_changes.note_snapshots(self.state.catch_up.sent_share, now)
+            self.state.catch_up.observe(self.leadership.progress(), self._library.commit_index, now)
         if now >= self._stragglers.due:
-            self._stragglers.observe(self._leadership.progress(), self._up, self._library.commit_index, now)
-        self._state.tick(self._library.applied_index, now)
-        self._last_tick_at = now
-        self._follower.ticked_index = self._log.last_index
+            self._stragglers.observe(self.leadership.progress(), self._up, self._library.commit_index, now)
+        self.state.tick(self._library.applied_index, now)
+        self.freshness.ticked_at = now
+        self.follower.ticked_index = self.log.last_index
 
     def advance(self) -> None:
         """While the turn's commit is written, commit and apply what does not depend on it.
@@ -482,7 +467,7 @@ class Replica(Generic[M]):
         if not library.is_leader:
             if self._readers.awaits(library.commit_index):
                 library.apply_committed()
-        elif len(self._log.voters) > 1 and library.may_commit():  # A lone voter would need no reply.
+        elif len(self.log.voters) > 1 and library.may_commit():  # A lone voter would need no reply.
             library.commit()
             assert library.commit_index <= self._durable_index, (
                 f"entry {library.commit_index} was committed, but the leader's disk ends at {self._durable_index}"
@@ -506,10 +491,10 @@ class Replica(Generic[M]):
 
     def after_commit(self, *, short_of_room: bool = False) -> None:
         """Deliver the tickets' outcomes, and write a part of a checkpoint if one is due. Call after the commit."""
-        self._durable_term = self._log.term
-        self._durable_index = self._log.last_index
+        self._durable_term = self.log.term
+        self._durable_index = self.log.last_index
         self.deliver_outcomes()
-        self._state.after_commit(self._library.applied_index, short_of_room=short_of_room)
+        self.state.after_commit(self._library.applied_index, short_of_room=short_of_room)
 
     def deliver_outcomes(self) -> None:
         """Deliver the tickets' outcomes if the term is on disk. May be called while the turn's commit is written.
@@ -522,102 +507,41 @@ class Replica(Generic[M]):
             for ticket, value, error in ends:
                 ticket.complete(value) if error is None else ticket.fail(error)
 
-    def want_checkpoint(self, index: int) -> None:
-        """Request a checkpoint that covers ``index``, unless there is one already."""
-        self._state.want_checkpoint(index)
-
-    def limit_log(self, share: float, catch_up_bytes: int, *, is_short: bool) -> None:
-        """Set the share of the state's size at which a log beyond ``Options.checkpoint_bytes`` causes a checkpoint, and
-        the most memory that the next trim may keep for peers that are catching up.
-
-        While memory ``is_short``, checkpoints are written faster, and one trims the log before a snapshot is loaded.
-        """
-        self._state.limit_log(share, catch_up_bytes, is_short=is_short)
-
-    @property
-    def log_bytes(self) -> int:
-        return self._log.size_bytes
-
-    @property
-    def log_memory_bytes(self) -> int:
-        """The estimated memory of the log, including ``catch_up_bytes``."""
-        return self._log.memory_bytes
-
-    @property
-    def catch_up_bytes(self) -> int:
-        """The estimated memory of the entries that are kept only for peers that are catching up."""
-        return self._state.catch_up_bytes
-
-    def rewrite_checkpoint(self, index: int, error: Exception) -> None:
-        """Replace the damaged checkpoint at ``index`` with one written from memory, if it is still the newest."""
-        self._state.rewrite_checkpoint(index, error)
-
-    @property
-    def has_bad_checkpoint(self) -> bool:
-        """Whether the newest checkpoint is damaged and its replacement is not durable yet."""
-        return self._state.has_bad_checkpoint
-
-    @property
-    def repairs(self) -> int:
-        """How many damaged checkpoints this replica has found."""
-        return self._state.repairs
-
-    def catch_up_counts(self) -> CatchUpCounts:
-        return CatchUpCounts(self._follower.short_appends, self._outbox.full_windows, self._state.retried_snapshots)
-
-    def open_checkpoint(self) -> CheckpointFile:
-        """Open the newest durable checkpoint. The caller closes it."""
-        return self._state.open_checkpoint()
-
-    def applied_since(self, index: int) -> list[Entry] | None:
-        """Return the applied entries after ``index``, or None if the log does not reach back that far."""
-        first = self._log.first_index
-        return self._log.entries[index + 1 - first : self.applied_index + 1 - first] if index >= first else None
-
-    def make_room(self) -> None:
-        """Remove unfinished checkpoint and snapshot files, because a commit found the disk full."""
-        self._state.make_room()
-
-    @property
-    def lacking_bytes(self) -> int:
-        """The disk space that the next checkpoint needs, if the last attempt found the disk full; otherwise 0."""
-        return self._state.lacking_bytes
-
     def has_more_work(self) -> bool:
         """Whether another turn should follow at once, because there is progress to make without any input."""
-        alone_and_behind = self._is_alone and self._log.last_index > self._library.commit_index
+        alone_and_behind = self._is_alone and self.log.last_index > self._library.commit_index
         is_due = (
-            self._follower.has_postponed_tick
-            or self._follower.must_request_updates
-            or self._leadership.must_send_commit_index
+            self.follower.has_postponed_tick
+            or self.follower.must_request_updates
+            or self.leadership.must_send_commit_index
         )
-        return alone_and_behind or self._state.has_more_work or is_due
+        return alone_and_behind or self.state.has_more_work or is_due
 
     def next_timer(self) -> float:
         """The clock time at which a tick is due even if nothing comes in."""
         heartbeat_s = self._options.heartbeat_s
-        regular = self._last_tick_at + heartbeat_s / 2
+        regular = self.freshness.ticked_at + heartbeat_s / 2
         if self._library.is_leader:
-            due = min(self._leadership.next_timer(), self.reads_timer())
+            due = min(self.leadership.next_timer(), self.reads_timer())
             return min(due, regular) if self._is_reconfiguring else due
         # The leader's next heartbeat will cause a turn anyway, so the timer needs to fire only if that is late.
-        due = min(max(regular, self._follower.heard_at + 1.25 * heartbeat_s), self._follower.apply_due)
+        due = min(max(regular, self.follower.heard_at + 1.25 * heartbeat_s), self.follower.apply_due)
         due = min(due, self.reads_timer())
-        return min(due, self.elections.deadline) if self.me in self._log.voters else due
+        return min(due, self._candidate.elections.deadline) if self.me in self.log.voters else due
 
     @property
     def _is_alone(self) -> bool:
-        return len(self._log.voters) == 1 and self._log.voters[0] == self.me
+        return len(self.log.voters) == 1 and self.log.voters[0] == self.me
 
     @property
     def _is_reconfiguring(self) -> bool:
         """Whether a leadership transfer or a change of voters is in progress, or there are learners."""
-        return self._handover.is_pending or self._changes.is_pending or not self._learners.is_empty
+        return self._handover.is_pending or self.voter_changes.is_pending or not self._learners.is_empty
 
     def _read_step(self, now: float) -> None:
         leading = self._library.is_leader
-        if leading and self.can_serve_reads:
-            self._readers.lead(self._library.term, self._library.commit_index, self._log.voters, self.me, now)
+        if leading and self.leadership.can_serve_reads:
+            self._readers.lead(self._library.term, self._library.commit_index, self.log.voters, self.me, now)
         elif not leading:
             for ticket in self._readers.follow(self._library.term, self.leader, now):
                 self._finish(ticket, no_leader())
@@ -630,9 +554,9 @@ class Replica(Generic[M]):
         match message:
             case m.AppendEntries() | m.SnapshotNotice():
                 if not self._candidate.hears_nobody:
-                    self._leadership.send(node, message)
+                    self.leadership.send(node, message)
             case m.AppendReply():
-                reply = self._follower.judge(message)
+                reply = self.follower.judge(message)
                 if reply is not None:
                     self._send(node, reply)
             case m.RequestVote() | m.Vote():
@@ -649,7 +573,7 @@ class Replica(Generic[M]):
         if kind != m.REGULAR:
             return None
         self._hit("apply.before")
-        result = self._state.apply(index, command[1:])
+        result = self.state.apply(index, command[1:])
         self._hit("apply.after")
         return result
 
@@ -657,16 +581,16 @@ class Replica(Generic[M]):
         self._role = _ROLES[new]
         now = self._clock.now()
         if new == LEADER:
-            self._leadership.became_leader()
+            self.leadership.became_leader()
             self._readers.became_leader()
         elif old == LEADER:
-            self._follower.heard_at = now
-            if self._leadership.has_committed:
-                led_until = min(self._last_tick_at, self._votes_refused_until(now))
-                self._follower.lag.deposed(self._library.commit_index, self.applied_index, led_until)
-            self._leadership.deposed()
+            self.follower.heard_at = now
+            if self.leadership.has_committed:
+                led_until = min(self.freshness.ticked_at, self.freshness.votes_refused_until(now))
+                self.follower.lag.deposed(self._library.commit_index, self.applied_index, led_until)
+            self.leadership.deposed()
             self._readers.deposed(now)
-            self._changes.deposed()
+            self.voter_changes.deposed()
             self._proposals.deposed()
 
     def _send(self, node: NodeId, message: m.Message) -> None:
@@ -675,7 +599,7 @@ class Replica(Generic[M]):
 
     def _readers_send(self, node: NodeId, message: m.Message) -> None:
         if isinstance(message, m.ReadIndexReply):
-            self._leadership.send_held_back(node, message.index)
+            self.leadership.send_held_back(node, message.index)
         self._send(node, message)
 
     def _end(self, ticket: Ticket, value: Any, error: DkvError | None) -> None:
@@ -683,18 +607,6 @@ class Replica(Generic[M]):
 
     def _finish(self, ticket: Ticket, error: DkvError | None) -> None:
         self._end(ticket, None, error)
-
-    @property
-    def elections(self) -> Elections:
-        """The election timer."""
-        return self._candidate.elections
-
-    @property
-    def can_serve_reads(self) -> bool:
-        """Whether this replica leads and has committed an entry of its own term. Only then does it know all earlier
-        commits (Raft §8).
-        """
-        return self._leadership.can_serve_reads
 
     @property
     def is_leader(self) -> bool:
@@ -706,108 +618,8 @@ class Replica(Generic[M]):
 
     @property
     def leader(self) -> NodeId | None:
-        """The current leader, or None once it is no longer heard. Everything that reports a leader uses this.
-
-        The library remembers a term's leader until the next term begins, which never happens without a majority. A
-        leader whose turns have stalled (on a full disk) sends nothing, so it assumes that the others no longer regard
-        it as their leader.
-        """
-        now = self._clock.now()
-        if self._library.is_leader:
-            stands_still = now - self._last_tick_at > self._options.check_quorum_s
-            return None if stands_still and not self._is_alone else self.me
-        return self._library.leader if self.elections.hears_leader(now) else None
-
-    @property
-    def expects_leader(self) -> bool:
-        """Whether a leader is worth waiting for: this replica has links to a majority, and has not been without a
-        leader for longer than an election with one split vote takes.
-        """
-        silent_s = self._clock.now() - self._follower.heard_at
-        is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
-        return is_recent and is_majority({self.me, *self._up}, self._log.voters)
-
-    def is_election_overdue(self, since: float) -> bool:
-        """Whether this replica has been open without a leader for longer than an election with one split vote takes.
-
-        The time before ``since`` does not count.
-        """
-        silent_s = self._clock.now() - max(self._follower.heard_at, self._opened_at, since)
-        return self.leader is None and silent_s >= 2 * self._options.election_timeout_max_s
-
-    @property
-    def has_loaded(self) -> bool:
-        """Whether this replica has applied all that its disk knew to be committed."""
-        return self.applied_index >= self._stored_commit_index
-
-    @property
-    def has_caught_up(self) -> bool:
-        """Whether this replica has applied the commit index that it first heard from a leader, or its own as one."""
-        if self.can_serve_reads:
-            return self.applied_index >= self._library.commit_index
-        return 0 <= self._follower.first_commit_index <= self.applied_index
-
-    @property
-    def state_age_s(self) -> float:
-        """How long ago this replica heard the newest commit index that it has applied. It is 0 at a working leader."""
-        now = self._clock.now()
-        if not self.is_leader or self._log.term_at(self.applied_index) != self.term:  # A new leader may lag too.
-            return now - self._follower.lag.current_at(self.applied_index)
-        worked_at = now if self.leader == self.me else self._last_tick_at
-        return now - min(worked_at, self._votes_refused_until(now))
-
-    def _votes_refused_until(self, now: float) -> float:
-        """Return until when a majority refuses to elect another leader, judging by its last replies to this one."""
-        return self._leadership.majority_heard_at(self.me, now) + self._options.election_timeout_min_s
-
-    @property
-    def current_at(self) -> float:
-        """The time before which all acknowledged writes are applied here, unless the leader's messages were delayed."""
-        age_s = self.state_age_s
-        heard_at = self._clock.now() - age_s
-        if self.can_serve_reads:
-            return heard_at
-        return min(heard_at, self._follower.lag.backlog_since) - self._stale_leader_window_s()
-
-    def _stale_leader_window_s(self) -> float:
-        """Return for how long this replica may still hear a leader after the other voters have replaced it."""
-        options = self._options
-        voters = self._log.voters
-        others = len(voters) - 1 - (self.me in voters)
-        if 2 * others <= len(voters):
-            return 0.0
-        return options.check_quorum_s + options.heartbeat_s - options.election_timeout_min_s
-
-    @property
-    def leader_heard_at(self) -> float:
-        return self._follower.heard_at
-
-    @property
-    def confirmation_s_max(self) -> float:
-        """The time within which a leader either answers a request for a read index, or steps down and falls silent."""
-        return self._options.check_quorum_s + 3 * self._options.heartbeat_s
-
-    def wants_small_entry(self) -> bool:
-        """Whether one or two more entries would let a checkpoint free much of the disk."""
-        return self._state.has_large_base(self.applied_index)
-
-    def last_unapplied_payload(self) -> bytes | None:
-        """Return the newest payload in the log, or None if this replica has applied it."""
-        for index in range(self._log.last_index, self.applied_index, -1):
-            command = self._log.entry(index).command
-            if command[0] == m.REGULAR:
-                return command[1:]
-        return None
-
-    def led_until(self, now: float) -> float:
-        """Return the time until which the group counts as having a leader with a majority, if no further message
-        arrives.
-        """
-        heard_at = (
-            self._leadership.majority_heard_at(self.me, now) if self.is_leader else self.elections.leader_heard_at
-        )
-        # A majority replies to heartbeats at least twice in ``check_quorum_s``.
-        return heard_at + max(self._options.election_timeout_min_s, self._options.check_quorum_s / 2)
+        """The current leader, or None once it is no longer heard."""
+        return self.freshness.leader
 
     @property
     def applied_index(self) -> int:
@@ -815,31 +627,7 @@ class Replica(Generic[M]):
 
     @property
     def voters(self) -> tuple[NodeId, ...]:
-        return self._log.voters
-
-    @property
-    def changing(self) -> NodeId | None:
-        """A node that this leader is adding or removing, if any."""
-        return self._changes.node
-
-    @property
-    def is_committing_change(self) -> bool:
-        """Whether this leader is committing a change of the voters, and would refuse a removal."""
-        return self._changes.is_pending
-
-    def backlogs(self) -> list[PeerBacklog]:
-        """At a leader, return what is left to send to each peer that answers, and is a learner or far behind."""
-        found = []
-        for node, peer in self._leadership.progress().items():
-            if node not in self._up:
-                continue
-            snapshot = self._state.catch_up.backlog(node)
-            if snapshot is not None:
-                unsent_bytes, index = snapshot
-                found.append(PeerBacklog(node, unsent_bytes + self._log.bytes_after(index), has_snapshot=True))
-            elif peer.answered_within(SILENT_S) and (node in self._learners or peer.lag_s > CAUGHT_UP_LAG_S):
-                found.append(PeerBacklog(node, peer.lag_bytes, has_snapshot=False))
-        return found
+        return self.log.voters
 
     def close(self, error: DkvError) -> Iterator[None]:
         """Fail waiting readers with ``error``, and return an iterator that frees the state in steps. The replica must
@@ -847,22 +635,22 @@ class Replica(Generic[M]):
         """
         for ticket in self._readers.abandon():
             ticket.fail(error)
-        return self._state.close()
+        return self.state.close()
 
     def role(self) -> Role:
-        if self._removed and self.me not in self._log.voters and not self.is_still_member():
+        if self._removed and self.me not in self.log.voters and not self._is_still_member():
             return Role.REMOVED
-        if self.me not in self._log.voters:
+        if self.me not in self.log.voters:
             return Role.LEARNER
         return Role.FOLLOWER if self._role is Role.LEADER and self.leader is None else self._role
 
     def status(self) -> ReplicaStatus:
         """Return the replica's whole status. Too slow for hot paths."""
         library = self._library
-        log = self._log
+        log = self.log
         now = self._clock.now()
         leader = self.leader
-        heard_at = self._last_tick_at if library.is_leader else self._follower.heard_at
+        heard_at = self.freshness.ticked_at if library.is_leader else self.follower.heard_at
         return ReplicaStatus(
             group=self.group,
             me=self.me,
@@ -875,14 +663,17 @@ class Replica(Generic[M]):
             commit_index=library.commit_index,
             applied_index=library.applied_index,
             log_bytes=log.size_bytes,
-            checkpoint_index=self._state.checkpoint_index,
+            checkpoint_index=self.state.checkpoint_index,
             voters=log.voters,
             learners=self._learners.all(),
-            peers=self._leadership.progress(),
-            can_serve_reads=self.can_serve_reads,
+            peers=self.leadership.progress(),
+            can_serve_reads=self.leadership.can_serve_reads,
             leader_contact_s=0.0 if leader == self.me else now - heard_at,
-            applied_count=self._state.applied_count,
-            is_receiving=self._state.is_receiving,
-            snapshot_progress_bytes=self._state.snapshot_progress_bytes,
+            applied_count=self.state.applied_count,
+            is_receiving=self.state.is_receiving,
+            snapshot_progress_bytes=self.state.snapshot_progress_bytes,
             stragglers=self._stragglers.at(now) if library.is_leader else (),
+            catch_up=CatchUpCounts(
+                self.follower.short_appends, self._outbox.full_windows, self.state.retried_snapshots
+            ),
         )

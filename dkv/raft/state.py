@@ -111,7 +111,7 @@ class Checkpointing:
         self.log_share: float = LOG_SHARE
         self.catch_up_bytes_max = sys.maxsize
         self.is_short_of_memory = False
-        """What the node's budget of memory allows: see ``Replica.limit_log``."""
+        """What the node's budget of memory allows: see ``State.limit_log``."""
         self.wanted_index = 0
         """The index that a checkpoint is to cover, for a backup or to free memory."""
         self.is_bad = False
@@ -483,15 +483,22 @@ class State(Generic[M]):
                 return
 
     def limit_log(self, share: float, catch_up_bytes: int, *, is_short: bool) -> None:
+        """Set the share of the state's size at which a log beyond ``Options.checkpoint_bytes`` causes a checkpoint, and
+        the most memory that the next trim may keep for peers that are catching up.
+
+        While memory ``is_short``, checkpoints are written faster, and one trims the log before a snapshot is loaded.
+        """
         self._checkpointing.is_short_of_memory = is_short
         self._checkpointing.log_share = share
         self._checkpointing.catch_up_bytes_max = catch_up_bytes
 
     @property
     def catch_up_bytes(self) -> int:
+        """The estimated memory of the entries that are kept only for peers that are catching up."""
         return self._checkpointing.catch_up_bytes
 
     def has_large_base(self, applied_index: int) -> bool:
+        """Whether one or two more entries would let a checkpoint free much of the disk."""
         return self._checkpointing.has_large_base(applied_index, self.machine.size_bytes)
 
     def make_room(self) -> None:
@@ -558,6 +565,7 @@ class State(Generic[M]):
 
     @property
     def has_bad_checkpoint(self) -> bool:
+        """Whether the newest checkpoint is damaged and its replacement is not durable yet."""
         return self._checkpointing.is_bad
 
     def rewrite_checkpoint(self, index: int, error: Exception) -> None:

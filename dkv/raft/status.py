@@ -102,6 +102,7 @@ class ReplicaStatus:
     """Whether a snapshot is being received, because the leader's log begins after the end of this one."""
     snapshot_progress_bytes: tuple[int, int] = (0, 0)
     """How much of that snapshot has arrived, and its size, while that is known."""
+    catch_up: CatchUpCounts = CatchUpCounts(0, 0, 0)
     stragglers: tuple[NodeId, ...] = ()
     """At a leader, the peers that answer and have long been behind."""
 

@@ -5,7 +5,7 @@ count. An entry cannot be split, so the last append may overshoot the limit.
 
 Bytes in flight are first on the link, and then wait for the follower's disk. A catch-up keeps few on the link, where
 they delay other traffic. A slow disk needs many, because one flush takes all that have arrived. So the two are counted
-apart, by *receipts* (``messages.RECEIPT``). This module does no I/O.
+apart, by *receipts* (``messages.Receipt``). This module does no I/O.
 """
 
 from __future__ import annotations

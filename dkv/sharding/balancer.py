@@ -96,7 +96,7 @@ class Balancer:
 
     async def run(self) -> None:
         while True:
-            if self._home.replica.can_serve_reads:
+            if self._home.replica.leadership.can_serve_reads:
                 try:
                     await self._poll()
                 except DkvError as error:
@@ -110,7 +110,7 @@ class Balancer:
     async def run_unsharded(self, links: LinkMonitor) -> None:
         """Take the place of ``run`` until the cluster is sharded."""
         while self._avoids_cuts and not self._routing.table.version:
-            if self._home.replica.can_serve_reads and (links.has_doubts or self.unstable):
+            if self._home.replica.leadership.can_serve_reads and (links.has_doubts or self.unstable):
                 try:
                     await self._poll_unsharded()
                 except DkvError as error:

@@ -130,7 +130,7 @@ class LocalGroup:
             self._bytes_before_moves = max(self._bytes_before_moves, size_bytes)
         elif phase is Phase.DONE and size_bytes < self._bytes_before_moves // 2:
             self._bytes_before_moves = 0
-            self.replica.want_checkpoint(self.replica.applied_index)
+            self.replica.state.want_checkpoint(self.replica.applied_index)
 
     def fail_waiting(self, why: Callable[[], DkvError]) -> None:
         """Fail all waiting requests with the error that ``why`` makes."""

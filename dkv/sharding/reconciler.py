@@ -148,14 +148,14 @@ class Reconciler:
             elif group != HOME and not is_host and self._is_unclosed(group):
                 self._begin(group, "replica", partial(self._close, group))
         for local in routing.local.values():
-            if local.replica.can_serve_reads:
+            if local.replica.leadership.can_serve_reads:
                 self._lead(local, now)
 
     def _lead(self, local: LocalGroup, now: float) -> None:
         group = local.id
         table = self._routing.table
         replica = local.replica
-        if group != HOME and (set(replica.voters) != set(table.groups[group].replicas) or replica.changing):
+        if group != HOME and (set(replica.voters) != set(table.groups[group].replicas) or replica.voter_changes.node):
             self._begin(group, "voters", partial(self._duties.change_voters, local))
         if table.move is not None and table.move.source == group and _ended_epoch(local) < table.move.epoch:
             self._begin(group, "move", partial(self._duties.move, local, table.move))
@@ -232,7 +232,7 @@ class Reconciler:
         led = {
             group: self._group_report(local)
             for group, local in self._routing.local.items()
-            if local.replica.can_serve_reads
+            if local.replica.leadership.can_serve_reads
         }
         is_fit = self._host.space.room() is Room.ALL and not self._is_stopping and not self.is_leaving()
         links = self._link_monitor
@@ -263,7 +263,7 @@ class Reconciler:
             leader=replica.me,
             term=replica.term,
             voters=replica.voters,
-            is_steady=replica.changing is None and (local.id, "voters") not in self._running,
+            is_steady=replica.voter_changes.node is None and (local.id, "voters") not in self._running,
             heirs=tuple(filter(self._routing.rpc.reaches, status.caught_up)),
             version=self._routing.table.version,
             epoch=_ended_epoch(local),
@@ -310,7 +310,7 @@ class LeaderDuties:
         caught_up = local.replica.status().caught_up
         missing = [node for node in wanted if node not in voters]
         spare = [node for node in voters if node not in wanted]
-        if (learner := replica.changing) is not None:
+        if (learner := replica.voter_changes.node) is not None:
             if learner not in wanted and learner not in voters:
                 await self._host.remove_voter(group, learner, self._deadline())
         elif missing:

@@ -115,7 +115,7 @@ class Routing:
     def remove(self, group: GroupId) -> LocalGroup:
         """Take this node's replica of the group out of ``local``."""
         removed = self.local.pop(group)
-        self._repairs_of_removed += removed.replica.repairs
+        self._repairs_of_removed += removed.replica.state.repairs
         return removed
 
     @property
@@ -123,7 +123,7 @@ class Routing:
         """How many damaged checkpoints this node's replicas have rewritten, including replicas that were removed
         since.
         """
-        return self._repairs_of_removed + sum([local.replica.repairs for local in self.local.values()])
+        return self._repairs_of_removed + sum([local.replica.state.repairs for local in self.local.values()])
 
     # ---- slots
 

@@ -99,11 +99,11 @@ class Startup:
         replica = self._routing.local[group].replica
         if group == HOME and replica.leader is None:
             return "waits for a leader"
-        if replica.has_caught_up:
+        if replica.freshness.has_caught_up:
             return None
         if replica.leader is not None:
             return "is catching up"
-        return None if replica.is_election_overdue(self._in_contact_since) else "waits for a leader"
+        return None if replica.freshness.is_election_overdue(self._in_contact_since) else "waits for a leader"
 
     def _hosted(self) -> list[GroupId]:
         routing = self._routing
@@ -112,7 +112,7 @@ class Startup:
 
     def _is_loaded(self, group: GroupId) -> bool:
         local = self._routing.local.get(group)
-        return local is not None and local.replica.has_loaded
+        return local is not None and local.replica.freshness.has_loaded
 
     def _has_loaded(self) -> bool:
         """Whether all replicas have loaded that need no other node for it. To open a closed one takes a majority."""

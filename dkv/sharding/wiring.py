@@ -124,7 +124,7 @@ class Sharding:
         self.routing.follow()
         # Get home's entries promptly: writers of the moving slots wait for the next table.
         if self.routing.table.move is not None:
-            home.note_local_reader()
+            home.follower.note_local_reader()
         self.revocation.follow()
         now = self._dependencies.clock.now()
         if self.host.pacing.is_due(now):
@@ -137,7 +137,7 @@ class Sharding:
             self.balancer.wake()
         if not self._has_begun:
             self._has_begun = True
-            home.apply_eagerly()  # All groups depend on home's placement table and access tokens.
+            home.follower.apply_s = 0.0  # All groups depend on home's placement table and access tokens.
             self.tasks.spawn(self.reconciler.run())
             self.tasks.spawn(self.balancer.run())
             for call in self._when_sharded:

@@ -119,7 +119,7 @@ class Writes:
         Only then does it know which slots its group owns. Raises ``NotLeader`` or ``NoLeader`` unless it is the leader.
         """
         local = self._routing.led(group)
-        if not local.replica.can_serve_reads:
+        if not local.replica.leadership.can_serve_reads:
             await local.store.read((), Level.LINEARIZABLE, deadline=deadline)
         return local
 

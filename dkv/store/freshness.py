@@ -4,11 +4,11 @@ A state is *current as of* a time if it has every write that was acknowledged be
 that arrives at T is answered only from a state that is current as of T - ``freshness``. There are two ways to know:
 
 - *Confirmed*: a read index that was asked for at some time is applied. This holds whatever the network does.
-- *Estimated*: ``Replica.current_at``, which assumes that messages were not delayed. A follower relies on it only while
-  it hears no leader that could confirm, and not if its messages are known to be late.
+- *Estimated*: ``Freshness.current_at``, which assumes that messages were not delayed. A follower relies on it only
+  while it hears no leader that could confirm, and not if its messages are known to be late.
 
-Messages are late if the leader is still heard ``Replica.confirmation_s_max`` after a request that it has not answered.
-A leader without a majority does not answer either, but it has fallen silent by then.
+Messages are late if the leader is still heard ``Freshness.confirmation_s_max`` after a request that it has not
+answered. A leader without a majority does not answer either, but it has fallen silent by then.
 """
 
 from __future__ import annotations
@@ -60,19 +60,19 @@ class FreshReads:
             if can_confirm and now - self._confirmed_at > REFRESH_FRACTION * freshness_s:
                 self._refresh()
             return True
-        if not can_confirm or replica.state_age_s > freshness_s:
+        if not can_confirm or replica.freshness.state_age_s > freshness_s:
             raise _too_old(freshness_s)
         self._refresh()
-        wait_s = min(replica.confirmation_s_max, (read.deadline - now) / 2)
+        wait_s = min(replica.freshness.confirmation_s_max, (read.deadline - now) / 2)
         self._await_index(_Confirmation(lambda error: self._end_wait(read, now, error)), now + wait_s)
         return False
 
     def _current_at(self, *, may_estimate: bool) -> float:
         """Return the latest time as of which the state is known to be current."""
         replica = self._replica
-        are_messages_late = replica.leader_heard_at - self._asking_since > replica.confirmation_s_max
+        are_messages_late = replica.follower.heard_at - self._asking_since > replica.freshness.confirmation_s_max
         if may_estimate and not are_messages_late:
-            return max(self._confirmed_at, replica.current_at)
+            return max(self._confirmed_at, replica.freshness.current_at)
         return self._confirmed_at
 
     def _end_wait(self, read: Read, arrived_at: float, error: DkvError | None) -> None:
@@ -81,7 +81,7 @@ class FreshReads:
         if error is None:
             self._confirmed_at = max(self._confirmed_at, arrived_at)
         now = self._clock.now()
-        is_silent = now - self._replica.leader_heard_at > max(SILENCE_S, SILENT_FRACTION * (now - arrived_at))
+        is_silent = now - self._replica.follower.heard_at > max(SILENCE_S, SILENT_FRACTION * (now - arrived_at))
         if self._current_at(may_estimate=is_silent or self._replica.leader is None) >= arrived_at - read.freshness_s:
             read.freshness_s = None  # It is satisfied, and is not checked again.
             read.complete(None)
@@ -103,7 +103,7 @@ class FreshReads:
         self._is_refreshing = False
         if error is None:
             self._confirmed_at = max(self._confirmed_at, asked_at)
-        if error is None and self._clock.now() - asked_at <= self._replica.confirmation_s_max:
+        if error is None and self._clock.now() - asked_at <= self._replica.freshness.confirmation_s_max:
             self._asking_since = NEVER
         elif error is None or isinstance(error, NoLeader | Timeout):  # Any other error says that the replica is closed.
             self._refresh()

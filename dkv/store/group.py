@@ -280,7 +280,7 @@ class GroupStore:
         return None if leader is None else leader.id
 
     def expects_leader(self) -> bool:
-        return self._replica.expects_leader
+        return self._replica.freshness.expects_leader
 
     def write_queue(self, commands: Sequence[Command], group: GroupId) -> GroupStore | None:
         """See ``Keys.write_queue``. Also returns None when memory, disk or the queue is nearly full, because a
@@ -433,7 +433,7 @@ class GroupStore:
 
     def note_local_reader(self) -> None:
         """Have the leader keep this replica up to date from now on, because a request here needs the next entries."""
-        if self._replica.note_local_reader():
+        if self._replica.follower.note_local_reader():
             self._host.wake(self._group)
 
     def begin_index(self, ticket: Ticket, *, deadline: float) -> Waiter:
@@ -461,7 +461,7 @@ class GroupStore:
         applied_index = self._replica.applied_index
         needed = read.min_index
         if read.level is _NONE and self._host.phase is _IDLE:  # A stalled turn would apply nothing.
-            needed = max(needed, self._replica.deferred_index)
+            needed = max(needed, self._replica.follower.deferred_index)
         if needed > applied_index:
             self._host.begin_wait_applied(self._group, needed, read.deadline, read)
             return

@@ -62,7 +62,7 @@ class Timekeeper:
         now = self._clock.now()
         if now >= self._check_contact_at:
             self._check_contact_at = now + CONTACT_CHECK_S
-            self._led_time.run_until(replica.led_until(now), now)
+            self._led_time.run_until(replica.freshness.led_until(now), now)
         led_now = self._led_time.at(now)
         leads = replica.is_leader
         if leads and replica.term != self._led_term:
@@ -76,7 +76,7 @@ class Timekeeper:
         Its proposer may have been behind this node's estimate, and may have granted a lock by its own time.
         """
         machine = replica.machine
-        payload = replica.last_unapplied_payload()
+        payload = replica.log.last_payload_after(replica.applied_index)
         self._log_clock.follow(machine.applied_index, machine.clock_ms, led_now, leads=False)
         if payload is not None:
             self._log_clock.set(max(machine.clock_ms, decode_batch(payload).time_ms), led_now)
@@ -93,7 +93,7 @@ class Timekeeper:
             return NEVER
         machine = replica.machine
         expiry_ms = machine.next_expiry_ms()
-        if expiry_ms is None and not replica.wants_small_entry():
+        if expiry_ms is None and not replica.state.has_large_base(replica.applied_index):
             return NEVER
         now = self._clock.now()
         due_ms = machine.clock_ms + CLOCK_PERIOD_MS

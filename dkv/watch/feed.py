@@ -166,7 +166,7 @@ class Feed:
         """See ``waits.Source``."""
         if self._groups is not None:
             return await self._groups.read_key(key, deadline)
-        self._replica.note_local_reader()  # A wait for the key's next change follows.
+        self._replica.follower.note_local_reader()  # A wait for the key's next change follows.
         read = await self._store.read((key,), Level.LINEARIZABLE, deadline=deadline)
         if self._groups is not None:  # The cluster was sharded meanwhile, so the index may be no revision.
             raise elsewhere()
@@ -187,10 +187,10 @@ class Feed:
 
     def _after_turn(self) -> None:
         if self._on_home_news is not None:
-            self._replica.note_local_reader()
+            self._replica.follower.note_local_reader()
             self._on_home_news()
         if is_watched := self._followers and self.audience():
-            self._replica.note_local_reader()
+            self._replica.follower.note_local_reader()
         if self._groups is not None:
             self._groups.follow()
         if is_watched or self._groups is not None:

@@ -31,6 +31,7 @@ class MemoryReplica:
 
     def __init__(self, me: NodeId) -> None:
         self.group = 1
+        self.state = self.log = self.follower = self.freshness = self.voter_changes = self  # It is all its parts too.
         self.me = me
         self.machine = KeyValue()
         self.role = Role.LEADER
@@ -41,7 +42,7 @@ class MemoryReplica:
         self.contact_s: dict[NodeId, float] = {}
         self.match_index: dict[NodeId, int] = {}
         self.leader_contact_s = self.state_age_s = 0.0
-        self.current_at = self.leader_heard_at = float("-inf")
+        self.current_at = self.heard_at = float("-inf")
         self.confirmation_s_max = 1.5
         self.hold = False
         self.refusal: DkvError | None = None
@@ -60,7 +61,7 @@ class MemoryReplica:
         self.role, self.leader = Role.FOLLOWER, leader
 
     deferred_index = 0
-    is_committing_change = False
+    is_pending = False
 
     def note_local_reader(self) -> None:
         pass
@@ -125,10 +126,10 @@ class MemoryReplica:
             for reader in readers:
                 reader.complete(self.last_index)
 
-    def wants_small_entry(self) -> bool:
+    def has_large_base(self, applied_index: int) -> bool:
         return False
 
-    def last_unapplied_payload(self) -> bytes | None:
+    def last_payload_after(self, index: int) -> bytes | None:
         return None
 
     def led_until(self, now: float) -> float:

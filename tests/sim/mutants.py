@@ -29,6 +29,7 @@ from dkv.raft import outbox, pysyncobj_engine, replica
 from dkv.raft.configuration import decode_change, encode_change
 from dkv.raft.contracts import NodeId
 from dkv.raft.guard import Guard
+from dkv.raft.leader import Leader
 from dkv.raft.membership_change import Changes
 from dkv.raft.messages import CONFIGURATION
 from dkv.raft.read_index import Readers, ReadRounds
@@ -189,7 +190,7 @@ MUTANTS = (
     Mutant(
         "a read waits for the term's first entry",
         "tcp",
-        ((Replica, "can_serve_reads", property(lambda s: s.is_leader)),),
+        ((Leader, "can_serve_reads", property(lambda s: s._library.is_leader)),),
     ),
     Mutant(
         "a read waits until its index is applied",

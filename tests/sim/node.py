@@ -68,7 +68,7 @@ class Node:
             options=world.options,
             background=self._background,
         )
-        self.replica.limit_log(LOG_SHARE, sys.maxsize, is_short=world.seed % 4 == 3)
+        self.replica.state.limit_log(LOG_SHARE, sys.maxsize, is_short=world.seed % 4 == 3)
 
     # ---- what a host does
 

@@ -223,7 +223,7 @@ class Stage:
 
     def elections(self, me: NodeId) -> Elections:
         """Its election timer, for stories that cannot wait."""
-        return self[me].elections
+        return self[me]._candidate.elections
 
     def elect(self, me: NodeId, *electors: NodeId) -> None:
         """At this very moment ``me`` stands, and ``electors`` vote; all others are not asked."""

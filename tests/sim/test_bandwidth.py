@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from dkv.raft.messages import RECEIVING, ReadProbeReply, name_of
+from dkv.raft.messages import Receiving, name_of
 from dkv.raft.options import Options
 from tests.sim.stage import STEP_S, A, Ask, B, C, D, Stage
 
@@ -56,7 +56,7 @@ def test_a_write_that_outlasts_the_election_timeout_causes_no_election():
     stage.run_limited(4, 200_000)
     assert not write.ended
     assert stage[B].leader == A
-    assert stage[B].state_age_s > 3.9
+    assert stage[B].freshness.state_age_s > 3.9
     stage.run_limited(1, 200_000)
     assert write.succeeded
     assert stage[A].term == 1
@@ -67,7 +67,7 @@ def test_arriving_bytes_confirm_no_read():
     stage.isolate(A)
     read = stage.read(A, "k")
     stage.turn(A)
-    stage[A].receive(B, ReadProbeReply(1, RECEIVING))
+    stage[A].receive(B, Receiving(1))
     stage.run(0.7, A)
     stage[A].bytes_arrived(C)
     stage.run(0.7, A)
@@ -90,16 +90,16 @@ def test_a_returning_follower_gets_each_entry_once_through_a_short_queue():
     stage.fill(100, 100_000)
     stage.enter(C)
     stage.run_limited(2, 2_500_000)
-    (backlog,) = stage[A].backlogs()
+    (backlog,) = stage[A].leadership.backlogs()
     assert backlog.remaining_bytes == pytest.approx(5_000_000, rel=0.15)
     assert stage[A].status().caught_up == (B,), "C lacks few entries, but they are large"
-    assert stage[A].is_filling_link()
+    assert stage[A].leadership.is_filling_link()
     stage.run_limited(2.5, 2_500_000)
     assert stage[C].applied_index == stage[A].applied_index
     assert stage.bytes_sent[A, C] < 10_100_000
     assert stage.longest_queue_bytes < 800_000
-    assert not stage[A].backlogs()
-    assert not stage[A].is_filling_link()
+    assert not stage[A].leadership.backlogs()
+    assert not stage[A].leadership.is_filling_link()
 
 
 def test_a_follower_gets_a_whole_window_during_one_slow_flush():

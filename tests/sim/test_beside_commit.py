@@ -64,7 +64,7 @@ def test_a_lone_voter_waits_for_its_own_disk():
 
 
 def test_a_follower_that_reads_is_told_of_a_commit_without_the_leaders_flush(stage):
-    stage[B].note_local_reader()
+    stage[B].follower.note_local_reader()
     stage.write(A, "colour", "green")
     stage.turn(A)
     stage.deliver(A, B)

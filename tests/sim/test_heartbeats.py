@@ -66,19 +66,22 @@ def test_a_leader_that_is_cut_off_while_idle_steps_down_in_time():
 def test_only_a_heartbeat_without_news_needs_no_turn():
     stage = idle()
     follower, term, index = stage[B], stage[A].term, stage[A].applied_index
-    heartbeat, deadline = AppendEntries(term, index, term, index, [], quiet=True), follower.elections.deadline
+    heartbeat, deadline = (
+        AppendEntries(term, index, term, index, [], quiet=True),
+        follower._candidate.elections.deadline,
+    )
     for field in ("term", "previous_index", "previous_term", "commit_index", "acknowledged_index", "quiet"):
         changed = structs.replace(heartbeat, **{field: field != "quiet" and getattr(heartbeat, field) + 1})
         assert not follower.take_idle_heartbeat(A, changed), field
     assert not follower.take_idle_heartbeat(C, heartbeat)
-    stage[C].apply_eagerly()
+    stage[C].follower.apply_s = 0.0
     assert not stage[C].take_idle_heartbeat(A, heartbeat)
-    assert follower.elections.deadline == deadline
+    assert follower._candidate.elections.deadline == deadline
     for _ in range(20):
         stage.time += HEARTBEAT_S
         assert follower.take_idle_heartbeat(A, heartbeat)
-    deadline = follower.elections.deadline
+    deadline = follower._candidate.elections.deadline
     stage.turn(B)
-    assert (follower.leader, follower.elections.deadline) == (A, deadline)
+    assert (follower.leader, follower._candidate.elections.deadline) == (A, deadline)
     follower.peer_lost(A)
     assert not follower.take_idle_heartbeat(A, heartbeat)

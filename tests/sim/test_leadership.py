@@ -18,7 +18,7 @@ def led_by_a(*others: str) -> Stage:
     stage = Stage(A, *others)
     stage.elect(A, *others)
     stage.run(0.5)
-    assert stage[A].can_serve_reads
+    assert stage[A].leadership.can_serve_reads
     return stage
 
 
@@ -320,12 +320,12 @@ def test_the_state_of_a_leader_ages_once_another_may_be_elected() -> None:
     stage = led_by_a(B, C)
     for _ in range(100):
         stage.run(STEP_S)
-        assert stage[A].state_age_s == 0
+        assert stage[A].freshness.state_age_s == 0
     stage.isolate(A)
     rival_at = stage.time + OPTIONS.election_timeout_min_s
     for _ in range(100):
         stage.run(STEP_S)
-        assert stage[A].state_age_s >= stage.time - rival_at
+        assert stage[A].freshness.state_age_s >= stage.time - rival_at
     assert not stage[A].is_leader
 
 

@@ -58,7 +58,7 @@ def test_one_voter_never_confirms_before_its_own_disk_has_it() -> None:
     stage = led_by_a()
     write = stage.write(A, "x")
     stage[A].tick()
-    stage[A].settle()
+    stage[A].after_commit()
     assert not write.ended
     stage.run(0.2)
     assert write.succeeded

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from dkv.raft.host import _is_of_durable_term
 from dkv.raft.messages import AppendReply, HigherTerm, ReadProbe, decode
 from tests.sim.stage import OPTIONS, A, Ask, B, C, D, E, Stage
 
@@ -132,12 +133,12 @@ def test_reads_at_one_follower_do_not_put_off_the_heartbeat():
 def test_a_follower_at_which_a_client_watches_is_kept_level():
     stage = busy()
     assert stage[C].applied_index < stage[A].applied_index
-    assert stage[C].note_local_reader()
+    assert stage[C].follower.note_local_reader()
     assert stage[C].has_more_work()
     stage.turn(C)
     stage.talk(A, B, C)
     assert stage[C].applied_index == stage[A].applied_index
-    assert not stage[C].note_local_reader()
+    assert not stage[C].follower.note_local_reader()
     for _ in range(30):
         round_of(stage)
         assert stage[C].applied_index == stage[A].applied_index
@@ -151,16 +152,20 @@ def test_the_leadership_goes_at_once_to_a_follower_that_was_left_out():
     assert stage[C].is_leader
 
 
-def test_a_follower_of_an_older_version_is_never_patient():
+def test_a_follower_of_an_older_version_is_never_lazy():
     assert decode(b"\x95\x02\x07\x09\xc3\xc2") == AppendReply(7, 9, success=True, reset=False, lazy=False)
 
 
 def test_a_probe_is_confirmed_without_a_turn_only_in_the_term_that_is_on_disk():
     stage = busy()
     term = stage[A].term
-    assert [stage[B].confirms(ReadProbe(each, 1)) for each in (term - 1, term, term + 1)] == [False, True, False]
+    assert [_is_of_durable_term(ReadProbe(each, 1), stage[B]) for each in (term - 1, term, term + 1)] == [
+        False,
+        True,
+        False,
+    ]
     stage[B].receive(C, HigherTerm(term + 1))
-    assert not any(stage[B].confirms(ReadProbe(each, 1)) for each in (term, term + 1))
+    assert not any(_is_of_durable_term(ReadProbe(each, 1), stage[B]) for each in (term, term + 1))
 
 
 def test_only_the_reply_that_completes_a_majority_needs_a_turn():
@@ -182,12 +187,12 @@ def test_a_follower_at_which_nobody_reads_applies_in_portions_and_at_once_for_a_
     stage = busy()
     applied = {round_of(stage) and stage[B].applied_index for _ in range(40)}
     assert len(applied) in (2, 3, 4)
-    while stage[B].deferred_index <= stage[B].applied_index:
+    while stage[B].follower.deferred_index <= stage[B].applied_index:
         round_of(stage)
     assert stage[B].next_timer() <= stage.time + 2 * OPTIONS.apply_s
-    stage[B].note_local_reader()
+    stage[B].follower.note_local_reader()
     stage.turn(B)
-    assert stage[B].applied_index >= stage[B].deferred_index
+    assert stage[B].applied_index >= stage[B].follower.deferred_index
     stage = busy()
-    stage[B].apply_eagerly()
+    stage[B].follower.apply_s = 0.0
     assert len({round_of(stage) and stage[B].applied_index for _ in range(40)}) > 30

@@ -86,6 +86,6 @@ def test_an_idle_leader_appends_small_entries_while_its_checkpoints_want_them():
     stage.set(A, "large")
     stage.idle(3)
     wanted_index = stage[A].applied_index + 2
-    stage[A].wants_small_entry = lambda: stage[A].applied_index < wanted_index
+    stage[A].state.has_large_base = lambda applied_index: applied_index < wanted_index
     stage.idle(6)
     assert [stage[me].applied_index for me in (A, B, C)] == [wanted_index] * 3

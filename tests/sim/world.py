@@ -338,7 +338,7 @@ class World:
 
     def check_counted(self, replica: Replica[WatchedMachine]) -> None:
         """The library asks and counts those who vote by the log, no others: ``Guard.accepts_vote`` rests on it."""
-        voters, others = replica._log.voters, replica._library.others
+        voters, others = replica.log.voters, replica._library.others
         if others != set(voters) - {replica.me}:
             raise Violation(f"{replica.me}: the library counts {sorted(others)}, the log says {voters}")
 
@@ -452,7 +452,7 @@ class World:
         raise Violation(f"LIVENESS: no agreement within {PEACE_S} s of peace")
 
     def _everybody_is_level(self) -> bool:
-        leaders = [node.replica for node in self.nodes.values() if node.replica.can_serve_reads]
+        leaders = [node.replica for node in self.nodes.values() if node.replica.leadership.can_serve_reads]
         if not leaders or self.damages.unmended:
             return False
         newest = max(leaders, key=lambda replica: replica.term).status()

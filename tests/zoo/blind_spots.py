@@ -31,7 +31,7 @@ _MUTANTS = (
         before(
             "return message.next_index <=",
             "if self.is_leader and message.success and message.next_index > self._durable_index + 1 and ACTS('*'):",
-            "    self._durable_index = self._log.last_index",
+            "    self._durable_index = self.log.last_index",
             depth=2,
         ),
     ),

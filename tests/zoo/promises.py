@@ -58,10 +58,10 @@ _MUTANTS = (
         "Keys and locks expire during an outage, in which nobody could renew them.",
         Timekeeper,
         "follow",
-        ("replica.led_until(now)", "NEVER"),
+        ("replica.freshness.led_until(now)", "NEVER"),
         before(
             "self._led_time.run_until(",
-            "if replica.led_until(now) <= now:",
+            "if replica.freshness.led_until(now) <= now:",
             "    ACTS(*machine.locks._locks, *machine._rows.expiries.due(2**62, 2**62))",
             depth=2,
         ),
@@ -126,7 +126,8 @@ _MUTANTS = (
         (
             "now = self._clock.now()",
             "now = self._clock.now()\n"
-            "    if replica.leader is None and replica.state_age_s > freshness_s and ACTS(*(read.keys or '*')):\n"
+            "    is_too_old = replica.leader is None and replica.freshness.state_age_s > freshness_s\n"
+            "    if is_too_old and ACTS(*(read.keys or '*')):\n"
             "        return True",
         ),
     ),

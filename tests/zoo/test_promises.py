@@ -133,7 +133,7 @@ async def min_index_ignored(node):
 
 async def leaderless_node_counts_as_fresh(node):
     node.replica.follow(None)
-    node.replica.state_age_s = 60
+    node.replica.freshness.state_age_s = 60
     return (await node.ask("GET", "/v1/kv/a?level=none&freshness=1s")).status == 504
 
 

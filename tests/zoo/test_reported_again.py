@@ -268,7 +268,7 @@ def snapshot_has_uncommitted_voters() -> bool:
     write_keys(stage, A, 10)
     stage.isolate(A)
     stage[A].remove_voter(B, Ask())
-    stage[A].want_checkpoint(stage[A].applied_index)
+    stage[A].state.want_checkpoint(stage[A].applied_index)
     stage.run(0.3)
     stage.enter(C)
     stage.elect(B, C)

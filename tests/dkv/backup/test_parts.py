@@ -30,8 +30,9 @@ def machine():
 @pytest.fixture
 def ask(machine):
     local, handlers = Mock(id=1, ownership=entries.Ownership(), store=AsyncMock()), {}
-    local.replica = Mock(machine=machine, applied_index=2, applied_since=lambda index: [Entry(COMMAND, 2, 1)])
-    local.replica.has_bad_checkpoint = False
+    local.replica = Mock(machine=machine, applied_index=2)
+    local.replica.log.between.return_value = [Entry(COMMAND, 2, 1)]
+    local.replica.state.has_bad_checkpoint = False
     local.replica.status().checkpoint_index = 0
     routing = Mock(me="n1.0", local={1: local}, hosted=lambda group: local, rpc=Mock(serve=handlers.__setitem__))
     Excerpts(routing, Mock(), Tasks(pytest.fail))

@@ -60,7 +60,8 @@ def write(machine, keys, size_bytes=MIB):
 
 
 def replica_of(machine, catch_up_bytes=0):
-    return mock.Mock(machine=machine, log_bytes=1, log_memory_bytes=1, catch_up_bytes=catch_up_bytes, voters=())
+    log = mock.Mock(size_bytes=1, memory_bytes=1)
+    return mock.Mock(machine=machine, log=log, state=mock.Mock(catch_up_bytes=catch_up_bytes), voters=())
 
 
 def parts_of(replicas, mirrors=()):
@@ -137,7 +138,7 @@ def test_the_largest_snapshot_of_all_groups_scans_is_given_up(monkeypatch):
 def test_a_group_may_keep_for_a_catch_up_what_the_others_leave():
     replicas = [replica_of(KeyValue(), size * MIB) for size in (40, 10, 0)]
     parts_of(replicas).follow()
-    assert [replica.limit_log.call_args.args[1] / MIB for replica in replicas] == [54, 24, 14]
+    assert [replica.state.limit_log.call_args.args[1] / MIB for replica in replicas] == [54, 24, 14]
 
 
 def test_a_log_that_borrows_the_share_of_the_catch_up_can_be_kept_for_a_follower():

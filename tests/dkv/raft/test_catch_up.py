@@ -62,14 +62,14 @@ def test_a_follower_that_is_short_of_memory_trims_its_log_before_it_loads_a_snap
     stage.crash(C)
     flood(stage, 5)
     for node in (A, B):
-        stage[node].want_checkpoint(stage[node].applied_index)
+        stage[node].state.want_checkpoint(stage[node].applied_index)
     stage.run(0.5)
     stage.enter(C)
-    stage[C].limit_log(0.5, 0, is_short=is_short)
-    receiver = stage[C]._state._receiver
+    stage[C].state.limit_log(0.5, 0, is_short=is_short)
+    receiver = stage[C].state._receiver
     load = receiver._load
     logs_bytes = []
-    receiver._load = lambda blocks: logs_bytes.append(stage[C].log_bytes) or load(blocks)
+    receiver._load = lambda blocks: logs_bytes.append(stage[C].log.size_bytes) or load(blocks)
     stage.run(2)
     assert [size_bytes < 1000 for size_bytes in logs_bytes] == [is_short]
     assert stage[C].applied_index == stage[A].applied_index
@@ -178,7 +178,7 @@ def test_a_snapshot_that_appends_have_overtaken_is_dropped(is_sender_dead):
     if is_sender_dead:
         stage.crash(B)
     follower = stage[C]
-    follower._state.need(B if is_sender_dead else A, follower.term, follower._clock.now())
+    follower.state.need(B if is_sender_dead else A, follower.term, follower._clock.now())
     stage.run(1)
     assert follower.status().is_receiving
     stage.run(3)
@@ -189,10 +189,10 @@ def test_a_snapshot_that_appends_have_overtaken_is_dropped(is_sender_dead):
 
 def test_a_leader_names_a_follower_whose_snapshot_does_not_arrive_until_it_does():
     stage = returning()
-    stage[A]._state._sender.answer = lambda *_: None
+    stage[A].state._sender.answer = lambda *_: None
     stage.run(70)
     assert stage[A].status().stragglers == (C,)
-    del stage[A]._state._sender.answer
+    del stage[A].state._sender.answer
     stage.run(10)
     assert stage[A].status().stragglers == ()
 
@@ -202,22 +202,22 @@ def test_the_counts_stay_zero_until_a_follower_needs_several_small_appends():
     stage.elect(A, B, C)
     stage.write(A, "larger than an append", padding=500)
     stage.run(0.5)
-    assert {stage[me].catch_up_counts() for me in (A, B, C)} == {CatchUpCounts(0, 0, 0)}
+    assert {stage[me].status().catch_up for me in (A, B, C)} == {CatchUpCounts(0, 0, 0)}
     stage.crash(C)
     flood(stage, 10)
     stage.enter(C)
     stage.run(1.0)
-    assert stage[C].catch_up_counts().short_appends >= 3
-    assert stage[A].catch_up_counts().full_windows >= 1
+    assert stage[C].status().catch_up.short_appends >= 3
+    assert stage[A].status().catch_up.full_windows >= 1
     stage.reckon()
 
 
 def test_a_snapshot_that_stops_arriving_is_counted_once():
     stage = returning()
-    assert stage[C].catch_up_counts().retried_snapshots == 0
+    assert stage[C].status().catch_up.retried_snapshots == 0
     for _ in range(2):
         stage.relink(A, C)
         stage.relink(C, A)
         stage.run(1.3)
     stage.reckon()
-    assert stage[C].catch_up_counts().retried_snapshots == 1
+    assert stage[C].status().catch_up.retried_snapshots == 1

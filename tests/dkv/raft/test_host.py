@@ -46,6 +46,7 @@ class FakeReplica:
     def __init__(self, diary: list[str]) -> None:
         self.group = GROUP
         self.me = "n1.aa"
+        self.state = self
         self.diary = diary
         self.outbox: list[tuple[NodeId, Message]] = []
         self.early: list[tuple[NodeId, Message]] = []
@@ -78,9 +79,6 @@ class FakeReplica:
 
     def may_receive_during_flush(self, sender: NodeId, message: Message) -> bool:
         return self.may_receive_between_turns(sender, message)
-
-    def confirms(self, probe: ReadProbe) -> bool:
-        return False
 
     def advance(self) -> None:
         pass
@@ -116,6 +114,7 @@ class FakeReplica:
 
     lacking_bytes = applied_index = 0
     is_leader = False
+    term = 0
 
     is_term_durable = True
 
@@ -477,7 +476,7 @@ async def test_an_earlier_entry_is_answered_and_announced_while_a_slow_commit_ru
     await scene.wait(lambda: "commit" in scene.diary)
     scene.diary.clear()
     scene.replica.advance = lambda: setattr(scene.replica, "applied_index", 4)
-    scene.replica.release = lambda: scene.diary.append("release")
+    scene.replica.deliver_outcomes = lambda: scene.diary.append("release")
     scene.host.after_turn.append(lambda: scene.diary.append("announce"))
     scene.host.deliver("n2.bb", GROUP, encode(AppendReply(1, 5, success=True, reset=False)))
     await asyncio.sleep(0)
@@ -717,7 +716,7 @@ async def test_a_turn_lingers_over_one_pass_without_a_write_and_not_over_two(sce
 
 @pytest.mark.asyncio
 async def test_a_probe_needs_no_turn_but_a_stalled_node_is_silent(scene: Scene) -> None:
-    scene.replica.confirms = lambda probe: True
+    scene.replica.term = 1
     scene.host.deliver("n2.bb", GROUP, encode(ReadProbe(1, 1)))
     assert scene.diary == ["send n2.bb 1"]
     scene.storage.errors = [DiskFull("full")] * 1000

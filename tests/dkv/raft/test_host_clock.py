@@ -25,6 +25,7 @@ class Sleeper:
     def __init__(self) -> None:
         self.due = float("inf")
         self.ticks = 0
+        self.state = self
 
     def tick(self) -> None:
         self.ticks += 1

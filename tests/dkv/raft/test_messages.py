@@ -11,13 +11,17 @@ from hypothesis import strategies as st
 from dkv.raft.contracts import Entry
 from dkv.raft.messages import (
     NAMES,
+    RECEIPT,
     AppendEntries,
     BadMessage,
-    Message,
     Number,
+    ReadProbeReply,
+    Receipt,
+    Receiving,
     SnapshotChunk,
     SnapshotPull,
     Vote,
+    WireMessage,
     decode,
     encode,
     name_of,
@@ -26,10 +30,12 @@ from dkv.raft.messages import (
 NUMBERS = st.integers(0, 2**63 - 1)
 ENTRIES = st.lists(st.builds(Entry, st.binary(max_size=20), NUMBERS, NUMBERS), max_size=4)
 BY_TYPE = {Number: NUMBERS, bool: st.booleans(), bytes: st.binary(max_size=50), list[Entry]: ENTRIES}
-KINDS = Message.__args__
+KINDS = WireMessage.__args__
 
 
 def messages_of(kind):
+    if kind is ReadProbeReply:  # Its other rounds are decoded as other types.
+        return st.builds(kind, NUMBERS, st.integers(1, RECEIPT - 1))
     types = {field.name: field.type for field in msgspec.structs.fields(kind)}
     return st.builds(kind, **{name: BY_TYPE[type_] for name, type_ in types.items()})
 
@@ -150,3 +156,13 @@ def test_numbers_that_nobody_may_send_are_refused(message):
 def test_bytes_stay_bytes():
     data = bytes(range(256))
     assert decode(encode(SnapshotChunk(1, 2, 3, 4, data))).data == data
+
+
+@pytest.mark.parametrize(
+    ("round_", "meaning"),
+    [(0, Receiving(3)), (1, ReadProbeReply(3, 1)), (RECEIPT + 7, Receipt(3, RECEIPT + 7))],
+)
+def test_the_round_of_a_reply_to_a_probe_decides_its_type(round_, meaning):
+    data = encode(ReadProbeReply(3, round_))
+    assert decode(data) == meaning
+    assert encode(meaning) == data

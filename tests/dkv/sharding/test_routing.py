@@ -10,7 +10,7 @@ from dkv.sharding.routing import GroupRequest, Routing
 
 
 def local_group(repairs):
-    return SimpleNamespace(replica=SimpleNamespace(me="n1.00000001", repairs=repairs))
+    return SimpleNamespace(replica=SimpleNamespace(me="n1.00000001", state=SimpleNamespace(repairs=repairs)))
 
 
 @pytest.mark.plain

@@ -312,8 +312,8 @@ async def test_read_your_writes(inside: Inside, level: Level) -> None:
 @pytest.mark.asyncio
 async def test_freshness(inside: Inside, leader: str | None, age_s: float, fresh: bool) -> None:
     inside.replica.follow(leader)
-    inside.replica.state_age_s = age_s
-    inside.replica.current_at = inside.soon(-age_s)
+    inside.replica.freshness.state_age_s = age_s
+    inside.replica.freshness.current_at = inside.soon(-age_s)
     if fresh:
         assert (await read(inside, "a", level=Level.NONE, freshness_s=0.5)).rows == [None]
     else:
@@ -344,7 +344,7 @@ async def test_freshness_that_the_leader_does_not_confirm(inside: Inside, contac
     inside.clock.drift(0, 0.05)  # On a slow clock, a pause of this process does not look like silence.
     inside.replica.follow(N2)
     inside.replica.hold = True
-    inside.replica.current_at = inside.replica.leader_heard_at = inside.soon(-contact_s)
+    inside.replica.freshness.current_at = inside.replica.follower.heard_at = inside.soon(-contact_s)
     reading = inside.store.read(["a"], Level.NONE, deadline=inside.soon(0.02), freshness_s=1000)
     if fresh:
         assert (await reading).rows == [None]
@@ -507,7 +507,7 @@ async def test_what_an_older_member_could_not_read_is_refused(inside: Inside) ->
 
 @pytest.mark.asyncio
 async def test_a_stale_read_first_has_applied_what_a_follower_has_put_off(inside: Inside) -> None:
-    inside.replica.deferred_index = inside.replica.applied_index + 1
+    inside.replica.follower.deferred_index = inside.replica.applied_index + 1
     reading = asyncio.ensure_future(read(inside, "a", level=Level.NONE))
     await asyncio.sleep(0)
     await write(inside, put("a"))

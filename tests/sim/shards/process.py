@@ -53,7 +53,7 @@ class WatchedReplica(Replica[KeyValue]):
     def __init__(self, world: World, *, load_machine: Callable[[Iterator[bytes]], KeyValue], **arguments: Any) -> None:
         self._world = world
         self._opened_in_world_at = world.clock.time
-        """By the world's clock. The replica's own ``_opened_at`` is by the node's."""
+        """By the world's clock. The replica's own ``freshness._opened_at`` is by the node's."""
         super().__init__(load_machine=lambda blocks: self._loaded(load_machine(blocks)), **arguments)
 
     def _loaded(self, machine: KeyValue) -> KeyValue:
@@ -69,7 +69,7 @@ class WatchedReplica(Replica[KeyValue]):
 
     def _apply(self, index: int, command: bytes) -> Any:
         results, truth = super()._apply(index, command), self._world.truth
-        truth.committed(self.group, self._log.entry(index))
+        truth.committed(self.group, self.log.entry(index))
         if command[0] == CONFIGURATION:
             truth.changed_voters(self.group, index, *decode_change(command))
         elif results is not None:
@@ -77,10 +77,10 @@ class WatchedReplica(Replica[KeyValue]):
         return results
 
     def _check_majority(self, index: int) -> None:
-        term = self._log.entry(index).term
+        term = self.log.entry(index).term
         disks = {node: each[self.group].durable for node, each in self._world.disks.items() if self.group in each}
         have = {node for node, disk in disks.items() if disk.term_at(index) == term}
-        if not any(2 * len(have & set(each)) > len(each) for each in (self.voters, self._log.voters_at(index))):
+        if not any(2 * len(have & set(each)) > len(each) for each in (self.voters, self.log.voters_at(index))):
             raise Broken(Rule.DURABLE, f"entry {index} of group {self.group} is only on the disks of {sorted(have)}")
         self._world.counts["majorities on disk"] += 1
 

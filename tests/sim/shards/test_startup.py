@@ -111,7 +111,7 @@ def test_the_time_in_which_a_node_was_cut_off_excuses_no_group() -> None:
         process.sharding.tasks.spawn(startup.run(lambda: None))
         await asyncio.sleep(3 * world.profile.options.election_timeout_max_s)
         lost_groups.remove(1)  # The links to the two leaders do not return at the same instant.
-        await world.until(lambda: process.home.has_caught_up)
+        await world.until(lambda: process.home.freshness.has_caught_up)
         assert startup.check() == ["group 2 waits for a leader"]
         del process.receive
         await world.until(lambda: not startup.check())

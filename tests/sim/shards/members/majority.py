@@ -41,7 +41,7 @@ class Majority:
         for group, known in world.truth.groups.items():
             disks = [world.disks.get(node, {}).get(group) for node in world.present()]
             logs = [disk.durable.entries for disk in disks if disk is not None]
-            logs += [replica._log.entries for replica in world.replicas(group).values()]
+            logs += [replica.log.entries for replica in world.replicas(group).values()]
             for log in ([], *logs):
                 tail = [entry for entry in log if entry.index > known.last.index and entry.term >= known.last.term]
                 found.add((group, frozenset(fold(known.voters, tail))))

@@ -148,7 +148,7 @@ def test_a_joiner_does_not_wait_for_another(fate):
     async def plot():
         world.links.added_delays_s[N1, N2] = 1.0
         world.add()
-        await world.until(lambda: world.leader(HOME).home.changing == N2)
+        await world.until(lambda: world.leader(HOME).home.voter_changes.node == N2)
         if fate == "dies":
             await kill(world, N2)
         elif fate == "stalls":

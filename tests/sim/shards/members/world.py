@@ -180,7 +180,7 @@ class MembersWorld(World):
             )
             for local in process.sharding.groups():
                 replica = local.replica
-                state = (replica.role(), "term", replica.term, "leader", replica.leader, replica._log.last_position)
+                state = (replica.role(), "term", replica.term, "leader", replica.leader, replica.log.last_position)
                 self.tell("  group", local.id, *state, "applied", replica.applied_index, "voters", replica.voters)
 
     # ---- nodes

@@ -1,0 +1,134 @@
+"""Tells how current a replica is: whether it has a leader, and how old its applied state may be.
+
+The answers are estimates from the times of the last messages. Linearizable reads do not depend on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Any
+
+from dkv.raft.contracts import NodeId
+from dkv.raft.election import Elections, is_majority
+from dkv.raft.follower import Follower
+from dkv.raft.leader import Leader
+from dkv.raft.library import Library
+from dkv.raft.log import Log
+from dkv.raft.options import Options
+from dkv.runtime.clock import Clock
+
+
+class Freshness:
+    """One replica's view. The replica sets ``ticked_at``, and ``up`` has the peers to which it has a sending link."""
+
+    def __init__(
+        self,
+        *,
+        me: NodeId,
+        log: Log,
+        library: Library,
+        elections: Elections,
+        follower: Follower[Any],
+        leadership: Leader,
+        up: Collection[NodeId],
+        clock: Clock,
+        options: Options,
+    ) -> None:
+        self._me = me
+        self._log = log
+        self._library = library
+        self._elections = elections
+        self._follower = follower
+        self._leadership = leadership
+        self._up = up
+        self._clock = clock
+        self._options = options
+        self._stored_commit_index = log.commit_index
+        self._opened_at = clock.now()
+        self.ticked_at = self._opened_at
+        self.confirmation_s_max = options.check_quorum_s + 3 * options.heartbeat_s
+        """The time within which a leader either answers a request for a read index, or steps down and falls silent."""
+
+    @property
+    def leader(self) -> NodeId | None:
+        """The current leader, or None once it is no longer heard. Everything that reports a leader uses this.
+
+        The library remembers a term's leader until the next term begins, which never happens without a majority. A
+        leader whose turns have stalled (on a full disk) sends nothing, so it assumes that the others no longer regard
+        it as their leader.
+        """
+        now = self._clock.now()
+        if self._library.is_leader:
+            has_stalled = now - self.ticked_at > self._options.check_quorum_s
+            return None if has_stalled and self._log.voters != (self._me,) else self._me
+        return self._library.leader if self._elections.hears_leader(now) else None
+
+    @property
+    def expects_leader(self) -> bool:
+        """Whether a leader is worth waiting for: this replica has links to a majority, and has not been without a
+        leader for longer than an election with one split vote takes.
+        """
+        silent_s = self._clock.now() - self._follower.heard_at
+        is_recent = self.leader is not None or silent_s < 2 * self._options.election_timeout_max_s
+        return is_recent and is_majority({self._me, *self._up}, self._log.voters)
+
+    def is_election_overdue(self, since: float) -> bool:
+        """Whether this replica has been open without a leader for longer than an election with one split vote takes.
+
+        The time before ``since`` does not count.
+        """
+        silent_s = self._clock.now() - max(self._follower.heard_at, self._opened_at, since)
+        return self.leader is None and silent_s >= 2 * self._options.election_timeout_max_s
+
+    def led_until(self, now: float) -> float:
+        """Return until when the group counts as having a leader with a majority, if no further message arrives."""
+        if self._library.is_leader:
+            heard_at = self._leadership.majority_heard_at(self._me, now)
+        else:
+            heard_at = self._elections.leader_heard_at
+        # A majority replies to heartbeats at least twice in ``check_quorum_s``.
+        return heard_at + max(self._options.election_timeout_min_s, self._options.check_quorum_s / 2)
+
+    @property
+    def has_loaded(self) -> bool:
+        """Whether this replica has applied all that its disk knew to be committed."""
+        return self._library.applied_index >= self._stored_commit_index
+
+    @property
+    def has_caught_up(self) -> bool:
+        """Whether this replica has applied the commit index that it first heard from a leader, or its own as one."""
+        if self._leadership.can_serve_reads:
+            return self._library.applied_index >= self._library.commit_index
+        return 0 <= self._follower.first_commit_index <= self._library.applied_index
+
+    @property
+    def state_age_s(self) -> float:
+        """How long ago this replica heard the newest commit index that it has applied. It is 0 at a working leader."""
+        library = self._library
+        now = self._clock.now()
+        if not library.is_leader or self._log.term_at(library.applied_index) != library.term:  # A new leader may lag.
+            return now - self._follower.lag.current_at(library.applied_index)
+        worked_at = now if self.leader == self._me else self.ticked_at
+        return now - min(worked_at, self.votes_refused_until(now))
+
+    def votes_refused_until(self, now: float) -> float:
+        """Return until when a majority refuses to elect another leader, judging by its last replies to this one."""
+        return self._leadership.majority_heard_at(self._me, now) + self._options.election_timeout_min_s
+
+    @property
+    def current_at(self) -> float:
+        """The time before which all acknowledged writes are applied here, unless the leader's messages were delayed."""
+        age_s = self.state_age_s
+        heard_at = self._clock.now() - age_s
+        if self._leadership.can_serve_reads:
+            return heard_at
+        return min(heard_at, self._follower.lag.backlog_since) - self._stale_leader_window_s()
+
+    def _stale_leader_window_s(self) -> float:
+        """Return for how long this replica may still hear a leader after the other voters have replaced it."""
+        options = self._options
+        voters = self._log.voters
+        others = len(voters) - 1 - (self._me in voters)
+        if 2 * others <= len(voters):
+            return 0.0
+        return options.check_quorum_s + options.heartbeat_s - options.election_timeout_min_s
