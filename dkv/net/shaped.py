@@ -214,10 +214,13 @@ class ShapedOutbound(_Shaped, Outbound):
         self.sent_bytes += len(data)
         self.sent_frames += 1
 
+    def measure(self) -> None:
+        if self._pinged_at is None:
+            self._ping_end_bytes = sys.maxsize  # No acknowledgement can answer the ping until it has left the shaper.
+        super().measure()
+
     def ping(self) -> None:
         asked = self._pinged_at is not None
-        if not asked:
-            self._ping_end_bytes = sys.maxsize  # No acknowledgement can answer the ping until it has left the shaper.
         super().ping()
         if asked and self.ended is None:
             self.ask()  # Repeat the ping, since it or its answer may be lost.

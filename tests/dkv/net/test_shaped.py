@@ -184,6 +184,17 @@ async def test_links_that_begin_under_a_cut_come_up_with_the_heal(pair) -> None:
 
 
 @pytest.mark.asyncio
+async def test_an_extra_ping_is_not_answered_by_the_data_before_it(pair) -> None:
+    pair = await pair(Options(ping_interval_s=3600))
+    await pair.up()
+    link = pair.one.peers._senders[N2].link
+    pair.faults.set({"n2": {"send": {"delay_s": 60}}})
+    pair.one.peers.measure()
+    link.received(ACK.pack(link.sent_bytes))
+    assert link.awaits_answer
+
+
+@pytest.mark.asyncio
 async def test_delay_is_seen_in_the_round_trip(pair) -> None:
     pair = await pair(Options(ping_interval_s=0.02))
     await pair.up()
