@@ -14,6 +14,7 @@ from dkv.raft.messages import (
     RECEIPT,
     AppendEntries,
     BadMessage,
+    Message,
     Number,
     ReadProbeReply,
     Receipt,
@@ -92,7 +93,7 @@ def test_noise_is_a_message_or_none(data):
 
 def is_message_or_bad(data):
     try:
-        return isinstance(decode(data), KINDS)
+        return isinstance(decode(data), Message)
     except BadMessage:
         return True
 
