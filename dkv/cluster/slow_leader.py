@@ -83,6 +83,7 @@ class SlowLeader:
         self._rng = rng
         self._detector = SlownessDetector(home.me, clock.now())
         self._resignation_rule = stuck_leader.ResignationRule()
+        self._comparison = stuck_leader.LinkComparison(clock.now())
         self._to_notify: set[NodeId] = set()
         """The peers that learn of this node's resignation once its link to them is up again."""
         self._lags_s = deque([0.0] * TIMER_SAMPLES, TIMER_SAMPLES)
@@ -138,30 +139,42 @@ class SlowLeader:
             await self._sample_timer()
             samples = self._samples()
             now = self._clock.now()
+            self._comparison.count(self._peers.delivered_bytes(), now)
             self._observe(samples, now)
             if not self._hands_over:
                 continue
             self._notify_of_resignation()
-            self._resign_if_stuck(now)
+            self._resign_if_stuck(samples, now)
             if self.slowness is None:
                 continue
             for replica in self._host.leaders():
                 if found := self._detector.successor(replica.group, replica.voters, replica.status().caught_up, now):
                     spawn(self._hand_over(replica.group, found))
 
-    def _resign_if_stuck(self, now: float) -> None:
-        """Close the links to the followers of the stuck groups. They take that for the leader's death, and elect."""
+    def _resign_if_stuck(self, samples: Samples, now: float) -> None:
+        """Close the links to the followers, which take that for the leader's death, and elect another.
+
+        A group that cannot elect without this node is left out.
+        """
         overdue: list[stuck_leader.OverdueWrite] = []
         followers: set[NodeId] = set()
+        round_trip_s = 0.0
         for replica in self._host.leaders():
-            writes = self._host.overdue_writes(replica.group, now - stuck_leader.OVERDUE_S)
-            overdue += writes
-            if writes and stuck_leader.can_be_replaced(replica.voters, replica.status().peers):
-                followers.update(replica.status().peers)
-        since = stuck_leader.stuck_since(overdue) if followers else None
-        if not self._resignation_rule.should_resign(since, now):
+            progress = replica.leadership.progress()
+            if not stuck_leader.can_be_replaced(replica.voters, progress):
+                continue
+            followers.update(progress)
+            if writes := self._host.overdue_writes(replica.group, now - stuck_leader.OVERDUE_S):
+                overdue += writes
+                trips_s = samples.typical(max).round_trips_s
+                round_trip_s = max(round_trip_s, slowness.majority_trip_s(replica.me, replica.voters, trips_s))
+        peer_bytes_per_s = 0.0 if self._detector.is_tolerated(now) else self._detector.best_peer_bytes_per_s()
+        slower_since = self._comparison.slower_since(overdue, round_trip_s, peer_bytes_per_s, now)
+        stuck_since = stuck_leader.stuck_since(overdue, now)
+        since = slower_since if stuck_since is None else stuck_since
+        if not self._resignation_rule.should_resign(since if followers else None, now):
             return
-        log.warning("writes time out before they reach a majority, so this node lets the others elect a new leader")
+        log.warning("this node's links are too slow for its writes, so it lets the others elect a new leader")
         self._detector.avoid(now)
         self._to_notify = followers
         for node in sorted(followers):
@@ -213,7 +226,7 @@ class SlowLeader:
     def _report(self, samples: Samples, *, asks: bool, measures: bool = False) -> Report:
         is_staying = not self.is_stopping and not self.is_leaving()
         may_lead = self._host.space.room() is Room.ALL and is_staying and not self.had_cut_link()
-        return Report(samples.worse(), may_lead, asks, measures)
+        return Report(samples.worse(), may_lead, asks, measures, self._comparison.bytes_per_s)
 
     def _send(self, node: NodeId, notice: Notice) -> None:
         if self._peers.is_up(node) and self._knows_notices(node):

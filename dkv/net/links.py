@@ -214,7 +214,7 @@ class Outbound(Link):
         """The latest round-trip times, the oldest first. A new link starts with zeros."""
         self._clock = clock
         self._hello = handshake.hello()
-        self._acked_bytes = 0
+        self.acked_bytes = 0
         self._ack = bytearray()
         self._pinged_at: float | None = None
         """When the unanswered ping was sent; None if there is none."""
@@ -285,11 +285,11 @@ class Outbound(Link):
             return
         (acked,) = ACK.unpack_from(self._ack, whole - ACK.size)
         del self._ack[:whole]
-        if not self._acked_bytes <= acked <= self.sent_bytes:
+        if not self.acked_bytes <= acked <= self.sent_bytes:
             self.abort(f"it acknowledges {acked} bytes, {self.sent_bytes} were sent")
             return
         self._silent_pings = 0
-        self._acked_bytes = acked
+        self.acked_bytes = acked
         if self._pinged_at is not None and acked >= self._ping_end_bytes:
             self._sample(self._clock.now() - self._pinged_at)
             self._pinged_at = None

@@ -393,6 +393,10 @@ class Peers:
             for node, link in self._links().items()
         }
 
+    def delivered_bytes(self) -> dict[NodeId, int]:
+        """Return the bytes that each peer has acknowledged on the current link to it."""
+        return {node: link.acked_bytes for node, link in self._links().items()}
+
     def _links(self) -> dict[NodeId, Outbound]:
         return {node: each.link for node, each in self._senders.items() if each.link and each.state is LinkState.UP}
 

@@ -209,12 +209,15 @@ def compare(
 class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A node's ``Samples.worse``. With ``asks`` the receiver answers with a report of its own, and with ``measures`` it
     also measures its round trips. Nodes that do not know that field always measure.
+
+    ``bytes_per_s`` is what its busiest link has carried lately (``stuck_leader.LinkComparison``).
     """
 
     delays: Delays
     can_lead: bool
     asks: bool
     measures: bool = True
+    bytes_per_s: float = 0.0
 
 
 class HandsOver(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -372,6 +375,10 @@ class SlownessDetector:
             self._tried_at[group] = now
             self.avoid(now)
         return found
+
+    def best_peer_bytes_per_s(self) -> float:
+        """Return the highest throughput that a peer has reported lately, of those that can lead."""
+        return max((report.bytes_per_s for _, report in self._reports.values() if report.can_lead), default=0.0)
 
     def avoid(self, now: float) -> None:
         """Note that this node gives a leadership up, so that the balancer does not give it back for a while."""

@@ -4,8 +4,11 @@ If a leader's link is much too slow for its load, all its messages wait behind t
 compare itself with its peers (``slowness``) nor transfer its leadership. Its followers start no election either,
 because bytes keep arriving. So the leader drops its queues, and sends nothing until the others have had time to elect.
 
-A leader cannot tell whether its peers' links are better. If they are not, each node resigns once, and then the leader
-stays. This module does no I/O, and safety does not depend on it: to Raft, a resignation is a short partition.
+A leader usually cannot tell whether its peers' links are better. So it waits until writes time out, and if the others
+are no better, each node resigns once, and then the leader stays. In a sharded cluster the other leaders' traffic can
+prove that their links are faster. A leader then resigns even if its writes are only slow (``LinkComparison``).
+
+This module does no I/O, and safety does not depend on it: to Raft, a resignation is a short partition.
 """
 
 from __future__ import annotations
@@ -18,10 +21,11 @@ from dkv.raft.election import is_majority
 from dkv.raft.status import PeerProgress
 from dkv.runtime.clock import NEVER
 
-OVERDUE_S: Final = 3.0
-"""A write is *overdue* if it is not committed this long after its proposal. Younger ones do not count, so a client with
-a short timeout causes no election.
-"""
+OVERDUE_S: Final = 0.5
+"""A write is *overdue* if it is uncommitted this long after its proposal. A link is *full* if a ping takes as long."""
+
+STUCK_S: Final = 3.0
+"""Younger writes do not make a leader stuck, so a client with a short timeout causes no election."""
 
 CONFIRM_S: Final = 0.5
 """How long a leader must be stuck without a break. Writes that timed out behind an import follow it sooner."""
@@ -34,6 +38,18 @@ REELECTION_S: Final = 10.0
 
 OVERLOAD_S: Final = 60.0
 """An overload of all links counts as lasting for this long after a leader was last known to be stuck."""
+
+THROUGHPUT_INTERVAL_S: Final = 2.0
+"""The time over which a link's throughput is measured: four acknowledgements."""
+
+FASTER_FACTOR: Final = 2.5
+"""A link is faster if it carries this multiple. Twice is no proof, since two followers may share one uplink."""
+
+FULL_GAP_S: Final = 1.5
+"""A link still counts as full for this long. If all writes in flight commit together, none is overdue for a moment."""
+
+FASTER_FOR_S: Final = 4.5
+"""How long a peer's link must be faster without a break. By then, both measurements began after the link got full."""
 
 
 class OverdueWrite(NamedTuple):
@@ -48,7 +64,7 @@ class OverdueWrite(NamedTuple):
     id: str = ""
 
 
-def stuck_since(writes: Sequence[OverdueWrite]) -> float | None:
+def stuck_since(writes: Sequence[OverdueWrite], now: float) -> float | None:
     """Return when the oldest write was proposed if the leader is *stuck*, and otherwise None.
 
     ``writes`` are those of all groups that the node leads, since they share its links. These delays are accepted,
@@ -58,6 +74,7 @@ def stuck_since(writes: Sequence[OverdueWrite]) -> float | None:
     - Only one write and its retries are abandoned. It is too large for its timeout.
     - A single copy of such a write makes up more than two thirds of the abandoned bytes.
     """
+    writes = [write for write in writes if now - write.proposed_at >= STUCK_S]
     if not writes:
         return None
     oldest_at = min(write.proposed_at for write in writes)
@@ -66,16 +83,54 @@ def stuck_since(writes: Sequence[OverdueWrite]) -> float | None:
     abandoned = [write for write in writes if write.is_abandoned]
     if all(write.id and write.id == abandoned[0].id for write in abandoned):
         return None
-    sizes_bytes = [write.size_bytes for write in abandoned]
-    if 3 * max(sizes_bytes) > 2 * sum(sizes_bytes):
-        return None
-    return oldest_at
+    return None if _is_mostly_one(abandoned) else oldest_at
+
+
+def _is_mostly_one(writes: Sequence[OverdueWrite]) -> bool:
+    sizes_bytes = [write.size_bytes for write in writes]
+    return 3 * max(sizes_bytes) > 2 * sum(sizes_bytes)
 
 
 def can_be_replaced(voters: Collection[NodeId], followers: Mapping[NodeId, PeerProgress]) -> bool:
     """Whether the followers that answer a leader are a majority without it."""
     answering = [node for node, follower in followers.items() if follower.answered_within(CONTACT_S)]
     return is_majority(answering, voters)
+
+
+class LinkComparison:
+    """Measures what this node's busiest link carries, and compares that with a peer's while this node's are full."""
+
+    def __init__(self, now: float) -> None:
+        self.bytes_per_s = 0.0
+        self._counted_at = now
+        self._counted_bytes: Mapping[NodeId, int] = {}
+        self._full_at = -NEVER
+        self._slower_from = NEVER
+
+    def count(self, delivered_bytes: Mapping[NodeId, int], now: float) -> None:
+        """Call for each sample, with the bytes that each link has delivered since it came up."""
+        elapsed_s = now - self._counted_at
+        if elapsed_s < THROUGHPUT_INTERVAL_S:
+            return
+        gains_bytes = [total - self._counted_bytes.get(node, 0) for node, total in delivered_bytes.items()]
+        self.bytes_per_s = max([0, *gains_bytes]) / elapsed_s
+        self._counted_at = now
+        self._counted_bytes = delivered_bytes
+
+    def slower_since(
+        self, writes: Sequence[OverdueWrite], round_trip_s: float, peer_bytes_per_s: float, now: float
+    ) -> float | None:
+        """Return since when a peer has been faster, once that is proven, and otherwise None.
+
+        Call for each sample. ``round_trip_s`` is that to a majority, by each link's slowest recent ping.
+        """
+        if writes and round_trip_s >= OVERDUE_S and not _is_mostly_one(writes):
+            self._full_at = now
+        if now - self._full_at > FULL_GAP_S or peer_bytes_per_s <= FASTER_FACTOR * self.bytes_per_s:
+            self._slower_from = NEVER
+            return None
+        self._slower_from = min(self._slower_from, now)
+        return self._slower_from if now - self._slower_from >= FASTER_FOR_S else None
 
 
 class ResignationRule:
@@ -95,7 +150,7 @@ class ResignationRule:
         self._overloaded_until = now + OVERLOAD_S
 
     def should_resign(self, since: float | None, now: float) -> bool:
-        """Call for each sample. ``since`` is the result of ``stuck_since``, or None if no other node could lead."""
+        """Call for each sample. ``since`` is the result of ``stuck_since``, or else that of ``slower_since``."""
         if since is None:
             self._stuck_from = NEVER
             return False

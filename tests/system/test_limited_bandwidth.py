@@ -20,7 +20,7 @@ from dkv.cli import commands
 from dkv.cli.cluster import _leave, _remove
 from dkv.client import Client
 from dkv.errors import DkvError
-from dkv.raft.stuck_leader import CONFIRM_S, OVERDUE_S
+from dkv.raft.stuck_leader import CONFIRM_S, STUCK_S
 from tests.system.commands import SMALL_FILE, dkv
 from tests.system.processes import eventually
 from tests.system.testbed import PATIENCE_S
@@ -67,7 +67,7 @@ def test_a_lone_write_and_its_retries_cause_no_election(testbed):
     leader = testbed.healthy()
     with Client(testbed.addresses, timeout=2) as client, pytest.raises(DkvError):
         client.set("large", "v" * 500_000)
-    time.sleep(OVERDUE_S + 2 * CONFIRM_S)
+    time.sleep(STUCK_S + 2 * CONFIRM_S)
     assert testbed.survey().term == leader.status.term
 
 

@@ -8,6 +8,7 @@ from dkv.raft.status import PeerProgress
 from dkv.raft.stuck_leader import (
     CONFIRM_S,
     OVERLOAD_S,
+    LinkComparison,
     OverdueWrite,
     ResignationRule,
     can_be_replaced,
@@ -28,6 +29,7 @@ def awaited(at, size_bytes=100):
     [
         pytest.param([], None, id="nothing is overdue"),
         pytest.param([abandoned(2), abandoned(1), awaited(3)], 1, id="writes time out"),
+        pytest.param([abandoned(8), abandoned(9)], None, id="short timeouts"),
         pytest.param([abandoned(1, id="a"), abandoned(1, id="b")], 1, id="two clients in one entry"),
         pytest.param([awaited(1), abandoned(2), abandoned(3)], None, id="behind an import"),
         pytest.param([abandoned(1), awaited(1), abandoned(2)], None, id="an import shares the oldest entry"),
@@ -38,7 +40,7 @@ def awaited(at, size_bytes=100):
     ],
 )
 def test_a_leader_is_stuck_if_several_writes_are_abandoned_from_the_oldest_on(writes, since):
-    assert stuck_since(writes) == since
+    assert stuck_since(writes, 10) == since
 
 
 @pytest.mark.parametrize(
@@ -54,6 +56,28 @@ def test_a_leader_is_stuck_if_several_writes_are_abandoned_from_the_oldest_on(wr
 def test_a_leader_can_be_replaced_if_a_majority_of_followers_answers(voters, contacts_s, expected):
     followers = {node: PeerProgress(0, contact_s) for node, contact_s in contacts_s.items()}
     assert can_be_replaced(voters, followers) is expected
+
+
+@pytest.mark.parametrize(
+    ("sizes_bytes", "round_trip_s", "peer_bytes_per_s", "is_slower"),
+    [
+        pytest.param([100, 100], 1.0, 3000, True, id="a peer carries three times as much"),
+        pytest.param([100, 100], 1.0, 2000, False, id="twice as much"),
+        pytest.param([100, 100], 1.0, 0, False, id="the peers are idle"),
+        pytest.param([100, 100], 0.01, 3000, False, id="the link is not full"),
+        pytest.param([900, 100], 1.0, 3000, False, id="one large write"),
+        pytest.param([], 1.0, 3000, False, id="no write waits"),
+    ],
+)
+def test_a_full_link_is_slower_than_one_that_carries_much_more(sizes_bytes, round_trip_s, peer_bytes_per_s, is_slower):
+    comparison = LinkComparison(0)
+    found = []
+    for now in range(10):
+        comparison.count({"b": 1000 * now, "c": 400 * now}, now)
+        writes = [awaited(now - 1, size_bytes) for size_bytes in sizes_bytes]
+        found.append(comparison.slower_since(writes, round_trip_s, peer_bytes_per_s, now))
+    assert comparison.bytes_per_s == 1000
+    assert found == [0 if is_slower and now >= 5 else None for now in range(10)]
 
 
 def gets_stuck(rule, since, timeout_s=5.0):

@@ -25,6 +25,7 @@ class LimitedLinks(Links):
         super().__init__(world)
         self.bytes_per_s: dict[NodeId, float] = {}
         self.pauses = Counter[Link]()
+        self.delivered_bytes = Counter[Link]()
         self._queues: dict[Link, deque[tuple[GroupId, bytes]]] = defaultdict(deque)
         self._arrived_bytes: dict[Link, float] = {}
         self._paused_until: dict[Link, float] = defaultdict(float)
@@ -34,7 +35,16 @@ class LimitedLinks(Links):
         if sender in self.bytes_per_s:
             self._queues[sender, receiver].extend(frames)
         else:
-            super().send(sender, receiver, frames)
+            self._deliver((sender, receiver), frames)
+
+    def _deliver(self, link: Link, frames: Frames) -> None:
+        self.delivered_bytes[link] += sum(len(body) for _, body in frames)
+        super().send(*link, frames)
+
+    def round_trip_s(self, sender: NodeId, receiver: NodeId) -> float:
+        queued_bytes = sum(len(body) for _, body in self._queues.get((sender, receiver), ()))
+        queued_s = queued_bytes / self.bytes_per_s.get(sender, 1)
+        return queued_s + sum(self.added_delays_s.get(link, 0) for link in ((sender, receiver), (receiver, sender)))
 
     def _carry(self) -> None:
         self._clock.after(STEP_S, self._carry)
@@ -43,7 +53,7 @@ class LimitedLinks(Links):
             size_bytes = self._arrived_bytes.pop(link, 0.0) + self.bytes_per_s[sender] * STEP_S
             while queue and len(queue[0][1]) <= size_bytes:
                 size_bytes -= len(queue[0][1])
-                super().send(sender, receiver, [queue.popleft()])
+                self._deliver(link, [queue.popleft()])
             if queue:
                 self._arrived_bytes[link] = size_bytes
                 process = self._world.processes[receiver]
@@ -75,8 +85,10 @@ class MeasuringProcess(MemberProcess):
         """The model always knows its round trips."""
 
     def round_trips_s(self) -> dict[NodeId, Sequence[float]]:
-        added_s = self.world.links.added_delays_s
-        return {node: [added_s.get((self.me, node), 0) + added_s.get((node, self.me), 0)] for node in sorted(self.up)}
+        return {node: [self.world.links.round_trip_s(self.me, node)] for node in sorted(self.up)}
+
+    def delivered_bytes(self) -> dict[NodeId, int]:
+        return {node: self.world.links.delivered_bytes[self.me, node] for node in self.up}
 
 
 class SlowLinksWorld(MembersWorld):

@@ -19,25 +19,26 @@ def slow_world(groups=1, **more):
     return world_of(3, groups, new_world=SlowLinksWorld, checkpoint_entries=100_000, **more)
 
 
-async def write(world, size_bytes, timeout_s=5):
-    """Return whether an entry of this size was committed in group 1. It changes no key, so no model needs to know."""
+async def write(world, size_bytes, timeout_s=5, group=HOME):
+    """Return whether an entry of this size was committed. It changes no key, so no model needs to know."""
     command = Command(Op.CLOCK, value="v" * size_bytes)
     with suppress(DkvError):
-        if (leader := world.leader(HOME)) is not None:
-            await world.call(leader.me, lambda at, deadline: at.store.write([command], deadline=deadline), timeout_s)
+        if (leader := world.leader(group)) is not None:
+            store = leader.sharding.routing.local[group].store
+            await world.call(leader.me, lambda _, deadline: store.write([command], deadline=deadline), timeout_s)
             return True
     return False
 
 
-def load(world, writers, size_bytes, timeout_s=5):
+def load(world, writers, size_bytes, timeout_s=5, group=HOME, pause_s=1):
     """Start writers that run until the world ends. The returned list gets the time of each success."""
     done = []
 
     async def keep_writing():
         while True:
-            if await write(world, size_bytes, timeout_s):
+            if await write(world, size_bytes, timeout_s, group):
                 done.append(world.clock.time)
-            await asyncio.sleep(1)
+            await asyncio.sleep(pause_s)
 
     for _ in range(writers):
         world.spawn(keep_writing())
@@ -84,6 +85,21 @@ def test_each_node_resigns_once_at_most_if_all_links_are_overloaded(timeout_s):
     world.run(plot)
 
 
+@pytest.mark.parametrize("are_all_slow", [False, True])
+def test_a_leader_whose_writes_are_only_slow_resigns_if_another_leaders_link_is_faster(are_all_slow):
+    world = slow_world(groups=3)
+
+    async def plot():
+        slow = world.leader(HOME).me
+        world.links.bytes_per_s = dict.fromkeys(world.voters if are_all_slow else [slow], 200_000)
+        load(world, 8, 50_000, pause_s=0)
+        load(world, 4, 50_000, group=2, pause_s=0.25)
+        await asyncio.sleep(12)
+        assert resignations(world) == ({} if are_all_slow else {slow: 1})
+
+    world.run(plot)
+
+
 @pytest.mark.parametrize("reason", ["the setting", "a follower is down"])
 def test_a_throttled_leader_stays(reason):
     world = slow_world(on_slow_leader="stay" if reason == "the setting" else "transfer")
@@ -103,7 +119,7 @@ def test_a_throttled_leader_stays(reason):
 @pytest.mark.parametrize(
     ("timeout_s", "writers"), [(5, 0), (5, 4), (60, 4)], ids=["lone", "beside others", "an import"]
 )
-def test_a_write_that_takes_longer_than_the_usual_timeout_causes_no_election(timeout_s, writers):
+def test_a_write_that_takes_longer_than_the_usual_timeout_causes_no_resignation(timeout_s, writers):
     world = slow_world()
 
     async def plot():
@@ -112,7 +128,7 @@ def test_a_write_that_takes_longer_than_the_usual_timeout_causes_no_election(tim
         assert await write(world, 200_000, timeout_s) == (timeout_s > 20)
         await asyncio.sleep(20)
         assert await write(world, 10)
-        assert world.counts["elections"] == 1
+        assert not resignations(world)
 
     world.run(plot)
 
