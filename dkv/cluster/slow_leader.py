@@ -92,8 +92,10 @@ class SlowLeader:
         self.is_leaving: Callable[[], bool] = lambda: False
         self.is_loaded: Callable[[], bool] = lambda: False
         """Whether large requests wait at this node."""
+        self.has_cut_link: Callable[[], bool] = lambda: False
+        """Whether a running node cannot exchange messages with this one, which should then not lead."""
         self.had_cut_link: Callable[[], bool] = lambda: False
-        """Whether this node's link to a running node is down, or was lately. It should then not lead."""
+        """Whether that was so lately."""
         self.handovers = 0
         """How many leaderships this process has handed over because it was slow."""
         host.channels[CHANNEL] = self
@@ -168,6 +170,7 @@ class SlowLeader:
                 overdue += writes
                 trips_s = samples.typical(max).round_trips_s
                 round_trip_s = max(round_trip_s, slowness.majority_trip_s(replica.me, replica.voters, trips_s))
+        self._resignation_rule.observe(now, is_healthy=bool(followers) and not overdue)
         peer_bytes_per_s = 0.0 if self._detector.is_tolerated(now) else self._detector.best_peer_bytes_per_s()
         slower_since = self._comparison.slower_since(overdue, round_trip_s, peer_bytes_per_s, now)
         stuck_since = stuck_leader.stuck_since(overdue, now)
@@ -225,8 +228,8 @@ class SlowLeader:
 
     def _report(self, samples: Samples, *, asks: bool, measures: bool = False) -> Report:
         is_staying = not self.is_stopping and not self.is_leaving()
-        may_lead = self._host.space.room() is Room.ALL and is_staying and not self.had_cut_link()
-        return Report(samples.worse(), may_lead, asks, measures, self._comparison.bytes_per_s)
+        may_lead = self._host.space.room() is Room.ALL and is_staying and not self.has_cut_link()
+        return Report(samples.worse(), may_lead, asks, measures, self._comparison.bytes_per_s, self.had_cut_link())
 
     def _send(self, node: NodeId, notice: Notice) -> None:
         if self._peers.is_up(node) and self._knows_notices(node):

@@ -142,6 +142,7 @@ class Wiring(msgspec.Struct, frozen=True, kw_only=True):
         )
         slow_leader.is_loaded = lambda: self.metrics.queue.waiting > 0
         slow_leader.is_leaving = lambda: membership.is_leaving
+        slow_leader.has_cut_link = lambda: bool(sharding.link_monitor.cut)
         slow_leader.had_cut_link = sharding.link_monitor.had_cut_lately
         sharding.reconciler.is_slow = slow_leader.is_avoided
         sharding.balancer.announce_choice = slow_leader.announce_choice

@@ -139,7 +139,8 @@ class Yielding:
         if not self._is_lone() or self._components.membership.is_changing:  # A joiner may be being admitted.
             return
         before = self._rule.yields_to
-        is_gone = all(self._has_left(node, status) for node, status in answers if node.cluster == before)
+        asked = [(node, status) for node, status in answers if node.cluster == before]
+        is_gone = all(self._cluster_at(node, status) not in (None, before) for node, status in asked)
         self._rule.decide(self._writes.count(), list(rivals), self._clock.now(), is_gone=is_gone)
         if self._rule.yields_to == before:
             return
@@ -182,21 +183,23 @@ class Yielding:
             return None
 
     def _rival(self, node: Sighting, status: _Status | None) -> Rival | None:
-        if status is None or status.cluster != node.cluster or not (self._config.join or status.config.get("join")):
+        if status is None or self._cluster_at(node, status) != node.cluster:
+            return None
+        if not (self._config.join or status.config.get("join")):
             return None
         return Rival(node.cluster, status.leader is not None, status.restore)
 
-    def _has_left(self, node: Sighting, status: _Status | None) -> bool:
-        """Whether the process at the address of ``node`` belongs to another cluster, or has an empty data directory.
+    def _cluster_at(self, node: Sighting, status: _Status | None) -> str | None:
+        """Return the cluster of the process at the address of ``node``: "" if it has no data, and None if unknown.
 
-        A node names no cluster in its status while it loads its data either. Only gossip tells the two apart.
+        The status of a starting node names no cluster, whether it is empty or loads its data. Only gossip tells that.
         """
         if status is None:
-            return False
-        if status.cluster:
-            return status.cluster != node.cluster
-        empty = [each.member.rest for each in sightings(self._gossip.members()) if each.is_alive and not each.cluster]
-        return status.phase == "starting" and node.member.rest in empty
+            return None
+        if status.phase != "starting":
+            return status.cluster or None
+        alive = [each for each in sightings(self._gossip.members()) if each.is_alive]
+        return next((each.cluster for each in alive if each.member.rest == node.member.rest), None)
 
     def _explain(self, rival: Sighting) -> str:
         name = self._config.id

@@ -360,8 +360,8 @@ class Handover:
     as before. ``finish(ticket, error or None)`` reports the outcome.
 
     On a slow link, the entries in flight alone may take longer than that. An operator's transfer waits for them until
-    ``drain_until``. The target then gets as much time again, since its link may be the slower one. So a target that is
-    down or far behind holds up a healthy leader no longer than in any other transfer.
+    ``drain_until``. The target then gets as much time again, since its link may be the slower one. A transfer to a
+    target that is down or far behind does not wait, because the held writes would time out for nothing.
     """
 
     def __init__(self, library: Library, options: Options, finish: Callable[[Ticket, DkvError | None], None]) -> None:
@@ -396,6 +396,15 @@ class Handover:
             deadline = now + self._options.election_timeout_max_s
             self._transfer = _Transfer(target, ticket, now, deadline, drain_until)
 
+    def wait_for_queue(self, caught_up: Collection[NodeId], now: float) -> None:
+        """Extend an operator's transfer. Call while entries are in flight, with the voters that have caught up."""
+        transfer = self._transfer
+        if transfer is None or not caught_up or transfer.target not in (None, *caught_up):
+            return
+        waited_s = now - transfer.began_at
+        extended = min(now + waited_s + self._options.election_timeout_max_s, transfer.drain_until)
+        transfer.deadline = max(transfer.deadline, extended)
+
     def step(self, now: float, *, is_committed: bool = True) -> None:
         """Send TimeoutNow once the target has caught up. End when another leader is known, or at the deadline.
 
@@ -405,10 +414,6 @@ class Handover:
         transfer = self._transfer
         if transfer is None:
             return
-        if self._library.is_leader and not is_committed:
-            waited_s = now - transfer.began_at
-            extended = min(now + waited_s + self._options.election_timeout_max_s, transfer.drain_until)
-            transfer.deadline = max(transfer.deadline, extended)
         if self._library.leader is not None and not self._library.is_leader:
             self._end(None)
         elif now >= transfer.deadline:

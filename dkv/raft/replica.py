@@ -446,7 +446,10 @@ class Replica(Generic[M]):
             self.leadership.replicate(now, includes_all=self._is_reconfiguring)
         elif has_led:  # No majority has answered. A pre-vote tells the followers that still hear this replica.
             self._candidate.elections.deadline = now
-        self._handover.step(now, is_committed=self._library.commit_index >= self.log.last_index)
+        is_committed = self._library.commit_index >= self.log.last_index
+        if self._handover.is_pending and not is_committed:
+            self._handover.wait_for_queue(self.status().caught_up, now)
+        self._handover.step(now, is_committed=is_committed)
         self._read_step(now)
         if not self.state.catch_up.is_empty:
             self.voter_changes.note_snapshots(self.state.catch_up.sent_share, now)

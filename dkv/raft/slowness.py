@@ -210,7 +210,8 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
     """A node's ``Samples.worse``. With ``asks`` the receiver answers with a report of its own, and with ``measures`` it
     also measures its round trips. Nodes that do not know that field always measure.
 
-    ``bytes_per_s`` is what its busiest link has carried lately (``stuck_leader.LinkComparison``).
+    ``bytes_per_s`` is what its busiest link has carried lately (``stuck_leader.LinkComparison``). ``had_cut_link``
+    says that one of its links was down lately, and may be flapping.
     """
 
     delays: Delays
@@ -218,6 +219,7 @@ class Report(msgspec.Struct, frozen=True, array_like=True, tag=1):
     asks: bool
     measures: bool = True
     bytes_per_s: float = 0.0
+    had_cut_link: bool = False
 
 
 class HandsOver(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -370,6 +372,8 @@ class SlownessDetector:
         if self.slowness is None or self.is_tolerated(now) or is_too_soon:
             return None
         able = [node for node, (_, report) in self._reports.items() if report.can_lead and node in caught_up]
+        if self.slowness.cause is Cause.NETWORK:  # A flapping link drives the leadership to a distant node.
+            able = [node for node in able if not self._reports[node][1].had_cut_link]
         found = compare(self._me, voters, able, self._delays)
         if found is not None:
             self._tried_at[group] = now

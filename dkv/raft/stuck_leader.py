@@ -14,6 +14,7 @@ This module does no I/O, and safety does not depend on it: to Raft, a resignatio
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from dkv.raft.contracts import NodeId
@@ -27,6 +28,9 @@ OVERDUE_S: Final = 0.5
 STUCK_S: Final = 3.0
 """Younger writes do not make a leader stuck, so a client with a short timeout causes no election."""
 
+RETRY_GAP_S: Final = 1.0
+"""Writes without a common id that follow each other sooner come from several clients, and are no retries."""
+
 CONFIRM_S: Final = 0.5
 """How long a leader must be stuck without a break. Writes that timed out behind an import follow it sooner."""
 
@@ -38,6 +42,9 @@ REELECTION_S: Final = 10.0
 
 OVERLOAD_S: Final = 60.0
 """An overload of all links counts as lasting for this long after a leader was last known to be stuck."""
+
+RECOVERED_S: Final = 5.0
+"""It ends sooner for a node that has led for this long without an overdue write."""
 
 THROUGHPUT_INTERVAL_S: Final = 2.0
 """The time over which a link's throughput is measured: four acknowledgements."""
@@ -53,15 +60,16 @@ FASTER_FOR_S: Final = 4.5
 
 
 class OverdueWrite(NamedTuple):
-    """A write in flight. It ``is_abandoned`` if it has timed out, or its client has hung up.
+    """A write in flight. It ``is_abandoned`` once it has timed out.
 
-    ``id`` is its idempotency id, which its retries share, or "" if it has none.
+    ``id`` is its idempotency id, which its retries share, or "" if it has none. ``key`` is its first key.
     """
 
     proposed_at: float
     size_bytes: int
     is_abandoned: bool
-    id: str = ""
+    id: str
+    key: str
 
 
 def stuck_since(writes: Sequence[OverdueWrite], now: float) -> float | None:
@@ -81,9 +89,17 @@ def stuck_since(writes: Sequence[OverdueWrite], now: float) -> float | None:
     if not all(write.is_abandoned for write in writes if write.proposed_at == oldest_at):
         return None
     abandoned = [write for write in writes if write.is_abandoned]
-    if all(write.id and write.id == abandoned[0].id for write in abandoned):
-        return None
-    return None if _is_mostly_one(abandoned) else oldest_at
+    return None if _are_retries(abandoned) or _is_mostly_one(abandoned) else oldest_at
+
+
+def _are_retries(writes: Sequence[OverdueWrite]) -> bool:
+    """Whether the writes have one id, or else look alike and were sent one after the other, as by ``curl --retry``."""
+    first = writes[0]
+    if all(write.id and write.id == first.id for write in writes):
+        return True
+    are_alike = all(write.key == first.key and write.size_bytes == first.size_bytes for write in writes)
+    times = sorted(write.proposed_at for write in writes)
+    return are_alike and all(later - earlier >= RETRY_GAP_S for earlier, later in pairwise(times))
 
 
 def _is_mostly_one(writes: Sequence[OverdueWrite]) -> bool:
@@ -143,11 +159,18 @@ class ResignationRule:
     def __init__(self) -> None:
         self._stuck_from = NEVER
         self._has_resigned = False
+        self._healthy_from = NEVER
         self._overloaded_until = -NEVER
         """A leader that gets stuck on a write from before this time is part of the same overload."""
 
     def note_peer_resigned(self, now: float) -> None:
         self._overloaded_until = now + OVERLOAD_S
+
+    def observe(self, now: float, *, is_healthy: bool) -> None:
+        """Call for each sample. ``is_healthy`` says that this node leads, and has no overdue write."""
+        self._healthy_from = min(self._healthy_from, now) if is_healthy else NEVER
+        if now - self._healthy_from >= RECOVERED_S:
+            self._overloaded_until = -NEVER
 
     def should_resign(self, since: float | None, now: float) -> bool:
         """Call for each sample. ``since`` is the result of ``stuck_since``, or else that of ``slower_since``."""

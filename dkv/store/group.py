@@ -535,7 +535,7 @@ class GroupStore:
         for entry in self._entries:
             if entry.began >= proposed_before:
                 break
-            overdue += [OverdueWrite(entry.began, write.size_bytes, write.done, write.id) for write in entry.writes]
+            overdue += [write.as_overdue(entry.began) for write in entry.writes]
         return overdue
 
     def has_large_writes(self) -> bool:

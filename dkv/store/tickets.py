@@ -13,6 +13,7 @@ from dkv.kv.commands import Code, Command, Result, Row, text_of
 from dkv.kv.state_machine import KeyValue
 from dkv.protocol.levels import Level
 from dkv.raft.contracts import Ticket
+from dkv.raft.stuck_leader import OverdueWrite
 from dkv.raft.waiters import Waiter
 from dkv.store.contract import Inspector, InspectReply, ReadReply, elsewhere
 from dkv.store.quota import Quota, grows
@@ -52,13 +53,9 @@ class Write(Waiter):
         self.commands = commands
         self.size_bytes = size_bytes
 
-    @property
-    def id(self) -> str:
-        """The first idempotency id among the commands, or "" if they have none."""
-        for command in self.commands:
-            if command.id:
-                return text_of(command.id)
-        return ""
+    def as_overdue(self, proposed_at: float) -> OverdueWrite:
+        ids = [text_of(command.id) for command in self.commands if command.id]
+        return OverdueWrite(proposed_at, self.size_bytes, self.done, ids[0] if ids else "", self.commands[0].key)
 
 
 class PostponedWrite:

@@ -94,20 +94,23 @@ def test_it_is_given_up_at_its_deadline():
 
 
 @pytest.mark.parametrize(
-    ("drain_s", "committed_after_s", "lasts_s"),
+    ("drain_s", "committed_after_s", "caught_up", "lasts_s"),
     [
-        pytest.param(0, 5, 1.2, id="an automatic transfer keeps its limit"),
-        pytest.param(30, 0, 1.2, id="nothing is in flight"),
-        pytest.param(30, 5, 11.2, id="the target gets as much time again"),
-        pytest.param(30, 99, 30, id="the queue never drains"),
+        pytest.param(0, 5, [B], 1.2, id="an automatic transfer keeps its limit"),
+        pytest.param(30, 0, [B], 1.2, id="nothing is in flight"),
+        pytest.param(30, 5, [B], 11.2, id="the target gets as much time again"),
+        pytest.param(30, 99, [B], 30, id="the queue never drains"),
+        pytest.param(30, 5, [C], 1.2, id="the target is down"),
     ],
 )
-def test_how_long_writes_are_held_for_a_target_that_never_catches_up(drain_s, committed_after_s, lasts_s):
+def test_how_long_writes_are_held_if_a_transfer_fails(drain_s, committed_after_s, caught_up, lasts_s):
     stand = Stand(A)
     stand.library.somebody_is_level = False
     stand.handover.begin(B, (A, B, C), A, waiter := Waiter(), NOW, NOW + drain_s)
     for step in range(4000):
         elapsed_s = step / 100
+        if elapsed_s < committed_after_s:
+            stand.handover.wait_for_queue(caught_up, NOW + elapsed_s)
         stand.handover.step(NOW + elapsed_s, is_committed=elapsed_s >= committed_after_s)
         if not stand.handover.is_pending:
             break

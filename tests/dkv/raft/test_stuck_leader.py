@@ -8,6 +8,7 @@ from dkv.raft.status import PeerProgress
 from dkv.raft.stuck_leader import (
     CONFIRM_S,
     OVERLOAD_S,
+    RECOVERED_S,
     LinkComparison,
     OverdueWrite,
     ResignationRule,
@@ -16,12 +17,12 @@ from dkv.raft.stuck_leader import (
 )
 
 
-def abandoned(at, size_bytes=100, id=""):
-    return OverdueWrite(at, size_bytes, True, id)
+def abandoned(at, size_bytes=100, id="", key=None):
+    return OverdueWrite(at, size_bytes, True, id, key or f"k{at}{id}")
 
 
 def awaited(at, size_bytes=100):
-    return OverdueWrite(at, size_bytes, False, "")
+    return OverdueWrite(at, size_bytes, False, "", "k")
 
 
 @pytest.mark.parametrize(
@@ -35,6 +36,8 @@ def awaited(at, size_bytes=100):
         pytest.param([abandoned(1), awaited(1), abandoned(2)], None, id="an import shares the oldest entry"),
         pytest.param([abandoned(1)], None, id="a lone write"),
         pytest.param([abandoned(1, id="a"), abandoned(2, id="a"), awaited(3)], None, id="a lone write and its retry"),
+        pytest.param([abandoned(1, key="k"), abandoned(6, key="k")], None, id="a retry without an id"),
+        pytest.param([abandoned(1, key="k"), abandoned(1.1, key="k")], 1, id="two clients send the same write"),
         pytest.param([abandoned(1, 900_000), abandoned(2), abandoned(3)], None, id="small writes behind a large one"),
         pytest.param([abandoned(1, 900_000, "a"), abandoned(2, 900_000, "a"), abandoned(3)], 1, id="behind its retry"),
     ],
@@ -99,6 +102,16 @@ def test_a_node_resigns_again_only_if_that_has_helped():
     assert not gets_stuck(rule, 38), "no other node was elected"
     assert not gets_stuck(rule, 38 + OVERLOAD_S)
     assert gets_stuck(rule, 1000), "the overload has ended since"
+
+
+@pytest.mark.parametrize(("healthy_s", "resigns"), [(RECOVERED_S - 1, False), (RECOVERED_S, True)])
+def test_an_overload_ends_once_the_leader_keeps_up_again(healthy_s, resigns):
+    rule = ResignationRule()
+    assert gets_stuck(rule, 0)
+    assert not gets_stuck(rule, 8)
+    rule.observe(20, is_healthy=True)
+    rule.observe(20 + healthy_s, is_healthy=True)
+    assert gets_stuck(rule, 30) == resigns
 
 
 def test_the_resignation_of_a_peer_does_not_prevent_a_first_one():

@@ -85,6 +85,24 @@ def test_each_node_resigns_once_at_most_if_all_links_are_overloaded(timeout_s):
     world.run(plot)
 
 
+def test_a_throttled_leader_is_replaced_after_an_overload_of_all_links():
+    world = slow_world()
+
+    async def plot():
+        world.links.bytes_per_s = dict.fromkeys(world.voters, 10_000)
+        load(world, 8, 10_000)
+        await asyncio.sleep(40)
+        world.links.bytes_per_s = dict.fromkeys(world.voters, 1e9)
+        await asyncio.sleep(10)
+        slow = world.leader(HOME).me
+        assert slow in resignations(world)
+        world.links.bytes_per_s[slow] = 10_000
+        await asyncio.sleep(10)
+        assert world.leader(HOME).me != slow
+
+    world.run(plot)
+
+
 @pytest.mark.parametrize("are_all_slow", [False, True])
 def test_a_leader_whose_writes_are_only_slow_resigns_if_another_leaders_link_is_faster(are_all_slow):
     world = slow_world(groups=3)
@@ -145,6 +163,36 @@ def test_only_an_operators_transfer_waits_for_the_queue():
         await world.call(N1, lambda at, deadline: at.operations.transfer("n2", deadline), 30)
         assert world.leader(HOME).me == N2
         assert not resignations(world)
+
+    world.run(plot)
+
+
+def test_a_transfer_to_a_dead_node_does_not_wait_for_the_queue():
+    world = slow_world()
+
+    async def plot():
+        await kill(world, N3)
+        world.links.bytes_per_s[N1] = 20_000
+        load(world, 8, 10_000)
+        await asyncio.sleep(2)
+        began = world.clock.time
+        with pytest.raises(Timeout):
+            await world.call(N1, lambda at, deadline: at.operations.transfer("n3", deadline), 30)
+        assert world.clock.time - began < 1.5
+
+    world.run(plot)
+
+
+def test_a_leader_with_a_slow_disk_hands_over_although_the_others_had_a_cut_link():
+    world = slow_world()
+
+    async def plot():
+        flapping.HOLD_S = 30.0  # The world restores it.
+        world.links.sever(links_between(N2, [N3]))
+        await world.within(20, lambda: world.processes[N2].sharding.link_monitor.cut, "the cut is not noticed")
+        world.links.heal(links_between(N2, [N3]))
+        world.processes[N1].host.flush_times.recent_s = lambda now: [0.3]
+        await world.within(8, lambda: not world.processes[N1].home.is_leader, "the slow node stays")
 
     world.run(plot)
 
