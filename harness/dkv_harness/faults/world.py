@@ -9,10 +9,11 @@ A fault hook is code inside a dkv node that injects faults on request. It is con
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -22,6 +23,7 @@ from dkv_harness.errors import HarnessError, Refused
 from dkv_harness.faults.damaged import Damaged
 from dkv_harness.faults.disk.operations import Loss
 from dkv_harness.faults.links import Links
+from dkv_harness.faults.node_settings import NodeSettings
 from dkv_harness.interfaces import Link, Members, System
 from dkv_harness.survey.shards import Table
 from dkv_harness.survey.survey import Survey
@@ -226,6 +228,8 @@ class World:
     outside the nodes.
     """
     kernel: Kernel | None = None
+    settings: defaultdict[str, NodeSettings] = field(default_factory=lambda: defaultdict(NodeSettings))
+    """The faults that ``set_node`` has given each node, and that it still has."""
 
     async def seen_since(self, time_s: float) -> Survey:
         """Wait for an observation that began after ``time_s``, and return it. After SEEN_S, return the latest one."""
@@ -257,10 +261,30 @@ class World:
         if not names:
             return
         self.lives.update(names)
+        for name in names:
+            if self.disks is not None:  # A node may not start on a faulty disk.
+                await self.set_node(name, replace(self.settings[name], disk={}))
+            self.note_restarted(name)
         await self.system.launch(names)
         if self.hooks is not None and (self.links.cuts or self.links.shapes):
             await self._wait_answers(names)
             await self.links.tell_again()
+
+    async def set_node(self, name: str, wanted: NodeSettings) -> None:
+        """Give a node's disk, clocks and CPU exactly these faults. Only the changes are sent, since jumps add up."""
+        former, self.settings[name] = self.settings[name], wanted
+        if wanted.disk != former.disk:
+            await self.tell(name, partial(self.system.set_disk, faults=wanted.disk))
+        for request in wanted.clock_requests(former):
+            await self.tell(name, partial(self.node_clocks.clock, state=request))
+        if wanted.cpu_share != former.cpu_share:
+            await self.system.throttle([name], wanted.cpu_share)
+
+    def note_restarted(self, name: str) -> None:
+        """Forget the faults that end with a node's process. The testbed's own clocks and disks outlive it."""
+        former = self.settings[name]
+        kept = former if self.clocks else NodeSettings()
+        self.settings[name] = replace(kept, cpu_share=1.0, disk=former.disk if self.disks else {})
 
     @property
     def ports(self) -> FaultHooks:
@@ -351,6 +375,7 @@ class World:
         resumed and all are started, which does nothing to those that need neither.
         """
         await self.links.heal()
+        self.settings.clear()
         if self.disks is not None:
             await self.disks.heal_disks()
         samples = (await self.system.survey()).samples.values()

@@ -7,7 +7,6 @@ import random
 from collections.abc import Collection
 from dataclasses import replace
 from functools import partial
-from typing import Any
 
 from dkv_harness.chaos.episodes.fault_log import FaultLog
 from dkv_harness.chaos.episodes.faults import DROPPED, Faults
@@ -19,6 +18,7 @@ from dkv_harness.faults.kinds.partitions import IsolateFollower, IsolateLeader
 from dkv_harness.faults.kinds.power import PowerLoss, TornWrite, cut_power
 from dkv_harness.faults.kinds.process import Kill
 from dkv_harness.faults.life_cycle import HOLD_S, LifeCycle
+from dkv_harness.faults.node_settings import NodeSettings
 from dkv_harness.faults.plan.step_drawing import NODE_FAULT_KINDS
 from dkv_harness.faults.plan.steps import NodeFault
 from dkv_harness.faults.world import World
@@ -48,8 +48,6 @@ class Injector:
         self._active: dict[str, list[tuple[LifeCycle, Evidence]]] = {}
         self._cut: tuple[LifeCycle, Evidence] | None = None
         """The cut of all links, while the faults are frozen."""
-        self._disks: dict[str, dict[str, Any]] = {}
-        self._slow_clocks: set[str] = set()
 
     async def apply(self, faults: Faults, restarted: Collection[str] = ()) -> None:
         """Change to these faults, and kill and start the nodes in ``restarted``."""
@@ -145,9 +143,6 @@ class Injector:
 
     async def started(self, nodes: Collection[str]) -> None:
         """Start these nodes if they do not run, and give their new processes their faults."""
-        for node in nodes:
-            self._disks.pop(node, None)
-            self._slow_clocks.discard(node)
         self.joiners.difference_update(nodes)
         await self._set_links()
         await self._world.launch([*nodes])
@@ -195,26 +190,12 @@ class Injector:
             await links.cut(LINKS_OWNER, cuts)
 
     async def _set_disks_and_clocks(self) -> None:
+        """For power losses, writes stay in a node's memory until they are flushed, so that a kill loses the others."""
+        volatile = {"volatile": True, "torn": self._tearing is not None} if self._loses_power else {}
         for node in self._view.nodes:
             if node not in self._view.dead:
-                await self._set_disk(node)
-                await self._set_clock(node)
-
-    async def _set_disk(self, node: str) -> None:
-        """Writes stay in the node's memory until they are flushed, so that each kill loses the others."""
-        volatile = {"volatile": True, "torn": self._tearing is not None} if self._loses_power else {}
-        disk = volatile | self.faults.disk(node)
-        if disk != self._disks.get(node, {}):
-            self._disks[node] = disk
-            await self._world.tell(node, lambda name: self._world.system.set_disk(name, disk))
-
-    async def _set_clock(self, node: str) -> None:
-        is_slow = self.faults.nodes.get(node) is NodeFault.LATE
-        if is_slow == (node in self._slow_clocks):
-            return
-        self._slow_clocks ^= {node}
-        clock = {"monotonic": {"rate": SLOW_CLOCK_RATE if is_slow else 1.0}}
-        await self._world.tell(node, lambda name: self._world.ports.clock(name, clock))
+                rate = SLOW_CLOCK_RATE if self.faults.nodes.get(node) is NodeFault.LATE else 1.0
+                await self._world.set_node(node, NodeSettings(volatile | self.faults.disk(node), monotonic_rate=rate))
 
 
 def _share_of(kill: Injection, life: LifeCycle) -> Evidence:
