@@ -75,8 +75,10 @@ class AsyncWatch:
 
     @property
     def trouble(self) -> DkvError | None:
-        """The last error, if the watch has been failing for seconds and may be behind; otherwise None."""
+        """An error if the watch may be behind, because it has been failing or silent for seconds; otherwise None."""
         with self._lock:
+            if self._is_closed:
+                self._watching.end_silence()
             return self._watching.trouble(self._clock())
 
     def __aiter__(self) -> AsyncWatch:
@@ -228,10 +230,12 @@ class AsyncWatch:
             raise refusal
 
     async def _read(self, response: Stream) -> None:
+        self._watching.begin_silence(self._clock())
         try:
             async with asyncio.timeout(self._watching.silence_s):
                 data = await response.read()
             if data:
+                self._watching.end_silence()
                 self._received += self._reader.feed(data)
                 self._is_served = True
                 await self._on_data()

@@ -120,8 +120,10 @@ class Watch:
 
     @property
     def trouble(self) -> DkvError | None:
-        """The last error, if the watch has been failing for seconds and may be behind; otherwise None."""
+        """An error if the watch may be behind, because it has been failing or silent for seconds; otherwise None."""
         with self._lock:
+            if self._is_closed:
+                self._watching.end_silence()
             return self._watching.trouble(self._clock())
 
     def __iter__(self) -> Watch:
@@ -247,6 +249,7 @@ class Watch:
         """
         try:
             while (sock := self._sock) is not None and not response.unread_bytes and not response.is_complete:
+                self._watching.begin_silence(self._clock())
                 self._wait_for_bytes(sock)
                 sock.settimeout(self._silence_left_s())
                 self._is_in_step = False
@@ -255,6 +258,7 @@ class Watch:
             self._is_in_step = False
             if data := response.take():
                 self._heard_at = time.monotonic()
+                self._watching.end_silence()
                 self._keep(self._reader.feed(data))
                 self._on_data()
             else:

@@ -7,6 +7,7 @@ raises ``ClusterReplaced``.
 
 from __future__ import annotations
 
+import math
 import re
 from base64 import b64decode
 from collections.abc import Collection, Mapping
@@ -43,6 +44,9 @@ that. Nodes of older versions announce none, and send a heartbeat every 15 s.
 
 HEARTBEATS_MISSED = 3
 """A connection is dead after this many missed heartbeats, if its node says how often it sends one."""
+
+HEARTBEATS_LATE = 1.5
+"""A reader that has waited for this many intervals of heartbeats reports ``trouble``, but keeps its connection."""
 
 REPLACED_S = 10.0
 """After a different cluster has answered, a watch keeps trying the silent addresses for this long, in case its own
@@ -101,6 +105,14 @@ class Connect:
     path: str
     timeout_s: float
     headers: Mapping[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class _Silence:
+    """A wait for the next byte of ``node``'s stream. If that stream breaks, it lasts until another one opens."""
+
+    node: str
+    since: float
 
 
 class _Body(msgspec.Struct):
@@ -257,10 +269,32 @@ class Watching:
         self._failing_since: float | None = None
         self.silence_s = SILENCE_S
         """The time without data after which the open stream counts as dead."""
+        self._heartbeat_s = math.inf
+        self._silence: _Silence | None = None
 
     def trouble(self, now: float) -> DkvError | None:
-        """Return the last error, if the watch has been failing for a while and no stream has lasted since."""
-        return None if self._is_well(now) else self._trouble
+        """Return the last error, if the watch has been failing for a while and no stream has lasted since.
+
+        Otherwise return an error if a heartbeat is overdue.
+        """
+        if self._trouble is not None and not self._is_well(now):
+            return self._trouble
+        silence = self._silence
+        limit_s = HEARTBEATS_LATE * self._heartbeat_s
+        if silence is None or now - silence.since < limit_s:
+            return None
+        error = Unreachable(f"{silence.node} has sent nothing on this watch for {limit_s:g} s, not even a heartbeat.")
+        error.node = silence.node
+        return error
+
+    def begin_silence(self, now: float) -> None:
+        """Record that the reader waits for bytes. The time that a program spends between reads is no silence."""
+        if self._silence is None:
+            self._silence = _Silence(self._asked, now)
+
+    def end_silence(self) -> None:
+        """Record that bytes have arrived, or that nobody waits for them any more."""
+        self._silence = None
 
     def _is_well(self, now: float) -> bool:
         return self._opened_at is not None and now - self._opened_at >= WELL_S
@@ -327,7 +361,9 @@ class Watching:
         self._survey = None
         self._nodes.hear_term(headers)
         self._cluster, self._clusters_seen = headers.get(_CLUSTER, ""), ClustersSeen()
-        self.silence_s = _silence_s(headers.get("x-dkv-heartbeat", ""))
+        self._heartbeat_s = _heartbeat_s(headers.get("x-dkv-heartbeat", ""))
+        self.silence_s = min(HEARTBEATS_MISSED * self._heartbeat_s, SILENCE_S)
+        self.end_silence()
         self._nodes.answered(self._asked, at_leader=False, kind=Kind.WATCH)
         self._nodes.watches_opened += 1
         self._error = None
@@ -379,6 +415,7 @@ class Watching:
             return None
         is_old = error.code == "ROUTE_NOT_FOUND" and len(self._nodes) > 1  # That node's version has no watches.
         if not refusal.retryable and not is_old and is_ours is not False:
+            self.end_silence()
             if error.code == "COMPACTED":
                 error.details.setdefault("oldest", None)
             return error
@@ -425,12 +462,12 @@ def _replaced(node: str) -> ClusterReplaced:
     return error
 
 
-def _silence_s(heartbeat: str) -> float:
-    """Return the seconds of silence after which a stream is dead, given the node's ``X-DKV-Heartbeat`` header."""
+def _heartbeat_s(header: str) -> float:
+    """Return the interval in a node's ``X-DKV-Heartbeat`` header, or infinity if it has announced none."""
     with suppress(ValueError):
-        if 0 < (silence_s := HEARTBEATS_MISSED * float(heartbeat)) < SILENCE_S:
-            return silence_s
-    return SILENCE_S
+        if float(header) > 0:
+            return float(header)
+    return math.inf
 
 
 def _address_in(location: str) -> str | None:

@@ -218,6 +218,75 @@ def test_a_node_says_how_long_its_silence_may_be(header: str, silence_s: float) 
     assert watch.silence_s == silence_s
 
 
+def silent_watch(header: str = "3") -> Watching:
+    """Return a watch whose reader has been waiting since the time 100."""
+    watch = watching("a:1")
+    watch.next_step(0.0)
+    watch.opened(0.0, {"x-dkv-heartbeat": header})
+    assert watch.trouble(100.0) is None, "a program that does not read hears nothing"
+    watch.begin_silence(100.0)
+    return watch
+
+
+@pytest.mark.parametrize(
+    ("header", "waited_s", "is_trouble"), [("3", 4.4, False), ("3", 4.5, True), ("1", 1.5, True), ("", 44.0, False)]
+)
+def test_an_overdue_heartbeat_is_trouble(header: str, waited_s: float, is_trouble: bool) -> None:
+    watch = silent_watch(header)
+    watch.begin_silence(101.0)  # The wait was interrupted, and goes on.
+    assert isinstance(watch.trouble(100.0 + waited_s), Unreachable) == is_trouble
+    watch.end_silence()
+    assert watch.trouble(100.0 + waited_s) is None
+
+
+def test_a_silence_is_trouble_until_another_stream_opens() -> None:
+    watch = silent_watch()
+    watch.broke("timed out", 109.0)
+    assert "a:1 has sent nothing" in str(watch.trouble(109.5))
+    watch.next_step(109.5)
+    watch.opened(110.0, {"x-dkv-heartbeat": "3"})
+    assert watch.trouble(110.0) is None
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("end", ["byte", "close"])
+def test_a_waiting_reader_reports_silence_until_a_byte_or_its_close(monkeypatch, is_async: bool, end: str) -> None:
+    monkeypatch.setattr("dkv.client.watches.watching.HEARTBEATS_LATE", 0.001)
+    head = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-DKV-Heartbeat: 15\r\n\r\nid: t0\n\n"
+    streams: list[asyncio.StreamWriter] = []
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        streams.append(writer)
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(head)
+
+    async def check() -> None:
+        async with AsyncExitStack() as stack, asyncio.timeout(30):
+            server = await stack.enter_async_context(await asyncio.start_server(serve, "127.0.0.1", 0))
+            stack.callback(lambda: [stream.close() for stream in streams])
+            address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+            if is_async:
+                client = await stack.enter_async_context(AsyncClient(address, 30))
+                events = await stack.enter_async_context(client.watch())
+                reading = asyncio.ensure_future(anext(events, None))
+            else:
+                events = stack.enter_context(await asyncio.to_thread(stack.enter_context(Client(address, 30)).watch))
+                reading = asyncio.ensure_future(asyncio.to_thread(next, events, None))
+            while events.trouble is None:  # noqa: ASYNC110 - it is a plain attribute
+                await asyncio.sleep(0.01)
+            assert events.trouble.node == address
+            if end == "byte":
+                streams[0].write(b'id: t1\ndata: {"kind":"delete","key":"a","revision":6}\n\n')
+            elif is_async:
+                await events.aclose()
+            else:
+                events.close()
+            assert (await reading is not None) == (end == "byte")
+            assert events.trouble is None
+
+    asyncio.run(check())
+
+
 @pytest.mark.timeout(SILENCE_S - 5)
 @pytest.mark.parametrize(("is_async", "poll_s"), [(False, None), (True, None), (True, 0.01)])
 def test_a_silent_connection_is_left(node: ScriptedNode, is_async: bool, poll_s: float | None) -> None:
