@@ -23,6 +23,7 @@ from dkv_harness.cli.measure import measure
 from dkv_harness.cli.report import report
 from dkv_harness.cli.scenario import scenario
 from dkv_harness.cli.sweep import sweep
+from dkv_harness.cluster.definitions.application_faults import APPLICATION_FAULTS
 from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.verbs import commands
 
@@ -36,6 +37,7 @@ TASKS = {
     "Test under faults": "chaos check report scenario sweep doctor",
     "Stop and start nodes": _names(commands.PROCESSES),
     "Break links, disks, CPUs and clocks": _names(commands.FAULTS),
+    "Break your application's links": f"app {_names(APPLICATION_FAULTS)}",
     "Change the cluster": _names(commands.CHANGES),
     "Measure": "measure loadtests bench compare",
 }

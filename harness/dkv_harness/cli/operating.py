@@ -13,7 +13,8 @@ from itertools import pairwise
 
 import click
 
-from dkv_harness.cli.verb import cluster_in, defined
+from dkv_harness.cli.verb import cluster_in, defined, verb
+from dkv_harness.cluster.access import applications, security
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions.arguments import FROM, SIDES, TO
@@ -89,8 +90,8 @@ def _parameters(definition: Definition) -> list[click.Argument]:
     shortest = definition.forms[0]
     if not definition.forms[1:]:
         return [click.Argument([_NAMES.get(it.metavar, it.metavar.lower())], metavar=it.metavar) for it in shortest]
-    if not shortest:
-        return [click.Argument(["ends"], nargs=-1, metavar=definition.usage)]
+    if definition.usage.endswith("]"):
+        return [click.Argument(["ends"], nargs=-1, required=bool(shortest), metavar=definition.usage)]
     ends, _, value = definition.usage.rpartition(" ")
     return [click.Argument(["ends"], nargs=-1, required=True, metavar=ends), click.Argument([value.lower()])]
 
@@ -193,5 +194,24 @@ def corrupt(
     view.done(sentences, node=name, kind=damage.kind.value, file=damage.file.name, offset=offset, seed=seed)
 
 
+@verb("app", "web")
+@click.argument("name", metavar="APP")
+def app(view: View, run_dir: RunDir, name: str) -> None:
+    """Give an application its own addresses of the nodes, and print them as exports.
+
+    Start your program with these addresses. Redirects and lists of members lead it only to them, so it cannot go around
+    `app-cut`, `app-slow`, `app-reset` and `app-lose-replies`. They last until `down`.
+
+    \b
+    To set DKV_NODES in this shell:
+      eval "$(dkv-harness app web)"
+    """
+    addresses = applications.addresses(run_dir, name)
+    roster = run_dir.load()
+    assert roster is not None, "a cluster runs without a roster"
+    exports = [f"export DKV_NODES={','.join(addresses.values())}", *security.exports(run_dir, roster)]
+    view.done(exports, application=name, addresses=addresses)
+
+
 _WITH_OWN_SYNTAX = {command.name: command for command in (kill, roll, transfer, move, corrupt)}
-VERBS = tuple(_WITH_OWN_SYNTAX.get(each.name) or _plain(each) for each in commands.offered(Interface.COMMAND))
+VERBS = (app, *(_WITH_OWN_SYNTAX.get(each.name) or _plain(each) for each in commands.offered(Interface.COMMAND)))

@@ -20,6 +20,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from dkv_harness.cluster import acts
+from dkv_harness.cluster.access import applications
 from dkv_harness.cluster.access.fault_ports import FaultPorts, rates_of
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.access.observe import cpu_share, state_of
@@ -252,6 +253,7 @@ class Operator:
         restore_ports = self.ports.save()
         links = None if self.links is self.ports else self.links.current()
         disks = {name: disk.faults for name, disk in self.disks.items()}
+        of_applications = applications.active(self._run_dir)
         try:
             yield
         finally:
@@ -265,6 +267,7 @@ class Operator:
                 with suppress(HarnessError):  # No node answers, or none has a fault port.
                     restore_ports()
                 self._slow_again(paused, shares)
+                applications.set_faults(self._run_dir, of_applications)
 
     def _set_own_disks(self, wanted: Mapping[str, Mapping[str, Any]]) -> None:
         for name, faults in wanted.items():

@@ -12,7 +12,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 
+from dkv_harness.cluster.access import applications
 from dkv_harness.cluster.cluster import ELECTION_S, Cluster
+from dkv_harness.cluster.definitions.application_faults import ApplicationFault
 from dkv_harness.cluster.floods.flood import Flood
 from dkv_harness.cluster.operator import Command
 from dkv_harness.cluster.verbs import commands
@@ -83,6 +85,7 @@ class EventDriver:
                 self._tally_floods()
                 for flood, window in self._floods.items():
                     window.flood_trouble = flood.trouble()
+                self._warn_of_unfired_faults()
                 after_load()
 
         driving = asyncio.create_task(asyncio.to_thread(drive))
@@ -145,6 +148,14 @@ class EventDriver:
         if event.verb == "heal":
             self._tally_floods()
         self._on_done(number)
+
+    def _warn_of_unfired_faults(self) -> None:
+        """Report the faults of applications that are still active and have met no traffic. ``heal`` reports others."""
+        pairs = zip(self._events, self.windows[1:], strict=True)
+        windows = [window for event, window in pairs if window.at_s and isinstance(event.definition, ApplicationFault)]
+        if windows:
+            with suppress(HarnessError):  # The cluster is gone.
+                windows[-1].warnings += tuple(applications.warnings_about(applications.active(self._cluster.run_dir)))
 
     def _tally_floods(self) -> None:
         """Give each window what the floods got done in it. No other command may be running."""

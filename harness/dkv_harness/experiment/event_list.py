@@ -10,6 +10,7 @@ from typing import NamedTuple
 from dkv.notation import TIMES_WITH_UNIT, quoted, seconds_in
 from dkv.runtime.user_files import expand_home
 from dkv_harness.cluster import selectors
+from dkv_harness.cluster.definitions.application_faults import ApplicationFault
 from dkv_harness.cluster.definitions.arguments import NAME
 from dkv_harness.cluster.definitions.definition import Definition, Form, Interface
 from dkv_harness.cluster.floods import flood
@@ -138,7 +139,8 @@ def check_names(events: tuple[Event, ...], nodes: list[str]) -> None:
     for event in events:
         if event.verb == "add":
             return
-        if unknown := [name for name in re.findall(rf"\b{NAME.pattern}\b", event.command) if name not in nodes]:
+        words = event.words[1:] if isinstance(event.definition, ApplicationFault) else event.words
+        if unknown := [name for name in re.findall(rf"\b{NAME.pattern}\b", " ".join(words)) if name not in nodes]:
             raise ValueError(f"{event.command!r}: there is no {unknown[0]}, only {', '.join(nodes)}")
 
 

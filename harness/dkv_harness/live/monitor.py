@@ -16,7 +16,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Protocol
 
-from dkv_harness.cluster.access import security
+from dkv_harness.cluster.access import applications, security
 from dkv_harness.cluster.access.observe import process_of
 from dkv_harness.cluster.configuration.roster import NODES_MAX
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -134,7 +134,7 @@ class Monitor:
         pollers = {name: self._pollers[name] for name in processes.running}
         answers = {name: poller.answers(now_s) for name, poller in pollers.items()}
         states = {name: poller.faults for name, poller in pollers.items() if poller.faults}
-        broken = faults_in(self._run_dir, facts["nodes"], states)
+        broken = faults_in(self._run_dir, facts["nodes"], states, applications.faults_in(facts))
         is_adapted = self._other is not None
         by_majority = self._other is not None and self._other.elects_by_majority
         survey = survey_of(

@@ -28,7 +28,7 @@ Document = dict[str, dict[str, dict[str, Any]]]
 
 @dataclass(frozen=True, slots=True)
 class Broken:
-    """The active faults of a cluster: cut and shaped links, the faults of disks, clocks and CPUs, and floods."""
+    """The active faults of a cluster: cut and shaped links, the faults of disks, clocks and CPUs, and others."""
 
     cuts: frozenset[Link] = frozenset()
     shapes: Mapping[Link, Shape] = field(default_factory=dict)
@@ -36,6 +36,7 @@ class Broken:
     names: Names = field(default_factory=dict, compare=False)
     floods: tuple[str, ...] = ()
     """The label of each flood."""
+    of_applications: tuple[ActiveFault, ...] = ()
 
     @property
     def flush_delays_s(self) -> Mapping[str, float]:
@@ -53,12 +54,14 @@ class Broken:
     @property
     def ended(self) -> str:
         """The sentence that says that these faults are over."""
-        return "every fault has ended" if self.settings or self.floods else "all link faults are cleared"
+        has_others = self.settings or self.floods or self.of_applications
+        return "every fault has ended" if has_others else "all link faults are cleared"
 
     def active(self) -> list[ActiveFault]:
         """Return the faults, those of links first."""
         floods = [ActiveFault("flood", label, ()) for label in self.floods]
-        return [*of_links(self.cuts, self.shapes, self.names), *of_nodes(self.settings, self.names), *floods]
+        on_links = of_links(self.cuts, self.shapes, self.names)
+        return [*on_links, *of_nodes(self.settings, self.names), *floods, *self.of_applications]
 
     def sentences(self) -> list[str]:
         """Describe the faults for the user. The list is empty if there are none."""

@@ -114,6 +114,7 @@ NAME = Word("NAME", r"n[1-9]\d*")
 _TERM = f"({NAME.pattern}|{'|'.join(ROLES)}|leader:[1-9]\\d*)"
 SELECTOR = Word("SELECTOR", f"{_TERM}(,{_TERM})*")
 NAME_OR_ROLE = Word("NAME", _TERM)
+APPLICATION = Word("APP", r"[A-Za-z][A-Za-z0-9_-]{0,39}")
 FROM = Word("FROM", SELECTOR.pattern)
 TO = Word("TO", SELECTOR.pattern)
 SIDES = Word("SIDE[/SIDE...]", f"{_TERM}([,/]{_TERM})*")

@@ -1,6 +1,6 @@
 """``Definition`` is the one record of a command or fault, which the command line, Locust, pytest and chaos all read.
 
-The records are in two lists: ``simple_faults.SIMPLE_FAULTS``, and ``verbs.commands.DEFINITIONS`` for all the others.
+``verbs.commands.DEFINITIONS`` has all records, including those of ``simple_faults`` and ``application_faults``.
 """
 
 from __future__ import annotations

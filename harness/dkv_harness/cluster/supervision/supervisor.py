@@ -19,7 +19,7 @@ import time
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from dkv_harness.cluster.configuration import ports, roster
 from dkv_harness.cluster.configuration.node_flags import Home, command_line
@@ -30,6 +30,9 @@ from dkv_harness.cluster.supervision.control import LINE_BYTES_MAX
 from dkv_harness.cluster.supervision.cpu_limits import LIMITER, CpuLimits
 from dkv_harness.errors import HarnessError, Refused, describe_exit, explained
 from dkv_harness.runtime import linux
+
+if TYPE_CHECKING:
+    from dkv_harness.cluster.supervision.application_proxy import ApplicationProxy
 
 GRACE_S = 10.0
 """The time from SIGTERM to SIGKILL. A node finishes its requests within 5 s, and hands its leadership over."""
@@ -78,6 +81,7 @@ class Supervisor:
         self._held: dict[str, ports.Held] = {}
         """The port reservations of added nodes. Those of the initial nodes are inherited descriptors, and stay open."""
         self._cpu_limits = CpuLimits(run_dir, cluster.cpu or 0)
+        self._proxy: ApplicationProxy | None = None
         self._done = asyncio.Event()
         self._is_going_down = False
         self._verbs: dict[str, Verb] = {
@@ -91,6 +95,7 @@ class Supervisor:
             "drop": self._drop,
             "founded": self._founded,
             "install": self._install,
+            "applications": self._applications,
             "down": self._down,
         }
 
@@ -112,6 +117,8 @@ class Supervisor:
         finally:
             await self._down({"grace_s": GRACE_S})
             polling.cancel()
+            if self._proxy is not None:
+                self._proxy.end()
             if self._run_dir.has_lock(self._lock):  # Otherwise the path may belong to a new cluster by now.
                 self._run_dir.control.unlink(missing_ok=True)
             server.close()
@@ -168,7 +175,30 @@ class Supervisor:
             "conditions": self._roster.conditions,
             "cpu_limiter": LIMITER,
             "nodes": [self._facts(name) for name in self._roster.names],
+            "application_faults": self._proxy.faults if self._proxy else [],
         }
+
+    async def _applications(self, request: Request) -> Request:
+        """Pass ``change`` on to the applications' proxy. The first application starts that process."""
+        if self._proxy is not None and not self._proxy.is_running:
+            _log("the applications' proxy has ended, and their addresses with it")
+            self._proxy.end()
+            self._proxy = None
+        if self._proxy is None and request["change"]["application"] and not self._is_going_down:
+            from dkv_harness.cluster.supervision.application_proxy import ApplicationProxy  # Most clusters need none.
+
+            self._proxy = ApplicationProxy(self._run_dir)
+            self._tell_proxy()
+        return await self._proxy.change(request["change"]) if self._proxy else {}
+
+    def _tell_proxy(self) -> None:
+        """Tell the applications' proxy, if there is one, which nodes are members and which run."""
+        if self._proxy is not None:
+            self._proxy.follow_nodes(self._roster, [name for name, child in self._children.items() if child.running])
+
+    def _on_ended(self, child: Child) -> None:
+        _log_ended(child)
+        self._tell_proxy()
 
     async def _start_all(self) -> None:
         first, *others = self._roster.names
@@ -298,17 +328,19 @@ class Supervisor:
         )
         node = self._roster.node(name)
         if node.commands:
-            child.start_together([[*node.entry, *command] for command in node.commands], _log_ended)
+            child.start_together([[*node.entry, *command] for command in node.commands], self._on_ended)
         else:
             command = command_line(self._roster, name, home, Path(self._origin))
             lock_file = run_dir.data(name) / "lock" if self._roster.told else None  # Our own command is no wrapper.
-            child.start(command, _log_ended, lock_file)
+            child.start(command, self._on_ended, lock_file)
         self._cpu_limits.apply_when_ready(child)
         _log("started", node=child.name, pid=child.pid)
+        self._tell_proxy()
 
     def _save(self, changed: Roster) -> None:
         self._run_dir.save(changed)
         self._roster = changed
+        self._tell_proxy()
 
     def _facts(self, name: str) -> Request:
         node = self._roster.node(name)

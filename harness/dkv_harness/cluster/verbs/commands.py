@@ -9,11 +9,12 @@ from functools import partial
 from typing import Any
 
 from dkv_harness.cluster.cluster import Cluster
+from dkv_harness.cluster.definitions.application_faults import APPLICATION_FAULTS, ApplicationFault
 from dkv_harness.cluster.definitions.arguments import FROM, NAME_OR_ROLE, SELECTOR, SIDES, TO, Word
 from dkv_harness.cluster.definitions.definition import Definition, Interface
 from dkv_harness.cluster.definitions.simple_faults import SIMPLE_FAULTS, SimpleFault
 from dkv_harness.cluster.operator import Command, current_command
-from dkv_harness.cluster.verbs import beside_cuts, membership, moves, partitions
+from dkv_harness.cluster.verbs import applications, beside_cuts, membership, moves, partitions
 from dkv_harness.interfaces import Ability
 
 
@@ -98,7 +99,8 @@ PROCESSES = (
 HEAL = Action(
     "heal",
     "",
-    "Clear all link, disk, CPU and clock faults. Also disarm crash points, and end floods. "
+    "Clear all link, disk, CPU and clock faults. Also disarm crash points, and end floods and the faults of "
+    "applications' links. "
     "Paused and stopped nodes need `resume` and `start`.\n\n"
     "With FROM and TO, each a SELECTOR, only that direction of the link is healed.",
     arguments=((), (FROM, TO)),
@@ -201,7 +203,7 @@ CHANGES = (
         absent={Interface.EVENT: "a move by hand gets no row in the table", Interface.CHAOS: "it is `shards`"},
     ),
 )
-DEFINITIONS = (*PROCESSES, *FAULTS, *CHANGES)
+DEFINITIONS = (*PROCESSES, *FAULTS, *APPLICATION_FAULTS, *CHANGES)
 BY_NAME = {name: definition for definition in DEFINITIONS for name in (definition.name, *definition.other_names)}
 """Each definition under its name and under its other names."""
 
@@ -218,6 +220,8 @@ def carry_out(cluster: Cluster, command: Command, name: str, *words: Any) -> lis
     try:
         if isinstance(definition, SimpleFault):
             return partitions.inject(cluster, definition, *words)
+        if isinstance(definition, ApplicationFault):
+            return applications.inject(cluster, definition, *words)
         assert isinstance(definition, Action), f"{name} has no function"
         if definition.needs is Ability.MEMBERS:
             beside_cuts.wait_for_majority_leader(cluster)

@@ -8,11 +8,12 @@ from itertools import chain
 from typing import Any
 
 from dkv_harness.cluster import acts
-from dkv_harness.cluster.access import links, observe, removed_nodes
-from dkv_harness.cluster.access.active_faults import typed_names
+from dkv_harness.cluster.access import applications, links, observe, removed_nodes
+from dkv_harness.cluster.access.active_faults import ActiveFault, typed_names
 from dkv_harness.cluster.access.exchange import KeptConnections
 from dkv_harness.cluster.access.fault_ports import FaultPorts, Unreached
 from dkv_harness.cluster.access.links import Broken
+from dkv_harness.cluster.applications.faults import Fault
 from dkv_harness.cluster.cluster import Cluster
 from dkv_harness.cluster.configuration.conditions import inexact
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -28,13 +29,20 @@ from dkv_harness.survey.wording import with_verb
 
 def current_faults(run_dir: RunDir) -> Broken:
     """Return the active faults, as the running nodes' fault ports and the supervisor report them."""
-    nodes = ask(run_dir, "state")["nodes"]
-    return faults_in(run_dir, nodes, FaultPorts(lambda: nodes).states())
+    state = ask(run_dir, "state")
+    nodes = state["nodes"]
+    return faults_in(run_dir, nodes, FaultPorts(lambda: nodes).states(), applications.faults_in(state))
 
 
-def faults_in(run_dir: RunDir, nodes: Sequence[dict[str, Any]], states: Mapping[str, Any]) -> Broken:
+def faults_in(
+    run_dir: RunDir, nodes: Sequence[dict[str, Any]], states: Mapping[str, Any], of_applications: Iterable[Fault] = ()
+) -> Broken:
     """Return the active faults, given the supervisor's facts about the nodes and their fault ports' answers."""
-    broken = replace(FaultPorts(lambda: nodes, run_dir).faults_in(states), floods=flood.running(run_dir))
+    broken = replace(
+        FaultPorts(lambda: nodes, run_dir).faults_in(states),
+        floods=flood.running(run_dir),
+        of_applications=tuple(ActiveFault(fault.kind, fault.label, fault.nodes or ()) for fault in of_applications),
+    )
     if shares := slow_cpu_shares(nodes):
         broken = replace(broken, settings={**broken.settings, SLOW_CPU.key: shares})
     return broken if broken == Broken() else replace(broken, names=typed_names(acts.read(run_dir, 0)))
@@ -130,14 +138,17 @@ def _set_on_nodes(operator: Operator, fault: SimpleFault, names: Sequence[str], 
 
 
 def heal(cluster: Cluster) -> list[str]:
-    """Heal every fault of every node: links, clocks, disks, armed crash points, throttling and floods."""
+    """Heal every fault: links, clocks, disks, armed crash points, throttling, floods and applications' links."""
     needs_ports = cluster.lacks_fault_ports()
-    try:
-        with cluster.operator.changing_faults():
-            warnings = cluster.operator.heal(needs_ports=needs_ports)
-    except Unreached as error:  # Perhaps all nodes are paused.
-        raise Unreached("; ".join([str(error), *_remaining_faults(cluster)])) from None
-    return ["cleared link, disk, CPU and clock faults", *_remaining_faults(cluster), *warnings]
+    with cluster.operator.changing_faults():
+        outcome = applications.set_faults(cluster.run_dir, [])
+        of_applications = [f"ended: {fault.label}" for fault in outcome.ended]
+        of_applications += applications.warnings_about(outcome.ended, outcome.errors)
+        try:
+            warnings = cluster.operator.heal(needs_ports=needs_ports and not outcome.ended)
+        except Unreached as error:  # Perhaps all nodes are paused.
+            raise Unreached("; ".join([str(error), *of_applications, *_remaining_faults(cluster)])) from None
+    return ["cleared link, disk, CPU and clock faults", *of_applications, *_remaining_faults(cluster), *warnings]
 
 
 def _remaining_faults(cluster: Cluster) -> list[str]:

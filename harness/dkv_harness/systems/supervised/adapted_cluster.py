@@ -20,6 +20,7 @@ from dkv_harness.cluster.configuration import ports
 from dkv_harness.cluster.configuration.roster import Roster
 from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.configuration.spec import NODES_DEFAULT, ClusterSpec
+from dkv_harness.cluster.definitions.application_faults import ApplicationFault
 from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import ON_CLOCKS, ON_LINKS
@@ -90,6 +91,8 @@ class AdaptedCluster(Cluster):
             return "" if can and Ability.CUT in abilities else f"{name}'s links cannot be reached here"
         if command.needs in ON_CLOCKS:
             return f"only `dkv-harness chaos` can set {name}'s clocks"
+        if isinstance(command, ApplicationFault):
+            return f"an application's links can be broken only for dkv, not for {name}"
         if command.name == "flood":
             return "" if name in flood.SYSTEMS else f"floods speak to dkv and etcd, not to {name}"
         if command.needs is Ability.DISK:

@@ -1,0 +1,78 @@
+"""Reads and changes the links of applications, by requests to the supervisor. Each function may raise HarnessError."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any
+
+import msgspec
+
+from dkv.notation import quoted
+from dkv_harness.cluster.applications import messages
+from dkv_harness.cluster.applications.faults import Fault
+from dkv_harness.cluster.applications.messages import Change, Outcome
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.arguments import APPLICATION
+from dkv_harness.cluster.supervision.control import ANSWER_S, ask
+from dkv_harness.errors import Refused, UsageError
+
+_FAULTS = "application_faults"
+
+
+def addresses(run_dir: RunDir, name: str) -> dict[str, str]:
+    """Return an application's address of each member. They are made at the first call, and last until ``down``."""
+    check_name(name)
+    return change(run_dir, Change(name)).addresses
+
+
+def check_name(name: str) -> None:
+    if not APPLICATION.fits(name):
+        raise UsageError(
+            f"{quoted(name)} cannot be an application's name: use up to 40 letters, digits, - and _, a letter first"
+        )
+
+
+def change(run_dir: RunDir, wanted: Change) -> Outcome:
+    if _FAULTS not in ask(run_dir, "state"):
+        raise Refused("an older dkv-harness has started this cluster: restart it with `dkv-harness down` and `up`")
+    reply = ask(run_dir, "applications", ANSWER_S + messages.ANSWER_S, change=msgspec.to_builtins(wanted))
+    outcome = msgspec.convert(reply, Outcome)
+    if outcome.refusal:
+        raise Refused(outcome.refusal)
+    return outcome
+
+
+def faults_in(state: Mapping[str, Any]) -> list[Fault]:
+    """Return the active faults in the supervisor's state. Their ``has_fired`` may be out of date."""
+    return msgspec.convert(state.get(_FAULTS, []), list[Fault])
+
+
+def active(run_dir: RunDir) -> list[Fault]:
+    """Return the active faults. The proxy is asked only if there are any."""
+    return change(run_dir, Change()).active if faults_in(ask(run_dir, "state")) else []
+
+
+def set_faults(run_dir: RunDir, wanted: Sequence[Fault]) -> Outcome:
+    """Give the applications exactly these faults."""
+    present = active(run_dir)
+    kept = {_identity(fault) for fault in wanted} & {_identity(fault) for fault in present}
+    begin = [fault for fault in wanted if _identity(fault) not in kept]
+    end = [fault.id for fault in present if _identity(fault) not in kept]
+    return change(run_dir, Change(begin=begin, end=end)) if begin or end else Outcome()
+
+
+def _identity(fault: Fault) -> object:
+    return fault.id, fault.nodes  # A later command may have taken over some of its nodes.
+
+
+def warnings_about(ended: Iterable[Fault], errors: Iterable[str] = ()) -> list[str]:
+    """Return a warning for each of these faults that has met no traffic, and for each error."""
+    texts = [did_not_fire(fault) for fault in ended if not fault.has_fired]
+    return [f"WARNING: {text}" for text in (*texts, *errors)]
+
+
+def did_not_fire(fault: Fault) -> str:
+    return (
+        f"{fault.kind} DID NOT FIRE ({fault.label}): it met no traffic, so it tested nothing. Check that "
+        f"{fault.application} uses only its own addresses, and that it calls these nodes while the fault lasts"
+    )

@@ -1,0 +1,78 @@
+"""The active faults of applications' links, and how they combine. No I/O."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+import msgspec
+
+from dkv_harness.cluster.definitions.application_faults import APPLICATION_FAULTS, CUT, SLOW, ApplicationFault
+from dkv_harness.cluster.definitions.arguments import DELAY
+
+_LABELS = {definition.name: definition.label for definition in APPLICATION_FAULTS}
+
+
+class Fault(msgspec.Struct):
+    """A fault of an application's links to ``nodes``. If that is None, it is on all nodes, also those that join later.
+
+    ``kind`` is the name of its definition. The faults of blocks add up, whereas a command replaces earlier commands.
+    """
+
+    id: str
+    kind: str
+    application: str
+    nodes: tuple[str, ...] | None = None
+    delay_s: float = 0.0
+    is_block: bool = False
+    has_fired: bool = False
+    """Whether it has met any traffic."""
+
+    @property
+    def label(self) -> str:
+        nodes = "all nodes" if self.nodes is None else ",".join(self.nodes)
+        return _LABELS[self.kind].format(application=self.application, nodes=nodes, delay=DELAY.show(self.delay_s))
+
+    def covers(self, application: str, node: str) -> bool:
+        return application == self.application and (self.nodes is None or node in self.nodes)
+
+
+def replaced_by(new: Fault, active: Sequence[Fault], members: Sequence[str]) -> tuple[list[Fault], list[Fault]]:
+    """Return the faults that a command's fault replaces, and what remains of them on other nodes."""
+    replaced = []
+    remains = []
+    for old in active:
+        if old.is_block or (old.kind, old.application) != (new.kind, new.application):
+            continue
+        nodes = old.nodes or tuple(members)
+        others = tuple(node for node in nodes if not new.covers(new.application, node))
+        if others != nodes:
+            replaced.append(old)
+            if others:
+                remains.append(msgspec.structs.replace(old, nodes=others))
+    return replaced, remains
+
+
+class LinkFaults:
+    """The faults that are ``active`` between one application and one node."""
+
+    def __init__(self, active: Sequence[Fault] = ()) -> None:
+        self.active = active
+
+    def has(self, kind: ApplicationFault) -> bool:
+        return any(fault.kind == kind.name for fault in self.active)
+
+    def fire(self, kind: ApplicationFault) -> bool:
+        """Record that the faults of this kind have met traffic, and return whether there are any."""
+        found = [fault for fault in self.active if fault.kind == kind.name]
+        for fault in found:
+            fault.has_fired = True
+        return bool(found)
+
+    def wait_s(self, waited_s: float, trips: int = 1) -> float:
+        """Return how much longer traffic has to wait, which crosses the link ``trips`` times. Infinite during a cut."""
+        if self.fire(CUT):
+            return math.inf
+        if not self.fire(SLOW):
+            return 0.0
+        return max(0.0, trips * sum(fault.delay_s for fault in self.active) - waited_s)

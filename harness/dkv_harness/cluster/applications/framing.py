@@ -1,0 +1,99 @@
+"""Splits a stream of HTTP/1 messages into heads and bodies, without changing a byte. No I/O.
+
+httptools would not do: it drops the bytes of the framing, and cannot be told that a reply to HEAD has no body.
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator
+from enum import Enum
+from typing import NamedTuple
+
+HEAD_BYTES_MAX = 1 << 20
+"""The longest head, or line of a chunked body. A node accepts and sends far less."""
+UNTIL_CLOSED = sys.maxsize
+"""The length of a body that ends with its connection."""
+
+CONTENT_LENGTH = re.compile(rb"(\r\ncontent-length:[ \t]*)(\d{1,18})", re.IGNORECASE)
+_CHUNKED = re.compile(rb"\r\ntransfer-encoding:[ \t]*chunked", re.IGNORECASE)
+_CHUNK_SIZE = re.compile(rb"[0-9a-fA-F]{1,15}")
+_CRLF = b"\r\n"
+
+
+class NotHttp(Exception):
+    """The stream cannot be followed any further."""
+
+
+class Piece(NamedTuple):
+    """A whole head, or a part of a body with its framing."""
+
+    data: bytes
+    is_head: bool = False
+
+
+class _Next(Enum):
+    HEAD = "head"
+    CHUNK_SIZE = "chunk size"
+    TRAILER = "trailer"
+
+
+class Splitter:
+    """Splits one direction of a connection. A message has a body only if ``expect_body`` follows its head."""
+
+    def __init__(self) -> None:
+        self._buffer = bytearray()
+        self._body_left_bytes = 0
+        self._next = _Next.HEAD
+
+    def feed(self, data: bytes) -> Iterator[Piece]:
+        """Add received bytes, and yield the pieces that they complete. Raises NotHttp."""
+        self._buffer += data
+        while self._buffer and (piece := self._next_piece()) is not None:
+            yield piece
+
+    def expect_body(self, head: bytes, default_bytes: int) -> None:
+        """Expect the body that the head just yielded announces, or one of ``default_bytes`` if it announces none."""
+        if _CHUNKED.search(head):
+            self._next = _Next.CHUNK_SIZE
+        elif length := CONTENT_LENGTH.search(head):
+            self._body_left_bytes = int(length[2])
+        else:
+            self._body_left_bytes = default_bytes
+
+    def _next_piece(self) -> Piece | None:
+        if self._body_left_bytes:
+            data = self._take(self._body_left_bytes)
+            self._body_left_bytes -= len(data)
+            return Piece(data)
+        is_head = self._next is _Next.HEAD
+        data = self._take_through(2 * _CRLF if is_head else _CRLF)
+        if not data:
+            return None
+        if self._next is _Next.CHUNK_SIZE:
+            self._begin_chunk(data)
+        elif data == _CRLF:
+            self._next = _Next.HEAD
+        return Piece(data, is_head)
+
+    def _begin_chunk(self, line: bytes) -> None:
+        if (size := _CHUNK_SIZE.match(line)) is None:
+            raise NotHttp("a chunk has no size")
+        if size_bytes := int(size[0], 16):
+            self._body_left_bytes = size_bytes + len(_CRLF)
+        else:
+            self._next = _Next.TRAILER
+
+    def _take_through(self, end: bytes) -> bytes:
+        """Take the bytes up to and including ``end``, or none if it has not arrived."""
+        if (place := self._buffer.find(end)) >= 0:
+            return self._take(place + len(end))
+        if len(self._buffer) > HEAD_BYTES_MAX:
+            raise NotHttp(f"a {self._next.value} exceeds {HEAD_BYTES_MAX} bytes")
+        return b""
+
+    def _take(self, count: int) -> bytes:
+        data = bytes(self._buffer[:count])
+        del self._buffer[:count]
+        return data

@@ -1,0 +1,224 @@
+"""The links between one application and the nodes. The application has a port of its own for each node.
+
+It hears only of these ports (``translation``). So it behaves as if it were connected directly, and cannot go around a
+fault. The nodes know nothing of this.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable, Collection, Sequence
+from functools import lru_cache
+from pathlib import Path
+from typing import NamedTuple
+
+from dkv.runtime.certificates import trusting
+from dkv_harness.cluster.applications.connection import Connection
+from dkv_harness.cluster.applications.faults import Fault, LinkFaults
+from dkv_harness.cluster.applications.translation import Untranslatable
+from dkv_harness.cluster.configuration import ports
+from dkv_harness.cluster.configuration.roster import NODES_MAX, Roster
+from dkv_harness.cluster.configuration.rundir import RunDir
+from dkv_harness.cluster.definitions.application_faults import CUT
+from dkv_harness.errors import Refused
+from dkv_harness.runtime import linux
+
+RETRY_S = 0.02
+"""How often a starting node's port is tried, and how long accepting rests when no descriptor is left."""
+
+
+class Destination(NamedTuple):
+    """A node to which an application gets a link. A former member has one too, since replies may still name it."""
+
+    name: str
+    address: str
+    is_running: bool = False
+    is_member: bool = False
+
+
+def destinations(roster: Roster, running: Collection[str]) -> list[Destination]:
+    """Return the former and the present members."""
+    former = [
+        Destination(f"n{number}", f"{ports.HOST}:{ports.ports_of(number, roster.offset).rest}")
+        for number in range(1, roster.next_number)
+        if f"n{number}" not in roster.names
+    ]
+    return [*former, *(Destination(node.name, node.rest, node.name in running, True) for node in roster.nodes)]
+
+
+class Links:
+    """The links of the application ``name``. It needs a running event loop. ``run_dir`` has the certificates."""
+
+    def __init__(self, name: str, run_dir: RunDir) -> None:
+        self._name = name
+        self._run_dir = run_dir
+        self._links: dict[str, Link] = {}
+        """By the nodes' own addresses."""
+        self._faults: Sequence[Fault] = ()
+        self.untranslated = ""
+        """The last address in a reply that was no node's."""
+
+    @property
+    def addresses(self) -> dict[str, str]:
+        """The application's address of each member, by name."""
+        return {link.node.name: link.address for link in self._links.values() if link.node.is_member}
+
+    def follow_nodes(self, nodes: Sequence[Destination]) -> None:
+        """Open and close ports as the nodes come and go. Raises Refused if no port is free."""
+        current = {node.address: node for node in nodes}
+        for address, link in self._links.items():
+            link.follow_node(current.get(address, Destination(link.node.name, address)))
+        for address, node in current.items():
+            if address not in self._links:
+                self._links[address] = Link(node, self._run_dir, self._translate)
+        self.follow_faults(self._faults)
+
+    def follow_faults(self, faults: Sequence[Fault]) -> None:
+        """Give the links exactly those of these faults that are the application's."""
+        self._faults = faults
+        for link in self._links.values():
+            link.follow_faults([fault for fault in faults if fault.covers(self._name, link.node.name)])
+
+    def close(self) -> None:
+        """Close the ports, and reset the connections."""
+        for link in self._links.values():
+            link.close()
+
+    def _translate(self, address: str) -> str:
+        if address not in self._links:
+            self.untranslated = address
+            raise Untranslatable(address)
+        return self._links[address].address
+
+
+class Link:
+    """An application's port for one node.
+
+    It refuses connections whenever the node does, since a client then knows that its request was not sent. Only a cut
+    hides that, as a real one would.
+    """
+
+    def __init__(self, node: Destination, run_dir: RunDir, translate: Callable[[str], str]) -> None:
+        self.node = node
+        self.faults = LinkFaults()
+        self.translate = translate
+        self._run_dir = run_dir
+        holder = ports.reserve(0)
+        if holder is None:
+            raise Refused("no port is free for the application")
+        self._holder = holder
+        self._port: int = holder.getsockname()[1]
+        if not linux.shares_bound_ports():
+            holder.close()
+        self.address = f"{ports.HOST}:{self._port}"
+        self._listener: socket.socket | None = None
+        self._connections: set[Connection] = set()
+        self._node_listens = node.is_running
+        self._probing: asyncio.Task[None] | None = None
+
+    def follow_node(self, node: Destination) -> None:
+        self.node = node
+        self._node_listens &= node.is_running
+        self._adjust()
+
+    def follow_faults(self, faults: Sequence[Fault]) -> None:
+        self.faults.active = faults
+        self._adjust()
+        for connection in [*self._connections]:
+            connection.follow_faults()
+
+    def close(self) -> None:
+        self.faults.active = ()
+        self.follow_node(self.node._replace(is_running=False))
+        self._holder.close()
+        for connection in [*self._connections]:
+            connection.reset()
+
+    def serving_context(self) -> ssl.SSLContext:
+        """Return a context with the node's newest certificate. Raises OSError if the cluster has no TLS."""
+        certificate = self._run_dir.certificate(self.node.name)
+        key = self._run_dir.key(self.node.name)
+        return _serving_context(certificate, key, certificate.stat().st_mtime_ns)
+
+    async def dial(self, protocol: asyncio.Protocol, *, is_tls: bool) -> None:
+        """Connect to the node. Raises OSError."""
+        host, _, port = self.node.address.rpartition(":")
+        authority = self._run_dir.authority
+        context = _dialling_context(authority, authority.stat().st_mtime_ns) if is_tls else None
+        try:
+            await asyncio.get_running_loop().create_connection(lambda: protocol, host, int(port), ssl=context)
+        except ConnectionRefusedError:  # The node is starting or stopping.
+            self._node_listens = False
+            self._adjust()
+            raise
+
+    def _adjust(self) -> None:
+        """Listen or stop listening, and watch for the port of a node that is starting."""
+        must_probe = self.node.is_running and not self._node_listens
+        if must_probe and self._probing is None:
+            self._probing = asyncio.create_task(self._probe())
+        elif not must_probe and self._probing is not None:
+            self._probing.cancel()
+            self._probing = None
+        must_listen = self._node_listens or self.faults.has(CUT)
+        if must_listen and self._listener is None:
+            self._listen()
+        elif not must_listen and self._listener is not None:
+            asyncio.get_running_loop().remove_reader(self._listener)
+            self._listener.close()
+            self._listener = None
+
+    async def _probe(self) -> None:
+        while not self._node_listens:
+            try:
+                await self.dial(_HangsUp(), is_tls=False)
+                self._node_listens = True
+            except OSError:
+                await asyncio.sleep(RETRY_S)
+        self._adjust()
+
+    def _listen(self) -> None:
+        try:
+            self._listener = socket.create_server((ports.HOST, self._port), backlog=socket.SOMAXCONN)
+        except OSError:  # No descriptor is left.
+            asyncio.get_running_loop().call_later(RETRY_S, self._adjust)
+            return
+        self._listener.setblocking(False)
+        self._resume_accepting()
+
+    def _resume_accepting(self) -> None:
+        if self._listener is not None:
+            asyncio.get_running_loop().add_reader(self._listener, self._accept, self._listener)
+
+    def _accept(self, listener: socket.socket) -> None:
+        try:
+            accepted, _ = listener.accept()
+        except (BlockingIOError, ConnectionError):
+            return
+        except OSError:  # No descriptor is left. The connection waits in the kernel's queue.
+            loop = asyncio.get_running_loop()
+            loop.remove_reader(listener)
+            loop.call_later(RETRY_S, self._resume_accepting)
+            return
+        accepted.setblocking(False)
+        accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._connections.add(Connection(accepted, self, self._connections.discard))
+
+
+class _HangsUp(asyncio.Protocol):
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
+
+
+@lru_cache(NODES_MAX)
+def _serving_context(certificate: Path, key: Path, _modified_ns: int) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(certificate, key)
+    return context
+
+
+@lru_cache(1)
+def _dialling_context(authority: Path, _modified_ns: int) -> ssl.SSLContext:
+    return trusting(authority)

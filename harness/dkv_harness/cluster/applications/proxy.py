@@ -1,0 +1,103 @@
+"""The process that carries the links of all applications of a cluster.
+
+It is a child of the supervisor, and not a part of it, because heavy traffic would delay the timers by which the
+supervisor limits the nodes' CPU use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import resource
+from contextlib import suppress
+
+import msgspec
+
+from dkv_harness.cluster.applications.connection import untranslatable
+from dkv_harness.cluster.applications.faults import Fault
+from dkv_harness.cluster.applications.links import Destination, Links
+from dkv_harness.cluster.applications.messages import Change, Outcome
+from dkv_harness.cluster.configuration.rundir import RunDir, find
+from dkv_harness.cluster.processes.child_process import Parent
+from dkv_harness.errors import Refused
+
+APPLICATIONS_MAX = 1_000
+"""Each application keeps two descriptors for each node, until the cluster ends."""
+
+
+class Job(msgspec.Struct):
+    run_dir: str
+
+
+Order = list[Destination] | Change
+"""A message of the supervisor: the present state of the nodes, which gets no answer, or a change."""
+
+
+class Proxy:
+    """The applications of one cluster, and their faults."""
+
+    def __init__(self, run_dir: RunDir) -> None:
+        self._run_dir = run_dir
+        self._nodes: list[Destination] = []
+        self._applications: dict[str, Links] = {}
+        self._faults: list[Fault] = []
+
+    def follow_nodes(self, nodes: list[Destination]) -> None:
+        self._nodes = nodes
+        for links in self._applications.values():
+            with suppress(OSError, Refused):  # No descriptor is left. A reply that names the new node is an error.
+                links.follow_nodes(nodes)
+
+    def change(self, change: Change) -> Outcome:
+        try:
+            addresses = self._links_of(change.application).addresses if change.application else {}
+        except (OSError, Refused) as error:
+            return Outcome(active=self._faults, refusal=f"{change.application} got no addresses: {error}")
+        ended = [fault for fault in self._faults if fault.id in change.end]
+        kept = [fault for fault in self._faults if fault.id not in change.end]
+        self._faults = kept + change.begin
+        for name in {fault.application for fault in ended + change.begin} & self._applications.keys():
+            self._applications[name].follow_faults(self._faults)
+        return Outcome([*self._applications], addresses, self._faults, ended, self._take_errors(ended))
+
+    def _links_of(self, name: str) -> Links:
+        if name not in self._applications:
+            if len(self._applications) >= APPLICATIONS_MAX:
+                raise Refused(f"a cluster has room for {APPLICATIONS_MAX} applications: use one of the earlier names")
+            self._applications[name] = Links(name, self._run_dir)
+        self._applications[name].follow_nodes(self._nodes)
+        return self._applications[name]
+
+    def _take_errors(self, ended: list[Fault]) -> list[str]:
+        errors = []
+        for fault in ended:
+            links = self._applications.get(fault.application)
+            if links is not None and links.untranslated:
+                errors.append(f"{fault.application}: {untranslatable(links.untranslated)}")
+                links.untranslated = ""
+        return errors
+
+
+def serve(job: Job, parent: Parent) -> None:
+    """Carry the links until the supervisor closes this process's input."""
+    import uvloop  # Imported late, because the supervisor imports this module too.
+
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+    with suppress(ValueError, OSError):  # Each connection takes two descriptors. macOS refuses an infinite limit.
+        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+    uvloop.run(_take_orders(Proxy(find(job.run_dir)), parent))
+
+
+async def _take_orders(proxy: Proxy, parent: Parent) -> None:
+    readable = asyncio.Event()
+    asyncio.get_running_loop().add_reader(parent.fileno(), readable.set)
+    while True:
+        readable.clear()
+        orders: list[Order] | None = parent.receive_all(Order, 0.0)  # type: ignore[arg-type]  # a union is no class
+        if orders is None:
+            return
+        for order in orders:
+            if isinstance(order, Change):
+                parent.send(proxy.change(order))
+            else:
+                proxy.follow_nodes(order)
+        await readable.wait()

@@ -1,0 +1,118 @@
+"""Replaces the nodes' addresses in the replies of one connection with those of an application. No I/O.
+
+Clients learn addresses only from the header ``Location``, and from JSON fields called ``rest``.
+
+Invariant: stored data passes unchanged. In JSON, keys and values are strings with escaped quotes, so they never look
+like a field. Raw values, backups and watches are not ``application/json``.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import deque
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from dkv.client.kernel import marks, strangers
+from dkv.client.requests.protocol import REPLY_BYTES_MAX
+from dkv_harness.cluster.applications.framing import CONTENT_LENGTH, UNTIL_CLOSED, NotHttp, Splitter
+
+_STATUS = re.compile(rb"HTTP/1\.\d (\d{3})")
+_JSON = re.compile(rb"\r\ncontent-type:[ \t]*application/json", re.IGNORECASE)
+_LOCATION = re.compile(rb"(\r\nlocation:[ \t]*https?://)([^/\r]+)", re.IGNORECASE)
+_REST_FIELD = re.compile(rb'("rest"(?<!\\"rest"): ?")([^"]+)')
+_BEFORE_A_WRITE = (strangers.PING_PATH.encode(), marks.PATH.encode())
+_HAS_EXAMPLES = b"/openapi.json"
+_WITHOUT_BODY = (204, 304)
+_REDIRECT = 307
+
+
+class Untranslatable(Exception):
+    """A reply names an address, ``args[0]``, for which the application has none of its own."""
+
+
+class ReplyPart(NamedTuple):
+    """Translated bytes of a reply.
+
+    ``is_preliminary``: the reply only leads up to the real request. That is so for a redirect, a 100 Continue, and what
+    dkv's clients ask before a write. If those were lost, the write would never reach the leader.
+    """
+
+    data: bytes
+    is_preliminary: bool
+
+
+class _Request(NamedTuple):
+    method: bytes = b""
+    target: bytes = b""
+
+
+class Translator:
+    """Follows the requests of a connection, and translates its replies. ``translate`` may raise Untranslatable."""
+
+    def __init__(self, translate: Callable[[str], str]) -> None:
+        self._translate = translate
+        self._requests: Splitter | None = Splitter()
+        self._replies = Splitter()
+        self._unanswered: deque[_Request] = deque()
+        self._is_preliminary = False
+        self._json_head = b""
+        """The head of the JSON reply that is being collected. It has to wait for the length of the translated body."""
+        self._json_bytes = 0
+        self._json = bytearray()
+
+    def note_sent(self, data: bytes) -> None:
+        """Follow bytes that the application has sent. It is for the node to refuse what is not HTTP."""
+        if self._requests is None:
+            return
+        try:
+            for piece in self._requests.feed(data):
+                if piece.is_head:
+                    self._unanswered.append(_Request(*piece.data.split(maxsplit=2)[:2]))
+                    self._requests.expect_body(piece.data, 0)
+        except NotHttp:
+            self._requests = None
+
+    def translated(self, data: bytes) -> Iterator[ReplyPart]:
+        """Add bytes from the node, and yield what the application gets. Raises NotHttp and Untranslatable."""
+        for piece in self._replies.feed(data):
+            ready = self._on_head(piece.data) if piece.is_head else self._on_body(piece.data)
+            if ready:
+                yield ReplyPart(ready, self._is_preliminary)
+
+    def _on_head(self, head: bytes) -> bytes:
+        if (found := _STATUS.match(head)) is None:
+            raise NotHttp("a reply has no status")
+        status = int(found[1])
+        if status < 200:
+            self._is_preliminary = True
+            return head
+        request = self._unanswered.popleft() if self._unanswered else _Request()
+        self._is_preliminary = status == _REDIRECT or request.target in _BEFORE_A_WRITE
+        head = _LOCATION.sub(self._replace, head)
+        if request.method == b"HEAD" or status in _WITHOUT_BODY:
+            return head
+        self._replies.expect_body(head, UNTIL_CLOSED)
+        if not _JSON.search(head) or request.target.startswith(_HAS_EXAMPLES):
+            return head
+        length = CONTENT_LENGTH.search(head)
+        if length is None or int(length[2]) > REPLY_BYTES_MAX:
+            raise NotHttp(f"a JSON reply does not announce a length of up to {REPLY_BYTES_MAX} bytes")
+        self._json_head = head
+        self._json_bytes = int(length[2])
+        return self._on_body(b"")
+
+    def _on_body(self, data: bytes) -> bytes:
+        if not self._json_head:
+            return data
+        self._json += data
+        if len(self._json) < self._json_bytes:
+            return b""
+        body = _REST_FIELD.sub(self._replace, bytes(self._json))
+        head = CONTENT_LENGTH.sub(lambda found: b"%b%d" % (found[1], len(body)), self._json_head)
+        self._json_head = b""
+        self._json.clear()
+        return head + body
+
+    def _replace(self, found: re.Match[bytes]) -> bytes:
+        return found[1] + self._translate(found[2].decode("latin-1")).encode("latin-1")
