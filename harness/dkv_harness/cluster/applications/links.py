@@ -9,7 +9,8 @@ from __future__ import annotations
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager
 from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
@@ -80,6 +81,15 @@ class Links:
         self._faults = faults
         for link in self._links.values():
             link.follow_faults([fault for fault in faults if fault.covers(self._name, link.node.name)])
+
+    @contextmanager
+    def cut(self) -> Iterator[None]:
+        """Cut all links for the block. This is for an owner that injects no other faults."""
+        self.follow_faults([Fault("cut", CUT.name, self._name)])
+        try:
+            yield
+        finally:
+            self.follow_faults([])
 
     def close(self) -> None:
         """Close the ports, and reset the connections."""

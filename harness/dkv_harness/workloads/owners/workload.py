@@ -12,9 +12,9 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from dkv.client import AsyncClient, Client, DkvError
+from dkv_harness.cluster.applications.links import Links, destinations
 from dkv_harness.faults.catalog import KINDS
 from dkv_harness.faults.fault import Family
-from dkv_harness.faults.injectors.client_proxy import ClientProxy
 from dkv_harness.faults.plan.plan import Plan
 from dkv_harness.faults.plan.workloads import OWNERS
 from dkv_harness.history.records import Check, Validity
@@ -239,12 +239,14 @@ async def cast_for(system: DkvSystem) -> AsyncIterator[Cast]:
         return AsyncClient(addresses, CLIENT_TIMEOUT_S, token=token, ca=user.ca)
 
     @asynccontextmanager
-    async def proxied(kind: type[Client | AsyncClient], node: str) -> AsyncIterator[tuple[EitherClient, ClientProxy]]:
-        proxy = ClientProxy(system.addresses()[node])
-        async with proxy.listening() as address:
-            client = EitherClient(kind([address], CLIENT_TIMEOUT_S, token=user.token, ca=user.ca))
+    async def proxied(kind: type[Client | AsyncClient], node: str) -> AsyncIterator[tuple[EitherClient, Links]]:
+        with closing(Links("holder", system.run_dir)) as links:  # They carry too little to need the proxy's process.
+            links.follow_nodes(destinations(system.roster, running=system.nodes))
+            if node not in links.addresses:  # It has just left.
+                raise Inconclusive
+            client = EitherClient(kind([links.addresses[node]], CLIENT_TIMEOUT_S, token=user.token, ca=user.ca))
             try:
-                yield client, proxy
+                yield client, links
             finally:
                 await client.close()
 

@@ -84,14 +84,14 @@ async def cut_off_holder(script: Script) -> None:
     name = f"{script.prefix}lock"
     script.rely_on_time()
     async with (
-        script.cast.proxied(type(other.api), script.shared.caller.node()) as (holder, proxy),
+        script.cast.proxied(type(other.api), script.shared.caller.node()) as (holder, links),
         holder.entered(holder.api.lock(name, ttl=PROXIED_TTL_S, timeout=PROXIED_WAIT_S)) as held,
     ):
         script.expect_new_token(held.token)
         await asyncio.sleep(script.rng.uniform(0, PROXIED_TTL_S / 2))
         cut_s = script.clock()
         script.session.note(cut_s, f"the holder of {name} with token {held.token}", "cut off from the cluster")
-        with proxy.cut():
+        with links.cut():
             async with rival.entered(rival.api.lock(name, ttl=PROXIED_TTL_S, timeout=PROXIED_WAIT_S)) as successor:
                 script.session.note(cut_s, f"another client waits for {name}", f"token {successor.token}")
                 sentence = f"two clients hold {name!r}: `is_held` is still true at the one that is cut off"

@@ -15,7 +15,7 @@ from typing import Any
 
 from dkv.client import AsyncClient, Client
 from dkv.client.requests.protocol import Request
-from dkv_harness.faults.injectors.client_proxy import ClientProxy
+from dkv_harness.cluster.applications.links import Links
 from dkv_harness.workloads.owners.caller import TIMEOUT_S
 from dkv_harness.workloads.owners.model.lifetime import LATE_S, ROUNDING_S, Lifetime
 from dkv_harness.workloads.owners.model.promises import Promise
@@ -42,8 +42,8 @@ class Cast:
     clients: Sequence[EitherClient]
     bearer_of: Callable[[str], AsyncClient]
     """Makes a client that has the given access token."""
-    proxied: Callable[[type[Client | AsyncClient], str], AbstractAsyncContextManager[tuple[EitherClient, ClientProxy]]]
-    """Opens a client of the given class, which reaches the named node through a proxy of its own."""
+    proxied: Callable[[type[Client | AsyncClient], str], AbstractAsyncContextManager[tuple[EitherClient, Links]]]
+    """Opens a client of the given class, which begins at the named node, and has links of its own to all nodes."""
     fencing_token: int = 0
 
 
