@@ -1,0 +1,199 @@
+"""An application's link to a scripted node, seen from both ends."""
+
+import asyncio
+import os
+import socket
+from contextlib import AsyncExitStack, closing
+
+import pytest
+import pytest_asyncio
+from dkv_harness.cluster.applications import side
+from dkv_harness.cluster.applications.faults import Fault
+from dkv_harness.cluster.applications.links import Destination, Links
+from dkv_harness.cluster.configuration.rundir import RunDir
+
+from tests.system.processes import PATIENCE_S
+
+pytestmark = [pytest.mark.asyncio, pytest.mark.timeout(PATIENCE_S)]
+
+REQUEST = b"GET / HTTP/1.1\r\n\r\n"
+REPLY = b"HTTP/1.1 204 No Content\r\n\r\n"
+QUIET_S = 0.05
+
+
+class Bench:
+    """A node's port, and an application's link to it. The test plays both the node and the application."""
+
+    def __init__(self, stack, links):
+        self.stack = stack
+        self.links = links
+        self.accepted = asyncio.Queue()
+
+    async def listen(self, port=0):
+        def accept(reader, writer):
+            self.stack.callback(writer.close)
+            self.accepted.put_nowait((reader, writer))
+
+        self.server = await asyncio.start_server(accept, "127.0.0.1", port)
+        self.stack.callback(self.server.close)
+        self.port = self.server.sockets[0].getsockname()[1]
+
+    def tell(self, *, is_running):
+        self.links.follow_nodes([Destination("n1", f"127.0.0.1:{self.port}", is_running, is_member=True)])
+
+    def inject(self, *kinds, delay_s=0.0):
+        faults = [Fault(kind, f"app-{kind}", "web", delay_s=delay_s) for kind in kinds]
+        self.links.follow_faults(faults)
+        return faults
+
+    async def dial(self):
+        reader, writer = await asyncio.open_connection(*self.links.addresses["n1"].split(":"))
+        self.stack.callback(writer.close)
+        return reader, writer
+
+    async def connected(self):
+        """Return the application's streams and the node's, after one request has arrived."""
+        reader, writer = await self.dial()
+        writer.write(REQUEST)
+        at_node, from_node = await self.accepted.get()
+        assert await at_node.readexactly(len(REQUEST)) == REQUEST
+        return reader, writer, at_node, from_node
+
+
+@pytest_asyncio.fixture
+async def bench(tmp_path):
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(asyncio.sleep, 0.01)  # Transports close in later passes of the loop.
+        made = Bench(stack, stack.enter_context(closing(Links("web", RunDir(tmp_path)))))
+        await made.listen()
+        made.tell(is_running=True)
+        yield made
+
+
+async def assert_silent(reader):
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(reader.read(1), QUIET_S)
+
+
+async def until(condition):
+    while not condition():  # noqa: ASYNC110 - the test has a timeout
+        await asyncio.sleep(0.005)
+
+
+async def test_data_waits_until_the_cut_ends(bench):
+    reader, writer, at_node, from_node = await bench.connected()
+    with bench.links.cut():
+        writer.write(REQUEST)
+        from_node.write(REPLY)
+        await assert_silent(reader)
+        await assert_silent(at_node)
+    assert await reader.readexactly(len(REPLY)) == REPLY
+    assert await at_node.readexactly(len(REQUEST)) == REQUEST
+
+
+@pytest.mark.parametrize("kind", ["cut", "slow"])
+async def test_a_close_is_held_back_until_the_fault_ends(bench, kind):
+    reader, _, _, from_node = await bench.connected()
+    bench.inject(kind, delay_s=10 * PATIENCE_S)
+    from_node.write(REPLY)
+    from_node.close()
+    await assert_silent(reader)
+    bench.inject()
+    assert await reader.read() == REPLY
+
+
+async def test_an_abandoned_request_arrives_after_the_cut(bench):
+    (cut,) = bench.inject("cut")
+    _, writer = await bench.dial()
+    writer.write(REQUEST)
+    writer.close()
+    await until(lambda: cut.has_fired)
+    assert bench.accepted.empty()
+    bench.inject()
+    at_node, _ = await bench.accepted.get()
+    assert await at_node.read() == REQUEST
+
+
+async def test_an_application_that_has_finished_sending_gets_its_reply(bench):
+    reader, writer, at_node, from_node = await bench.connected()
+    writer.write_eof()
+    assert await at_node.read() == b""
+    from_node.write(REPLY)
+    from_node.close()
+    assert await reader.read() == REPLY
+
+
+async def test_after_a_lost_reply_the_connection_is_silent_and_then_reset(bench):
+    reader, writer, at_node, from_node = await bench.connected()
+    (loss,) = bench.inject("lose-replies")
+    from_node.write(REPLY)
+    await until(lambda: loss.has_fired)
+    writer.write(REQUEST)
+    assert await at_node.readexactly(len(REQUEST)) == REQUEST
+    from_node.write(b"HTTP/1.1 307 X\r\nContent-Length: 0\r\n\r\n")
+    from_node.close()
+    await assert_silent(reader)
+    bench.inject("cut")
+    await assert_silent(reader)
+    bench.inject()
+    with pytest.raises(ConnectionResetError):
+        await reader.read(1)
+
+
+async def test_a_reset_hits_open_and_new_connections(bench):
+    old, _, _, _ = await bench.connected()
+    bench.inject("reset")
+    new, writer = await bench.dial()
+    writer.write(REQUEST)
+    for reader in (old, new):
+        with pytest.raises(ConnectionResetError):
+            await reader.read(1)
+    assert bench.accepted.empty()
+    bench.inject()
+    await bench.connected()
+
+
+async def test_a_fault_of_another_link_has_no_effect(bench):
+    faults = [Fault("1", "app-cut", "other"), Fault("2", "app-cut", "web", ("n2",))]
+    bench.links.follow_faults(faults)
+    await bench.connected()
+    assert not any(fault.has_fired for fault in faults)
+
+
+async def test_the_port_refuses_connections_while_the_node_does_unless_it_is_cut(bench):
+    def listens():
+        with socket.socket() as probe:
+            return probe.connect_ex(("127.0.0.1", int(bench.links.addresses["n1"].partition(":")[2]))) == 0
+
+    bench.server.close()
+    bench.tell(is_running=False)
+    assert not listens()
+    with bench.links.cut():
+        assert listens()
+    bench.tell(is_running=True)
+    await asyncio.sleep(QUIET_S)
+    assert not listens()
+    await bench.listen(bench.port)
+    await until(listens)
+
+
+@pytest.mark.slow
+async def test_a_cut_makes_the_sender_wait_and_loses_nothing(bench, monkeypatch):
+    monkeypatch.setattr(side, "HELD_BYTES_MAX", 1000)
+    reader, _, _, from_node = await bench.connected()
+    stream = b"HTTP/1.1 200 OK\r\n\r\n" + os.urandom(1 << 20) * 48  # The kernel's buffers hold less.
+    with bench.links.cut():
+        from_node.write(stream)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(from_node.drain(), 4 * QUIET_S)
+    from_node.close()
+    assert await reader.read() == stream
+
+
+async def test_an_unknown_address_never_reaches_the_application_as_one_to_follow(bench):
+    reader, _, _, from_node = await bench.connected()
+    from_node.write(b"HTTP/1.1 307 X\r\nLocation: http://127.0.0.1:9/\r\nContent-Length: 0\r\n\r\n")
+    answer = await reader.read()
+    assert answer.startswith(b"HTTP/1.1 502 ")
+    assert b"Location" not in answer
+    assert bench.links.untranslated == "127.0.0.1:9"
