@@ -10,6 +10,8 @@ import pytest_asyncio
 from dkv_harness.cluster.applications import side
 from dkv_harness.cluster.applications.faults import Fault
 from dkv_harness.cluster.applications.links import Destination, Links
+from dkv_harness.cluster.applications.messages import Change
+from dkv_harness.cluster.applications.proxy import Proxy
 from dkv_harness.cluster.configuration.rundir import RunDir
 
 from tests.system.processes import PATIENCE_S
@@ -190,10 +192,16 @@ async def test_a_cut_makes_the_sender_wait_and_loses_nothing(bench, monkeypatch)
     assert await reader.read() == stream
 
 
-async def test_an_unknown_address_never_reaches_the_application_as_one_to_follow(bench):
+async def test_an_unknown_address_is_withheld_and_reported_once_when_a_fault_ends(bench, tmp_path):
+    proxy = Proxy(RunDir(tmp_path))
+    proxy.follow_nodes([Destination("n1", f"127.0.0.1:{bench.port}", is_running=True, is_member=True)])
+    proxy.change(Change("web"))
+    bench.links = bench.stack.enter_context(closing(proxy._applications["web"]))
     reader, _, _, from_node = await bench.connected()
     from_node.write(b"HTTP/1.1 307 X\r\nLocation: http://127.0.0.1:9/\r\nContent-Length: 0\r\n\r\n")
     answer = await reader.read()
     assert answer.startswith(b"HTTP/1.1 502 ")
     assert b"Location" not in answer
-    assert bench.links.untranslated == "127.0.0.1:9"
+    for expected in ([True], []):
+        proxy.change(Change(begin=[Fault("1", "app-cut", "web")]))
+        assert ["127.0.0.1:9" in error for error in proxy.change(Change(end=["1"])).errors] == expected
