@@ -153,7 +153,7 @@ def test_a_watch_at_a_frozen_node_reports_trouble_until_it_resumes(cluster, web)
 @plain_only
 def test_a_fault_without_traffic_warns_and_is_in_the_report(cluster):
     warns = pytest.warns(UserWarning, match="app-cut DID NOT FIRE")
-    with warns as caught, cluster.application("idle").cut("n2"), cluster.client(PATIENCE_S) as client:
+    with warns as caught, cluster.application("idle").cut("follower"), cluster.client(PATIENCE_S) as client:
         client.set("recorded", "v")
     assert [each.filename for each in caught] == [__file__]
     cluster.history.assert_linearizable()
