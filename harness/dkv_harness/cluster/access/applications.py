@@ -34,7 +34,7 @@ def check_name(name: str) -> None:
 
 def change(run_dir: RunDir, wanted: Change) -> Outcome:
     if _FAULTS not in ask(run_dir, "state"):
-        raise Refused("an older dkv-harness has started this cluster: restart it with `dkv-harness down` and `up`")
+        raise Refused("an older version has started this cluster: restart it with `dkv-harness down` and `up`")
     reply = ask(run_dir, "applications", ANSWER_S + messages.ANSWER_S, change=msgspec.to_builtins(wanted))
     outcome = msgspec.convert(reply, Outcome)
     if outcome.refusal:
