@@ -2,12 +2,15 @@
 
 import asyncio
 import threading
+from unittest.mock import MagicMock
 
 import pytest
+from dkv_harness.checker import checker
+from dkv_harness.history.events import Event, EventType
 from dkv_harness.history.records import Validity
 from dkv_harness.interfaces import NotApplied, Version
 from dkv_harness.load.counters.window import Window
-from dkv_harness.load.events import recorded_clients
+from dkv_harness.load.events import batched_history, recorded_clients
 from dkv_harness.load.options.flags import Plan
 
 from tests.loadtests.ledgers import verdict_of
@@ -53,3 +56,43 @@ def test_a_run_that_lost_a_write_is_red(
     verdict = verdict_of(Plan(), Window(0), history=check)
     assert (check.validity, verdict.exit_code) == (validity, code)
     assert ("MISSED" in verdict.conclusion()[0]) is bool(code)
+
+
+@pytest.mark.parametrize(("flaw", "validity"), [("", Validity.VALID), ("loses its oldest key", Validity.INVALID)])
+def test_keys_of_compressed_batches_are_read_and_judged(flaw, validity, monkeypatch):
+    monkeypatch.setattr(recorded_clients, "PAUSE_S", 0.001)
+    monkeypatch.setattr(recorded_clients, "PROGRESS_S", 0)
+    monkeypatch.setattr(batched_history, "KEYS_PER_BATCH", 4)
+    store = Store(flaw)
+    progress = []
+    judging = recorded_clients.record_and_judge(lambda _: store, lambda: store.is_over.wait(60), progress.append)
+    judged = asyncio.run(judging)
+    assert judged.check.validity is validity
+    if flaw:
+        assert checker.check(judged.events, "register").refuted[0].key == judged.check.key
+    else:
+        assert f"none of {store.operations:,} acknowledged writes" in judged.check.sentence
+        assert progress[-1] >= len(store.values)
+
+
+def test_a_batch_is_compressed_only_after_its_last_operation(monkeypatch):
+    monkeypatch.setattr(batched_history, "KEYS_PER_BATCH", 1)
+    history = batched_history.BatchedHistory("key-")
+    events = [
+        Event(process=number, type=kind, f="write", key=history.key_of(number), value=f"v{number}", time_s=number / 7)
+        for kind in (EventType.INVOKE, EventType.OK)
+        for number in reversed(range(15))
+    ]
+    for event in events:
+        history.add(event)
+    assert [*history.batches()] == [[each for each in events if each.key == f"key-{key}"] for key in range(3)]
+    assert sorted(history._compressed) == [0, 1]
+
+
+def test_the_timeout_of_the_verdict_begins_again_with_each_progress(monkeypatch):
+    judged = recorded_clients.unjudged("the last message")
+    child = MagicMock()
+    child.receive.side_effect = ["ready", 10, 20, judged]
+    monkeypatch.setattr(recorded_clients, "ChildProcess", lambda *_: child)
+    assert recorded_clients.RecordedClients(MagicMock(), "dkv", ()).verdict() is judged
+    assert [call.args[1] for call in child.receive.call_args_list[1:]] == [recorded_clients.VERDICT_S] * 3

@@ -1,12 +1,14 @@
 """A few clients that run alongside the load and record their operations for a linearizability check.
 
 The checker is that of ``dkv-harness chaos``. The clients run in a separate process, so that checking never delays the
-load generator. That process works until its input ends, then reads every key once more, and sends one ``Judged``.
+load generator. That process works until its input ends, and then reads every key once more. Meanwhile
+it sends the number of keys that it has read, and at last one ``Judged``.
 """
 
 from __future__ import annotations
 
 import asyncio
+import logging
 import random
 import shlex
 import sys
@@ -14,6 +16,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -29,6 +32,7 @@ from dkv_harness.history import files as history_files
 from dkv_harness.history.events import Event, EventType, Header
 from dkv_harness.history.records import Check, FaultRecord, Phase, Validity
 from dkv_harness.interfaces import Client
+from dkv_harness.load.events.batched_history import BatchedHistory
 from dkv_harness.load.events.by_hand import ends_s
 from dkv_harness.report import files as reports
 from dkv_harness.runtime.shared_clock import CLOCK
@@ -42,20 +46,25 @@ from dkv_harness.workloads.recorder import Recorder
 
 PAUSE_S = 0.2
 """A client's pause between operations. Together the clients make 30 per second, which hardly adds to the load."""
-OPERATIONS_PER_KEY = 6
-"""After this many operations the clients move on to a new key. With a single key, a later write would hide a lost one
-from the final reads.
-"""
 SHARES = {"read": 0.4, "write": 0.6}
 TIMEOUTS_S = (5.0, 5.0, 0.3)
 """The clients' timeouts. As in ``chaos``, every third client gives up long before an election is over."""
 UNREAD_S = 15.0
 VERDICT_S = 120.0
-"""The final reads give up when none has succeeded for UNREAD_S. VERDICT_S is the timeout for the process's verdict."""
+"""The final reads give up when none has succeeded for UNREAD_S. The process is killed after VERDICT_S without
+progress. Their total time has no limit of its own, since the number of keys grows with the length of the test.
+"""
+PROGRESS_S = 0.5
+"""The shortest interval between two reports of progress."""
+NOTICE_S = 30.0
+"""How often long final reads are logged, since they would look like a hang."""
 
 
 class Judged(msgspec.Struct):
-    """The verdict on the recorded clients. If it is a violation, ``events`` is their history since ``began_s``."""
+    """The verdict on the recorded clients. If it is a violation, ``events`` is the history of its batch of keys.
+
+    The times of the events count from ``began_s``.
+    """
 
     check: Check
     events: list[Event] = []
@@ -95,11 +104,22 @@ class RecordedClients:
         """Stop the clients, wait for the final reads and the checker, and return the result."""
         self._child.close_input()
         try:
-            return unjudged(self._failure) if self._failure else self._child.receive(Judged, VERDICT_S)
+            return unjudged(self._failure) if self._failure else self._wait_for_verdict()
         except HarnessError as error:
             return unjudged(str(error))
         finally:
             self._child.end()
+
+    def _wait_for_verdict(self) -> Judged:
+        kinds: Any = Judged | int
+        logged_s = time.monotonic()
+        while True:
+            message = self._child.receive(kinds, VERDICT_S)
+            if isinstance(message, Judged):
+                return message
+            if time.monotonic() - logged_s >= NOTICE_S:
+                logged_s = time.monotonic()
+                logging.getLogger(__name__).info("dkv: the recorded clients have checked %s keys", f"{message:,}")
 
 
 def unjudged(why: str) -> Judged:
@@ -128,48 +148,94 @@ def _check(validity: Validity, sentence: str) -> Check:
     return Check(name=checker.NAME, validity=validity, sentence=sentence)
 
 
-async def record_and_judge(make_client: Callable[[float], Client], wait_for_end: Callable[[], object]) -> Judged:
+async def record_and_judge(
+    make_client: Callable[[float], Client],
+    wait_for_end: Callable[[], object],
+    on_progress: Callable[[int], None] = lambda _: None,
+) -> Judged:
     """Run the clients until the blocking function ``wait_for_end`` returns, then check their history.
 
-    ``make_client`` creates a client with the given timeout.
+    ``make_client`` creates a client with the given timeout. ``on_progress`` gets the number of final reads so far.
     """
-    events = list[Event]()
     began_s = time.monotonic()
-    prefix = f"load-check-{uuid.uuid4().hex[:8]}-"
-    recorder = Recorder(lambda: time.monotonic() - began_s, (events.append,))
+    history = BatchedHistory(f"load-check-{uuid.uuid4().hex[:8]}-")
     known = Known()
-    clients = RandomClients(
-        recorder, known, make_client, lambda number, _: f"{prefix}{number // OPERATIONS_PER_KEY}", SHARES, PAUSE_S
-    )
+
+    def record(event: Event) -> None:
+        history.add(event)
+        known.versions.clear()  # These two would grow with the test, and nothing here reads them.
+        recorder.latencies_s.clear()
+
+    recorder = Recorder(lambda: time.monotonic() - began_s, (record,))
+    clients = RandomClients(recorder, known, make_client, lambda number, _: history.key_of(number), SHARES, PAUSE_S)
     async with clients.running(TIMEOUTS_S):
         await asyncio.to_thread(wait_for_end)
-    unread = [*{event.key: None for event in events if event.key}]
+    readers = [make_client(TIMEOUTS_S[0]) for _ in range(CLIENTS)]
+    try:
+        check, events = await _judge(history, _FinalReads(recorder, readers, on_progress))
+    finally:
+        await asyncio.gather(*(reader.close() for reader in readers))
+    return Judged(check, events, CLOCK.origin_s + began_s)
 
-    async def read_keys() -> None:
-        client = make_client(TIMEOUTS_S[0])
+
+class _FinalReads:
+    """Reads each key once more, since an early write may be lost late. ``unread`` counts the keys that it gave up."""
+
+    def __init__(self, recorder: Recorder, readers: Sequence[Client], on_progress: Callable[[int], None]) -> None:
+        self._recorder = recorder
+        self._readers = readers
+        self._on_progress = on_progress
+        self._read = 0
+        self._reported_s = time.monotonic()
+        self.unread = 0
+
+    async def add_to(self, events: list[Event]) -> None:
+        """Read the keys of ``events``, and append those reads. Once it has given up, it only counts the keys."""
+        keys = [*{event.key: None for event in events if event.key}]
+        if not self.unread:
+            recorder = Recorder(self._recorder.clock, (events.append,), processes=self._recorder.processes)
+            await asyncio.gather(*(self._read_keys(keys, reader, recorder) for reader in self._readers))
+        self.unread += len(keys)
+        self._report_progress()
+
+    async def _read_keys(self, keys: list[str], reader: Client, recorder: Recorder) -> None:
         actor = recorder.actor()
+        known = Known()
         until_s = time.monotonic() + UNREAD_S
-        while unread and time.monotonic() < until_s:
-            key = unread.pop()
-            if await perform(PlannedOperation(0.0, 0, "read", key, ""), WORKLOAD, client, actor, known) is EventType.OK:
+        while keys and time.monotonic() < until_s:
+            key = keys.pop()
+            if await perform(PlannedOperation(0.0, 0, "read", key, ""), WORKLOAD, reader, actor, known) is EventType.OK:
                 until_s = time.monotonic() + UNREAD_S
+                self._read += 1
+                self._report_progress()
             else:
-                unread.append(key)
+                keys.append(key)
                 await asyncio.sleep(PAUSE_S)
-        await client.close()
 
-    await asyncio.gather(*(read_keys() for _ in range(CLIENTS)))
-    check = _judge(events, len(unread))
-    return Judged(check, events if check.validity is Validity.INVALID else [], CLOCK.origin_s + began_s)
+    def _report_progress(self) -> None:
+        if time.monotonic() - self._reported_s >= PROGRESS_S:
+            self._reported_s = time.monotonic()
+            self._on_progress(self._read)
 
 
-def _judge(events: Sequence[Event], unread: int) -> Check:
-    fed = checker.fed(events, WORKLOAD)
-    judgement = fed.verdict()
-    first = checker.checks(judgement, checker.explanations(fed, judgement))[0]
-    writes = sum(event.type is EventType.OK and event.f == "write" for event in events)
-    if first.validity is not Validity.VALID:
-        return first
+async def _judge(history: BatchedHistory, final_reads: _FinalReads) -> tuple[Check, list[Event]]:
+    """Return the verdict on the whole history. For a violation, also return the events of its batch."""
+    undecided: Check | None = None
+    writes = 0
+    for events in history.batches():
+        await final_reads.add_to(events)
+        fed = checker.fed(events, WORKLOAD)
+        judgement = fed.verdict()
+        first = checker.checks(judgement, checker.explanations(fed, judgement))[0]
+        if first.validity is Validity.INVALID:
+            return first, events
+        if first.validity is not Validity.VALID:
+            undecided = undecided or first
+        writes += sum(event.type is EventType.OK and event.f == "write" for event in events)
+    return undecided or _without_violation(writes, final_reads.unread), []
+
+
+def _without_violation(writes: int, unread: int) -> Check:
     if unread:
         return _check(Validity.UNKNOWN, f"{unread:,} keys could not be read in the end; does a majority still run?")
     if not writes:
@@ -196,4 +262,4 @@ def _work(job: Job, parent: Parent) -> None:
     make_client = _client_maker(RunDir(Path(job.run_dir)), job.system, job.nodes)
     parent.send("ready")
     parent.receive(object)
-    parent.send(asyncio.run(record_and_judge(make_client, lambda: parent.receive(object))))
+    parent.send(asyncio.run(record_and_judge(make_client, lambda: parent.receive(object), parent.send)))
