@@ -27,7 +27,7 @@ from dkv_harness.cluster.configuration.rundir import RunDir
 from dkv_harness.cluster.definitions.definition import Definition
 from dkv_harness.cluster.floods import flood
 from dkv_harness.cluster.operator import GRACE_S, Operator, current_command
-from dkv_harness.cluster.selectors import ROLES, NoCandidate, asks_who_leads, groups_named, select_together
+from dkv_harness.cluster.selectors import ROLES, NoCandidate, asks_who_leads, draws, groups_named, select_together
 from dkv_harness.cluster.supervision.control import ask
 from dkv_harness.errors import HarnessError, NodeDied, Refused, Undecided
 from dkv_harness.interfaces import Ability
@@ -151,7 +151,16 @@ class Cluster:
         """Like ``choose``, but return the names for each of several selectors. No role is given a node twice."""
         candidates = [member.name for member in survey.members if able(member)]
         leader = survey.leader.name if survey.leader else None
-        return select_together(selectors, survey.names, leader, self.rng, candidates, survey.group_leaders, preferred)
+        removed = self._removed(survey, candidates) if any(draws(each, survey.names) for each in selectors) else []
+        leaders = survey.group_leaders
+        return select_together(selectors, survey.names, leader, self.rng, candidates, leaders, preferred, removed)
+
+    def _removed(self, survey: Survey, candidates: Collection[str]) -> list[str]:
+        """Return the removed nodes. After a survey of the processes alone, the nodes are asked only if that matters."""
+        may_choose_stopped = any(member.pid is None and member.name in candidates for member in survey.members)
+        if may_choose_stopped and not survey.statuses:
+            survey = self.survey()
+        return removed_nodes.among(self.run_dir, survey)
 
     def kill(self, selector: str, number: int) -> list[str]:
         """Send signal ``number`` to the selected nodes. A random role prefers one that is not paused."""

@@ -44,6 +44,11 @@ def groups_named(selector: str) -> list[int]:
     return [int(match[1]) for term in _terms(selector) if (match := re.fullmatch(r"leader:([0-9]{1,9})", term))]
 
 
+def draws(selector: str, members: Sequence[str]) -> bool:
+    """Whether the selector has a role whose nodes are chosen at random."""
+    return any(term in ("follower", "any", "minority", "majority") and term not in members for term in _terms(selector))
+
+
 def select(
     selector: str,
     members: Sequence[str],
@@ -64,9 +69,11 @@ def select_together(
     candidates: Sequence[str] | None = None,
     group_leaders: Mapping[int, str | None] | None = None,
     preferred: Sequence[Collection[str]] = (),
+    removed: Collection[str] = (),
 ) -> list[list[str]]:
     """Return the nodes of each selector, a comma-separated list of names and roles, in the members' order.
 
+    A random role neither selects nor counts the ``removed`` nodes. ``all`` has them, so that a start drops their rows.
     Raises UsageError for an unknown name, and Refused if too few nodes have a role at the moment.
     """
     able = members if candidates is None else candidates
@@ -81,8 +88,9 @@ def select_together(
         elif term == "leader":
             names = [_able_leader(leader, able)]
         else:
-            free = [name for name in able if name not in taken or term == "all"]
-            names = _sample(*_pool(term, members, free, leader), preferred, rng)
+            remaining = [name for name in members if name not in removed]
+            free = [name for name in able if (name not in taken and name not in removed) or term == "all"]
+            names = _sample(*_pool(term, remaining, free, leader), preferred, rng)
         chosen[place].update(names)
         taken.update(names)
     for selector, its in zip(selectors, chosen, strict=True):

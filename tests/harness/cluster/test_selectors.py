@@ -62,6 +62,15 @@ def test_roles_are_drawn_from_those_that_are_able(seed: int, role: str, able: se
     assert chosen == sorted(chosen)
 
 
+@pytest.mark.parametrize(
+    ("selector", "expected"),
+    [("majority", ["n1", "n2"]), ("follower", ["n2"]), ("any,any", ["n1", "n2"]), ("n5", ["n5"]), ("all", FIVE)],
+)
+def test_random_roles_neither_select_nor_count_removed_nodes(selector: str, expected: list[str]) -> None:
+    for seed in range(10):
+        assert select_together([selector], FIVE, "n1", random.Random(seed), removed=FIVE[2:]) == [expected]
+
+
 def test_the_same_seed_draws_the_same_nodes() -> None:
     assert select("majority", FIVE, None, random.Random(7)) == select("majority", FIVE, None, random.Random(7))
 

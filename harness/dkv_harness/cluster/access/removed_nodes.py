@@ -26,6 +26,12 @@ def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
     return tuple(name for name in stopped if name not in survey.voters and run_dir.was_ready(name))
 
 
+def among(run_dir: RunDir, survey: Survey) -> list[str]:
+    """Return the nodes that do not run, and were removed according to the leader or to their own logs."""
+    logged = [member.name for member in survey.members if member.pid is None and has_logged_removal(run_dir, member)]
+    return [*dict.fromkeys([*according_to_leader(run_dir, survey), *logged])]
+
+
 def has_logged_removal(run_dir: RunDir, member: Member) -> bool:
     """Whether the node's last process gave its removal as the reason to stop. This needs no leader."""
     lines = run_dir.log_tail(member.name, LOG_LINES, member.log_start)
