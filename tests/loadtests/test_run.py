@@ -103,9 +103,9 @@ def test_numbers_have_ranges(make: Make, option: str, value: float) -> None:
 def test_keys_that_could_not_be_written_are_not_recorded_as_written(make: Make, trouble: str | None) -> None:
     run = make()
     run.cluster._write = lambda batches: trouble
-    run._preload_if_harmless = lambda: run._preload.write(run.cluster, "", run.plan)
+    run._preload.prepare = lambda *_: run._preload.write(run.cluster, "", run.plan)
     run.begin()
-    assert run._began_preloaded is (trouble is None)
+    assert run._observer.record.observed.is_preloaded is (trouble is None)
 
 
 def test_a_worker_that_reports_before_it_measures_is_no_error(make: Make) -> None:
@@ -610,6 +610,43 @@ def test_much_data_is_preloaded_on_request_if_it_fits(make: Make, words: list, s
     preload = Preload(parser.parse_args(words), print)
     preload.write_if_fitting(cluster, "", flags.Plan(value_bytes=20_000))
     assert (cluster.fill.called, why_not in preload.why_not) == (not why_not, True)
+
+
+@pytest.mark.parametrize(
+    ("words", "is_testbed", "is_kv_user", "is_filled", "counted"),
+    [
+        (["--dkv-keys=10k"], True, True, True, 9),
+        ([], True, True, False, None),
+        (["--dkv-keys=10k"], False, True, False, 9),
+        (["--dkv-keys=10k"], True, False, False, 9),
+    ],
+)
+def test_own_users_get_the_given_keys_on_a_testbed(make: Make, words, is_testbed, is_kv_user, is_filled, counted):
+    from dkv_harness.load.cluster.preload import Preload
+
+    flags.add_flags(parser := ArgumentParser())
+    cluster = MagicMock(run_dir=is_testbed or None, quota_bytes=lambda: 1e9)
+    cluster.key_count = lambda prefix="": 9 if prefix else None  # As with a token for that prefix alone.
+    environment = SimpleNamespace(host="", user_classes=[type("Mine", (), {})])
+    preload = Preload(parser.parse_args(words), print)
+    preload.prepare(cluster, environment, flags.Plan(has_our_users=is_kv_user))
+    assert (cluster.fill.called, preload.is_done) == (is_filled, is_filled)
+    assert (preload.counted_keys, preload.stored_keys) == (counted, None)
+    assert bool(preload.why_not) is not is_testbed
+
+
+def test_users_that_stop_by_themselves_are_observed(make: Make) -> None:
+    from dkv_harness.load.counters.ledger import Users
+
+    run = make(run_time=600)
+    run.environment.runner = SimpleNamespace(exceptions={}, user_count=3, target_user_count=5)
+    run.begin()
+    run.record("kv:get", 1.5)
+    run.end()
+    run.ledger.users[""] = Users(stopped_s=run.window.ended_s - 9)
+    run.decide()
+    load = run.verdict.result.load
+    assert (load.asked.users, load.observed.users, load.observed.idle_s) == (5, 3, pytest.approx(9))
 
 
 def test_a_worker_times_its_masters_heartbeat_itself(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:

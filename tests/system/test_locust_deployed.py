@@ -124,7 +124,7 @@ def test_a_worker_spreads_writes_over_a_production_cluster(testbed: Testbed, tmp
     testbed.healthy()
     flags = f"--dkv-run-dir {testbed.run_dir.path} --dkv-read-share 0 --dkv-keys 9 --processes 1 --dkv-out out"
     _, out = load(
-        tmp_path, flags, AFTER % "len(env.dkv.timeline.shares.total()) == 3 and 'cluster' in env.dkv._manifest"
+        tmp_path, flags, AFTER % "len(env.dkv.timeline.shares.total()) == 3 and 'cluster' in env.dkv._keeper._manifest"
     )
     assert "dkv: 3 nodes (production, flush 1 ms), " in out
     assert [count > 0 for count in answers_by_address(out).values()] == [True] * 3, out

@@ -30,8 +30,6 @@ from dkv_harness.runtime import linux, signals
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.terminal import clean
 
-NO_PRELOAD = "the keys are not preloaded for the users of -f FILE: the store holds only what that file writes"
-
 
 def measure(
     *,
@@ -59,9 +57,6 @@ def measure(
     for warning in sorted({each for spec in specs for each in inexact(link_s=spec.round_trip_s, flush_s=spec.flush_s)}):
         say(warning)
         curve.warnings.append(warning.removeprefix("WARNING: "))
-    if locust.lacks_preload:
-        say(f"WARNING: {NO_PRELOAD}")
-        curve.warnings.append(NO_PRELOAD)
     curve.cpu_to_try = cores.cpu_to_try(specs, _cores())
     workers = cores.workers(specs, _cores()) if locust.allows_workers else 0
     finds_limits = finds_limits and not variants[0].sets_pace

@@ -33,7 +33,6 @@ KEYS_FLAG = "--dkv-keys"
 RATE_FLAG = "--dkv-rate"
 USERS_FLAG = "--users"
 
-_MULTIPLES = {"": 1, "k": 1_000, "M": 1_000_000}
 _ANSWERS = {"no": False, "off": False, "false": False, "yes": True, "on": True, "true": True}
 
 
@@ -52,8 +51,7 @@ def _groups(text: str) -> int | str | None:
 
 def _keys(text: str) -> int:
     least, most = flags.LIMITS["dkv_keys"]
-    found = re.fullmatch(r"(\d{1,9})([kM]?)", text)
-    keys = int(found[1]) * _MULTIPLES[found[2]] if found else 0
+    keys = flags.parse_keys(text) if re.fullmatch(r"\d{1,9}[kM]?", text) else 0
     if not least <= keys <= most:
         raise ValueError(f"expected a number from {least} to {wording.short(most)}, such as 5000, 100k or 1M")
     return keys

@@ -83,13 +83,12 @@ class LocustWords:
         self.keys: int = options.dkv_keys
         """The number of keys. By default it is the same for all variants, and small enough for a fast fill."""
         are_keys_given = "dkv_keys" in self._given or KEYS_FLAG in variants[0].load_flags
+        has_own_users = Path(self._given.get("locustfile", USERS_FILE)).resolve() != USERS_FILE.resolve()
         if not are_keys_given and records.fillable_keys(value_bytes) < self.keys:
             self.keys = max(1, records.fillable_keys(value_bytes))
             self._words.append(f"--dkv-keys={self.keys}")
-
-        has_own_users = Path(self._given.get("locustfile", USERS_FILE)).resolve() != USERS_FILE.resolve()
-        self.lacks_preload = KEYS_FLAG in variants[0].load_flags and has_own_users and not self._plan.workload
-        """Whether ``measure`` was asked for a number of keys that Locust will not write."""
+            if has_own_users:  # They get a preload only for a number that the user has given.
+                self._words.append("--dkv-unset=dkv_keys_given")
 
         self.rate_per_s, ramp = flags.parse_rate(typed.get("dkv_rate", ""))
         if ramp:

@@ -15,6 +15,7 @@ import msgspec
 
 from dkv_harness.results import percentiles, wording
 from dkv_harness.results.causes import Diagnosis, Profile
+from dkv_harness.results.load_record import LoadRecord
 
 PERCENTILES = {"p50": 50, "p90": 90, "p99": 99, "p99.9": 99.9, "max": 100}
 MARK = "*"
@@ -121,8 +122,12 @@ class Result(msgspec.Struct, frozen=True, kw_only=True):
     held: bool = True
     missed: tuple[str, ...] = ()
     stored_keys: int | None = None
-    """The number of all keys in the store when the load began. It is known where dkv tries to preload its keys."""
+    """The number of all keys in the store when the load began. It is counted for ``--dkv-keys`` and a preload."""
     events: tuple[EventResult, ...] = ()
+    load: LoadRecord | None = None
+    """The load that was asked for and observed. Runs of 0.15 and earlier have none."""
+    allowed_failures: str = ""
+    """Why the test passed although requests failed."""
 
     def at_rate(self, offered_per_s: int) -> Requests:
         """Return all requests of the last step at this rate, or of the whole test if it was no search."""

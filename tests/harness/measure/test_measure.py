@@ -276,16 +276,15 @@ def test_own_closed_loop_stays_in_one_process():
     assert not LocustWords([], Settings({"locustfile": "mine.py"}), variants).allows_workers
 
 
-def test_keys_for_own_users_get_a_warning(undrawn, tmp_path, monkeypatch):
-    variants = variants_of(["keys=10k,1M"], {})
-    own = {"locustfile": "mine.py"}
-    assert not LocustWords([], Settings(), variants).lacks_preload
-    assert not LocustWords([], Settings(own | {"dkv_workload": "ycsb-a"}), variants).lacks_preload
-
-    monkeypatch.setattr(runs, "settings", lambda _: Settings(own))
-    undrawn.outcomes = [round_of(100), round_of(100)]
-    done = measure(tmp_path, "--vary", "keys=10k,1M", "--rate", "100", "--rounds", "1")
-    assert "WARNING: the keys are not preloaded" in done.stdout
+@pytest.mark.parametrize(
+    ("varied", "typed", "is_given"),
+    [("keys=10k,1M", {}, True), ("value-size=1,1MB", {"dkv_keys": 7}, True), ("value-size=1,1MB", {}, False)],
+)
+def test_own_users_get_a_preload_only_for_keys_that_the_user_gave(varied, typed, is_given):
+    variants = variants_of([varied], {})
+    words = LocustWords([], Settings({"locustfile": "mine.py"} | typed), variants)
+    of_round = words.for_round(variants[0], Path(), 100, has_limit=False)
+    assert ("--dkv-unset=dkv_keys_given" not in of_round) is is_given
 
 
 def test_cpu_limit_leaves_more_cores_to_workers():

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 from dkv_harness.cli.bench import loadtests
-from dkv_harness.load.options.flags import Plan, add_flags, completed, plan_of
+from dkv_harness.load.options.flags import Plan, add_flags, completed, parse_keys, plan_of
 from dkv_harness.load.pages.page import exposure, forbidden
 from dkv_harness.workloads.ycsb import WORKLOADS
 
@@ -106,6 +106,19 @@ def test_a_visitor_names_no_file_of_its_own(field: str, taken: list, refused: li
     (tmp_path / "link").symlink_to(tmp_path.parent)
     given = {"dkv_events": "@drill", "dkv_out": "/kept", "dkv_system": "dkv"}
     assert [value for value in taken + refused if forbidden({field: value}, given, tmp_path)] == refused
+
+
+@pytest.mark.parametrize(("text", "keys"), [("5000", 5_000), ("1_000", 1_000), ("10k", 10_000), ("1M", 1_000_000)])
+def test_a_number_of_keys_may_have_a_multiple(text: str, keys: int) -> None:
+    add_flags(parser := argparse.ArgumentParser())
+    parsed = parser.parse_args(["--dkv-keys", text]).dkv_keys
+    assert (parsed, type(parsed)) == (keys, int)
+
+
+@pytest.mark.parametrize("text", ["", "k", "1.5M", "1m", "many"])
+def test_other_numbers_of_keys_are_refused(text: str) -> None:
+    with pytest.raises(ValueError, match="such as 5000, 100k or 1M"):
+        parse_keys(text)
 
 
 def test_a_term_on_each_event_needs_no_list() -> None:

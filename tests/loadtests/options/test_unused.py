@@ -4,6 +4,8 @@ from argparse import ArgumentParser, Namespace
 
 import pytest
 from dkv_harness.load.options import flags, unused
+from dkv_harness.load.verdict import differences
+from dkv_harness.results.load_record import Asked, LoadRecord
 
 
 def warnings(text: str) -> list[str]:
@@ -40,8 +42,7 @@ def test_repeated_flags_add_up() -> None:
 
 def test_flags_that_ordinary_users_cannot_follow_are_named() -> None:
     options = flags.completed(Namespace(dkv_keys=5, dkv_rate="10"))
-    assert [*unused.in_flags(options, flags.Plan(), has_our_users=False)] == [
-        "--dkv-keys has no effect: no user is a KvUser"
-    ]
+    record = LoadRecord(Asked(flags=tuple(flags.given(options))))
+    assert [each.text for each in differences.at_start(record)] == ["--dkv-keys has no effect: no user is a KvUser"]
     with pytest.raises(ValueError, match="need a KvUser"):
         flags.plan_of(options, can_pace=False)

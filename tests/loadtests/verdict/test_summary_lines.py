@@ -158,6 +158,8 @@ def of_verdict(log, measure):
     yield "requirement held: stall<1s (was # in event 1), failures<1% (was #%)", max(map(stall_s, kinds(log))), failed
     if measure:
         yield f"requirement MISSED: {measure}<20ms (was #)", percentile_s(log, {"p99": 99, "max": 100}[measure])
+    else:
+        yield "# requests failed, which is allowed: failures<1% held", len(log) - len(good(log))
     yield (f"verdict: {'FAILED' if measure else 'PASSED'}",)
 
 

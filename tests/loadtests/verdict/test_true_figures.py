@@ -9,12 +9,13 @@ from random import Random
 
 import pytest
 from dkv_harness.experiment.event_list import Event
-from dkv_harness.load.counters.ledger import NAMES_MAX, Ledger, Users
+from dkv_harness.load.counters.ledger import NAMES_MAX, Ledger
 from dkv_harness.load.counters.requirement import parse_requirement
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.verdict.judging import Happened, judge
 from dkv_harness.load.verdict.verdict import Cause, Verdict
 from dkv_harness.results import percentiles
+from dkv_harness.results.load_record import Asked, LoadRecord, Observed
 
 from tests.loadtests.scripted import END_S, EVENT_S, HAPPENED, TIMEOUT_S, Route, Script, drawn, played
 
@@ -252,8 +253,9 @@ def test_the_codes_of_failures_are_bounded() -> None:
 def test_users_that_all_stop_early_have_not_made_the_load(required, wanted_users, stopped_s, causes, warnings) -> None:
     ledger = Ledger(0)
     ledger.note(1, 0.01, "GET", "look", "")
-    ledger.users["only"] = Users(stopped_s=stopped_s)
     ledger.advance(END_S)
     plan = Plan(terms=parse_requirement(required) if required else ())
-    verdict = judge(ledger, Happened(wanted_users=wanted_users), plan)
+    asked = Asked(run_time_s=END_S if wanted_users else None, flags=("--dkv-require",) if required else ())
+    observed = Observed(measured_s=END_S, idle_s=END_S - stopped_s)
+    verdict = judge(ledger, Happened(load=LoadRecord(asked, observed)), plan)
     assert (verdict.causes, len(verdict.warnings)) == (causes, warnings)

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 
-from dkv_harness.cluster.access import observe, security
+from dkv_harness.cluster.access import observe, removed_nodes, security
 from dkv_harness.cluster.access.exchange import KeptConnections, Unanswered, exchange
 from dkv_harness.cluster.access.links import Broken
 from dkv_harness.cluster.configuration.rundir import RunDir
@@ -54,22 +54,32 @@ def of_processes(run_dir: RunDir) -> list[Condition]:
     return [*states_told, *map(Condition, stopping)]
 
 
-def active_faults(run_dir: RunDir) -> list[Fault]:
-    """Return the faults that ``dkv-harness status`` shows: those that were injected, and voters that do not run."""
+def removed(run_dir: RunDir) -> list[str]:
+    """Return the nodes that were removed from the cluster, and that the testbed still lists."""
+    try:
+        if all(member.pid for member in observe.processes(run_dir).members):
+            return []
+        survey = observe.survey(run_dir)
+    except HarnessError:
+        return []
+    stopped = [member.name for member in survey.members if member.state is State.STOPPED]
+    without_vote = [name for name in stopped if survey.voters and name not in survey.voters]
+    return [*removed_nodes.among(run_dir, survey), *without_vote]
+
+
+def active_faults(run_dir: RunDir, removed: Collection[str] = ()) -> list[Fault]:
+    """Return the faults that ``dkv-harness status`` shows: those that were injected, and members that do not run."""
     try:
         broken = partitions.current_faults(run_dir)
         states = {node["name"]: observe.state_of(node) for node in ask(run_dir, "state")["nodes"]}
-        down = {name: state for name, state in states.items() if state is not State.RUNNING}
-        voters = observe.survey(run_dir).voters if State.STOPPED in down.values() else ()
     except HarnessError:
         return []
     of_links = Broken(broken.cuts, broken.shapes, names=broken.names)
     of_disks = Broken(settings={SLOW_DISK.key: broken.flush_delays_s}, names=broken.names)
     slows = dict.fromkeys(of_links.sentences(), Limiter.NETWORK) | dict.fromkeys(of_disks.sentences(), Limiter.DISK)
     faults = [Fault(sentence, slows.get(sentence)) for sentence in broken.sentences()]
-    for name, state in down.items():
-        has_left = state is State.STOPPED and voters and name not in voters
-        if not has_left:
+    for name, state in states.items():
+        if state is not State.RUNNING and name not in removed:
             faults.append(Fault(Condition.of(name, state).label))
     return faults
 

@@ -24,12 +24,13 @@ from dkv_harness.cluster.crashes import Exits
 from dkv_harness.experiment.event_list import Event
 from dkv_harness.load.clients import targets
 from dkv_harness.load.clients.health import Health
+from dkv_harness.load.clients.redirects import Redirects
 from dkv_harness.load.clients.targets import ASK_S, NoneNamed, Target
 from dkv_harness.load.cluster import conditions, store_contents, traffic, usage
 from dkv_harness.load.cluster.event_process import EventProcess, Setup
 from dkv_harness.load.cluster.temporary import Temporary
 from dkv_harness.load.cluster.under_load import FILL_S, Batches, UnderLoad
-from dkv_harness.load.counters.timeline import Poll
+from dkv_harness.load.counters.timeline import Condition, Poll
 from dkv_harness.load.options import flags
 from dkv_harness.results.causes import Fault
 
@@ -44,6 +45,10 @@ class DkvCluster(UnderLoad):
         super().__init__(environment, options)
         self.nodes: Nodes
         self.health = Health(lambda: self.nodes)
+        self.redirects: Redirects | None = None
+        """None if the cluster was found at its advertised addresses, so that redirects can be followed as they are."""
+        self._removed: Sequence[str] = ()
+        """The testbed's nodes that had been removed from the cluster before the test."""
         self._given_host = getattr(options, "host", None)
         self._own_urls: dict[str, str] = {}
         """For each node that the command line has led to: its URL, and the host (or "") by which it was found."""
@@ -123,6 +128,8 @@ class DkvCluster(UnderLoad):
         self.access = target.access
         self.is_balanced = target.is_balanced
         self.conditions = target.conditions
+        listed = target.addresses if len(target.addresses) > 1 else ()  # A single one may be a load balancer.
+        self.redirects = None if target.follows else Redirects(listed, target.access)
         if target.addresses:
             self.nodes = Nodes(target.addresses, random.Random())
 
@@ -143,6 +150,8 @@ class DkvCluster(UnderLoad):
             return
         self.health.check(self.addresses, self.access)
         checked = self.addresses
+        if self.redirects and len(checked) > 1:
+            self.redirects.identify([node for node in checked if not self._is_avoided(node)])
         first = min(self.addresses, key=self._is_avoided)
         if self._target.follows and not self._is_avoided(first):
             self._ask_for_members(first)
@@ -176,7 +185,10 @@ class DkvCluster(UnderLoad):
         """Fetch the table of slots again if replies have shown that it is stale. This does not count in the results."""
         if source := self.nodes.routes.take_source(time.monotonic()):
             with suppress(Unanswered):  # Until the next attempt, redirects lead to the right nodes.
-                self.nodes.routes.adopt(self.access.read(source, routes.PATH, ASK_S), self.nodes.known)
+                table = self.access.read(source, routes.PATH, ASK_S)
+                if self.redirects:
+                    table = self.redirects.translated(table)
+                self.nodes.routes.adopt(table, self.nodes.known)
 
     def _client(self, timeout_s: float) -> Client:
         healthy = [node for node in self.addresses if not self._is_avoided(node)] or self.addresses
@@ -196,9 +208,9 @@ class DkvCluster(UnderLoad):
             return store_contents.quota_share_after(client, keys, value_bytes, self._ask_any("/v1/shards", "groups"))
         return None
 
-    def key_count(self) -> int | None:
+    def key_count(self, prefix: str = "") -> int | None:
         with suppress(DkvError), self._client(conditions.STATUS_S) as client:
-            return client.count(level="weak")
+            return client.count(prefix, level="weak")
         return None
 
     def event_process(self) -> AbstractContextManager[EventProcess]:
@@ -216,7 +228,12 @@ class DkvCluster(UnderLoad):
         return conditions.of_nodes(self.polled, self.access, self._kept) if self.polled else Poll(())
 
     def active_faults(self) -> list[Fault]:
-        return conditions.active_faults(own) if (own := self.run_dir) else []
+        own = self.run_dir
+        self._removed = conditions.removed(own) if own else ()
+        return conditions.active_faults(own, self._removed) if own else []
+
+    def harmed(self) -> list[Condition]:
+        return [condition for condition in super().harmed() if condition.node not in self._removed]
 
     def is_calm(self) -> bool:
         return self._poller is not None and self._poller.is_calm()

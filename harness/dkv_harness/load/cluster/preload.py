@@ -11,11 +11,14 @@ from dkv_harness.load.clients import records
 from dkv_harness.load.clients.targets import NoCluster
 from dkv_harness.load.cluster.under_load import UnderLoad
 from dkv_harness.load.options.flags import Plan, are_keys_given
+from dkv_harness.load.pacing.choices import is_packaged
 from dkv_harness.runtime.masking import masked
 
 QUOTA_SHARE_MAX = 0.85
 """The keys that a user asks for must leave the store below this share of its quota, so that it still takes writes."""
 PROGRESS_S = 5.0
+ONLY_TESTBED = "dkv writes the {:,} of --dkv-keys only to the cluster of --dkv-run-dir, or for a --dkv-workload"
+ONLY_WORKLOAD = "here only --dkv-workload does that"
 
 
 class Preload:
@@ -30,6 +33,8 @@ class Preload:
         """Why the keys were not written, if a user would expect that."""
         self.stored_keys: int | None = None
         """The number of all keys in the store before the load, if the store tells it."""
+        self.counted_keys: int | None = None
+        """The same, or only the keys under the users' prefix if the access token may not count the others."""
 
     @property
     def is_done(self) -> bool:
@@ -39,19 +44,46 @@ class Preload:
         """Note that a load has changed the keys."""
         self._tried_for = None
 
-    def skip(self, why_not: str) -> None:
-        """Note that this test gets no preload."""
+    def prepare(self, cluster: UnderLoad, environment: Any, plan: Plan) -> None:
+        """Write the keys where that does no harm, and otherwise note why not. Raises NoCluster only for a workload.
+
+        Only a workload writes to a cluster outside the testbed. A locustfile's users may have keys of their own, so
+        they get only the keys that the user has asked for.
+        """
+        options = self._options
+        has_given_keys = plan.has_our_users and are_keys_given(options)
+        if plan.workload:
+            self.write(cluster, environment.host, plan)
+        elif cluster.run_dir and (has_given_keys or all(map(is_packaged, environment.user_classes))):
+            self.write_if_fitting(cluster, environment.host, plan)
+        elif has_given_keys:
+            self._skip(cluster, ONLY_TESTBED.format(options.dkv_keys))
+        elif plan.has_our_users and str(options.dkv_value_size).strip():
+            self._skip(cluster, "here only --dkv-keys does that" if cluster.run_dir else ONLY_WORKLOAD)
+        else:
+            self._skip(cluster, "")
+
+    def _skip(self, cluster: UnderLoad, why_not: str) -> None:
+        """Note that this test gets no preload. The keys are counted only on request, since that may take a while."""
+        self._tried_for = None
         self.why_not = why_not
         self.stored_keys = None
+        self.counted_keys = None
+        if are_keys_given(self._options) and cluster.addresses:
+            self._count(cluster)
+
+    def _count(self, cluster: UnderLoad) -> None:
+        self.stored_keys = cluster.key_count()
+        self.counted_keys = cluster.key_count(records.PREFIX) if self.stored_keys is None else self.stored_keys
 
     def write_if_fitting(self, cluster: UnderLoad, host: str, plan: Plan) -> None:
         """Write the keys, unless that would leave the store too little room, or take long without being asked for."""
         if self._tried_for == self._wanted(host, plan):
             return
         if obstacle := self._obstacle(cluster, plan):
-            self.why_not = obstacle
-            self.stored_keys = cluster.key_count()
             self._tried_for = None
+            self.why_not = obstacle
+            self._count(cluster)
         else:
             self.write(cluster, host, plan)
 
@@ -91,7 +123,7 @@ class Preload:
             self.why_not = "the cluster did not accept them"
             self._say(masked(f"{name}: {error}"))
         self._tried_for = wanted
-        self.stored_keys = cluster.key_count()
+        self._count(cluster)
 
     def _progress(self, name: str) -> Callable[[int], None]:
         keys = self._options.dkv_keys

@@ -136,7 +136,7 @@ class UnderLoad(ABC):
         return f"{self._options.dkv_system}: {verb} {nodes} {where} {source}: {', '.join(self.addresses)}"
 
     def aim_for_now(self, events: Sequence[Event], *, may_start: bool) -> None:
-        """Find the ``default_host`` for listeners that may yet name an application. The next ``aim`` begins anew."""
+        """Find the ``default_host`` for listeners that may yet name an application. The next ``aim`` starts over."""
         self.aim(events, may_start=may_start)
         self._host = None
 
@@ -238,8 +238,8 @@ class UnderLoad(ABC):
         """Estimate the share of its quota that the store would use with these records; None if it does not answer."""
         return 0.0
 
-    def key_count(self) -> int | None:
-        """Return the number of all keys in the store, if it tells that."""
+    def key_count(self, prefix: str = "") -> int | None:
+        """Return the number of the store's keys that begin with ``prefix``, or None if it cannot count them."""
         return None
 
     def fill(self, value: str, on_sent: Callable[[int], None] = lambda _: None) -> None:

@@ -50,6 +50,8 @@ class Users(NamedTuple):
     """When the last user ended, if none runs."""
     starting: int = 0
     """How many of the users that the pacer has added are not yet ready to send."""
+    paced: Sequence[str] = ()
+    """The classes of which a user has waited for the pacer."""
 
 
 class Row(NamedTuple):
@@ -62,10 +64,12 @@ class Row(NamedTuple):
 
 
 class Ledger:
-    """The counts since the last reset (``window``), and if they are wanted each second's and each request's figures."""
+    """The counts since the last reset (``window``), and if they are wanted each second's and each request's results."""
 
     def __init__(self, began_s: float) -> None:
         self.window = Window(began_s)
+        self.began_s = began_s
+        """When the measured interval began. Unlike that of ``window``, it stays at a reset."""
         self.timeline = Timeline()
         self.log = RequestLog()
         self.folded = Folded()
@@ -154,7 +158,8 @@ class Ledger:
             self.timeline.used(now_s, nodes)
 
     def begin(self, now_s: float) -> None:
-        """Begin the measured interval, or begin it anew. What has ended so far lies outside of it."""
+        """Begin the measured interval, or begin it again. What has ended so far lies outside of it."""
+        self.began_s = now_s
         self.is_preparing = False
         self.window.begin(now_s)
 

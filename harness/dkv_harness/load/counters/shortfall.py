@@ -22,14 +22,19 @@ def is_short(due: float, made: int, seconds: float, test_s: float) -> bool:
 
 
 def rate_to_try(answered_per_s: float) -> float:
-    """Return about half of what was answered, since events and hiccups need room to spare."""
+    """Return about half of what was answered, since events and pauses need room to spare."""
     return float(f"{answered_per_s / 2:.1g}")
+
+
+def sent(window: Window) -> int:
+    """Return the number of requests that were sent on the schedule, however late."""
+    return window.late_micros.total() + window.counts["queued"]
 
 
 def of_test(window: Window, rate_per_s: float) -> str:
     """Return a sentence if a finished test has sent too few requests, else ""."""
     due = window.due or rate_per_s * window.seconds
-    made = window.late_micros.total() + window.counts["queued"]
+    made = sent(window)
     if not is_short(due, made, window.seconds, window.seconds):
         return ""
     if not made and window.rate_per_s:

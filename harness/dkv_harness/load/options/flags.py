@@ -50,6 +50,7 @@ LIMITS: dict[str, tuple[float, float]] = {
     "dkv_event_time": (0.5, 3_600),
 }
 """Each flag's minimum and maximum. Higher values would exhaust the memory (keys) or mean waits of over a day."""
+_MULTIPLES = {"k": 1_000, "M": 1_000_000}
 
 
 class NeedsKvUser(ValueError):
@@ -75,8 +76,36 @@ class _GivenKeys(argparse.Action):
 
 
 def are_keys_given(options: Any) -> bool:
-    """Whether the user has chosen the number of keys. A script and Locust's page set it without the parser."""
-    return options.dkv_keys != KEYS or hasattr(options, "dkv_keys_given")
+    """Whether the user has chosen the number of keys. A script and Locust's page set it without the parser.
+
+    ``measure`` clears ``dkv_keys_given`` for a number that it has chosen itself.
+    """
+    return bool(getattr(options, "dkv_keys_given", options.dkv_keys != KEYS))
+
+
+def given(options: Any) -> list[str]:
+    """Return the names of dkv's flags that differ from their defaults, and ``--dkv-keys`` whenever it was given."""
+    defaults = vars(completed(None))
+    is_given = {name: getattr(options, name) != default for name, default in defaults.items()}
+    is_given["dkv_require"] = bool(options.dkv_require.strip())
+    is_given["dkv_keys"] = are_keys_given(options)
+    return [f"--{name.replace('_', '-')}" for name in defaults if is_given[name]]
+
+
+def parse_keys(text: str) -> int:
+    """Parse a number of keys, such as ``5000``, ``10k`` or ``1M``. Raises ValueError."""
+    digits = text.strip()
+    multiple = _MULTIPLES.get(digits[-1:])
+    with suppress(ValueError):
+        return int(digits[:-1]) * multiple if multiple else int(digits)
+    raise ValueError(f"{quoted(text)} is not a number of keys, such as 5000, 100k or 1M")
+
+
+def _keys(text: str) -> int:
+    try:
+        return parse_keys(text)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
 
 
 def _one_line(events: str) -> str:
@@ -122,7 +151,7 @@ def add_flags(parser: Any) -> None:
         choices=workloads,
     )
     add("--dkv-read-share", "the share of gets, from 0 to 1; the rest are sets", default="", metavar="SHARE")
-    add("--dkv-keys", "the number of keys", type=int, default=KEYS, action=_GivenKeys)
+    add("--dkv-keys", "the number of keys, such as 5000 or 1M", type=_keys, default=KEYS, action=_GivenKeys)
     add("--dkv-zipf", "skew of the keys; 0 is uniform", type=float, default=ycsb.THETA)
     size = f"bytes, or such as 1KB (default: {VALUE_BYTES}; of a workload {RECORD_BYTES})"
     add("--dkv-value-size", size, default="", metavar="SIZE")
@@ -327,9 +356,9 @@ def _value_bytes(text: str) -> int:
     return size_bytes
 
 
-def parse_rate(given: object) -> tuple[float | None, tuple[Stage, ...]]:
+def parse_rate(value: object) -> tuple[float | None, tuple[Stage, ...]]:
     """Parse ``--dkv-rate`` into its mean rate (None if empty) and, for a ramp, its stages. Raises ValueError."""
-    if not (text := str(given).strip()):
+    if not (text := str(value).strip()):
         return None, ()
     if ":" in text:
         stages = parse_stages(text, "--dkv-rate", "RATE")

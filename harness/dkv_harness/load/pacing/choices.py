@@ -46,6 +46,11 @@ def is_ours(user: Any) -> bool:
     return hasattr(user, "take_turn")
 
 
+def is_packaged(user: Any) -> bool:
+    """Whether a user class is one of dkv's own, whose keys and request names are known."""
+    return bool(user.__module__.endswith("dkv_users"))
+
+
 def is_addable(user: Any) -> bool:
     """Whether the pacer may start users of this class, besides those of Locust."""
     return is_ours(user) and not user.fixed_count

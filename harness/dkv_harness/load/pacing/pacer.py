@@ -110,6 +110,10 @@ class Pacer:
         return self._schedule is None
 
     @property
+    def paced_classes(self) -> list[str]:
+        return sorted(self._paced_classes)
+
+    @property
     def starting(self) -> int:
         """The number of users that are not yet ready to send, and are expected to become so."""
         now_s = perf_counter()

@@ -6,6 +6,7 @@ import json
 import os
 from base64 import b64encode
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from html import escape
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ import gevent
 
 from dkv.protocol.addresses import is_loopback
 from dkv_harness.load.counters.timeline import Timeline
+from dkv_harness.load.options.flags import parse_keys
 from dkv_harness.load.pages import chart
 from dkv_harness.load.verdict import profile_text
 from dkv_harness.load.verdict.verdict import CLOSED_LOOP, FAILED, PASSED, Verdict
@@ -73,7 +75,10 @@ def banner(title: str, lines: Sequence[str], colour: str = RED) -> str:
 
 
 def verdict_banner(verdict: Verdict) -> str:
-    judged = banner(PASSED if verdict.held else FAILED, [*verdict.missed, *verdict.met], GREEN if verdict.held else RED)
+    title = PASSED if verdict.held else FAILED
+    if differing := [difference.short for difference in verdict.differences if difference.short]:
+        title += f" ({', '.join(differing)})"
+    judged = banner(title, [*verdict.missed, *verdict.met], GREEN if verdict.held else RED)
     return judged + banner("Warning", verdict.warnings, AMBER)
 
 
@@ -194,6 +199,15 @@ def forbidden(form: Mapping[str, str], given: Mapping[str, Any], here: Path) -> 
     return ""
 
 
+def _with_plain_keys(form: Any) -> Any:
+    """Return a copy of the form in which a number of keys such as ``10k`` is an integer, as Locust expects."""
+    plain = form.copy()
+    if "dkv_keys" in form:
+        with suppress(ValueError):  # ``_not_a_number`` reports it.
+            plain["dkv_keys"] = str(parse_keys(form["dkv_keys"]))
+    return type(form)(plain)
+
+
 def _not_a_number(form: Mapping[str, str], given: Mapping[str, Any]) -> str:
     """Return why Locust could not convert a field to the type of its flag, or ""."""
     kinds = {name: type(value) for name, value in given.items()} | {"user_count": int, "spawn_rate": float}
@@ -260,6 +274,7 @@ def extend(
         if flask.request.endpoint == USER_SETTINGS:
             refusal = forbidden_setting(json.loads(flask.request.data), web_ui.environment.available_user_classes)
             return (refused(refusal), 403) if refusal else None
+        flask.request.form = _with_plain_keys(flask.request.form)
         refusal = forbidden(flask.request.form, given, Path.cwd()) or _not_a_number(flask.request.form, given)
         return refused(refusal) if refusal else None
 

@@ -30,6 +30,7 @@ from dkv_harness.load.options.flags import RAW, Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pages import chart
 from dkv_harness.load.pages.page import document, picture, requests_section, section, verdict_banner
+from dkv_harness.load.verdict.differences import Subject
 from dkv_harness.load.verdict.verdict import FAILED, PASSED, Verdict
 from dkv_harness.report import fields, theme
 from dkv_harness.results import plots, record, statistics, wording
@@ -335,12 +336,19 @@ def abstract(outcome: Outcome) -> str:
     requests = result.all
     load = f"{cell.offered_per_s:,} requests per second offered"
     if not cell.offered_per_s:
-        load = counted(cell.connections, "user")
+        load = counted(result.load.observed.users if result.load else cell.connections, "user")
+    verdict = outcome.verdict
+    if users := verdict.differing(Subject.USERS):
+        load = f"{load}, {users}" if cell.offered_per_s else users
+    if keys := verdict.differing(Subject.KEYS):
+        load += f", {keys}"
+    nodes = verdict.differing(Subject.NODES) or counted(cell.nodes, "node")
+    duration = verdict.differing(Subject.TIME) or f"{result.duration_s:.0f} s"
     p50, p99 = (wording.NOTHING if ms is None else wording.number(ms) for ms in map(requests.percentile_ms, (50, 99)))
     rate_mark = record.mark(Affects.THROUGHPUT, [result])
     mark = record.mark(Affects.LATENCY, [result])
     return (
-        f"Locust on {counted(cell.nodes, 'node')} for {result.duration_s:.0f} s, {load}: "
+        f"Locust on {nodes} for {duration}, {load}: "
         f"{wording.number(requests.rate_per_s)}/s{rate_mark} succeeded, p50 {p50} ms{mark}, p99 {p99} ms{mark}, "
         f"{requests.failed:,} of {requests.succeeded + requests.failed:,} failed."
     )
@@ -354,9 +362,12 @@ def _workload(outcome: Outcome) -> dict[str, str]:
     facts = {"mix": ", ".join(shares)}
     if verdict.plan.has_our_users:
         facts["values"] = counted(outcome.cell.value_bytes, "byte")
-        facts["keys"] = f"{outcome.cell.keys:,}, with a skew of {outcome.manifest['load']['zipf']:g}"
+        keys = verdict.differing(Subject.KEYS).removesuffix(" keys") or f"{outcome.cell.keys:,}"
+        facts["keys"] = f"{keys}, with a skew of {outcome.manifest['load']['zipf']:g}"
     if verdict.stored_keys is not None:
         facts["keys in the store"] = f"{verdict.stored_keys:,} at the start"
+    elif verdict.plan.has_our_users and verdict.load and not verdict.load.observed.is_preloaded:
+        facts["keys in the store"] = "unknown; dkv preloaded none"
     return facts
 
 

@@ -28,6 +28,7 @@ PARTS = {
     "locust.runners:Runner": ("register_message", "start", "stop", "quit", "_users_dispatcher"),
     "locust.runners:MasterRunner": ("client_listener",),
     "locust.runners:WorkerRunner": ("connect_to_master", "heartbeat", "client", "master_port"),
+    "locust.web:WebUI": ("_stop_runners",),
     "locust.rpc.zmqrpc:Client": ("socket", "recv"),
     "locust.dispatch:UsersDispatcher": ("_user_classes",),
     "locust.clients:HttpSession": ("request",),

@@ -76,6 +76,16 @@ def around_quit(runner: Any, quit_by: Callable[[Callable[[], None]], None]) -> N
     wrap(runner, "quit", quit_by)
 
 
+def delay_timer(web_ui: Any, wait: Callable[[], None]) -> None:
+    """Have the page's timer for the run time call ``wait`` before it stops the test. No event comes before that."""
+
+    def stop(inner: Method) -> None:
+        wait()
+        inner()
+
+    wrap(web_ui, "_stop_runners", stop)
+
+
 def is_hearing_workers(runner: Any) -> bool:
     """Whether the current greenlet is the one in which a master receives its messages."""
     return bool(getattr(getcurrent(), "_run", None) == runner.client_listener)

@@ -5,64 +5,55 @@ from __future__ import annotations
 import logging
 import math
 import sys
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from enum import Enum, auto
 from pathlib import Path
 from typing import Any
 
-import locust
 from gevent import GreenletExit, sleep, spawn
 from gevent.lock import RLock
 
 from dkv.notation import counted
-from dkv_harness.cluster.processes import builds
 from dkv_harness.errors import HarnessError
 from dkv_harness.experiment import event_list
-from dkv_harness.load.clients import missing_credentials, open_files
-from dkv_harness.load.clients.replies import NO_FILES
+from dkv_harness.load.clients import missing_credentials
 from dkv_harness.load.cluster import polling, usage
 from dkv_harness.load.cluster.preload import Preload
-from dkv_harness.load.counters import bottleneck
 from dkv_harness.load.counters.requirement import check_names, missed_so_far, verdict_lines
 from dkv_harness.load.counters.window import BY_LOCUST, Window
-from dkv_harness.load.events import recorded_clients
 from dkv_harness.load.events.course import Course
 from dkv_harness.load.events.event_run import EventRun
-from dkv_harness.load.options import flags, unused
+from dkv_harness.load.options import flags
 from dkv_harness.load.options.edits import Edits
 from dkv_harness.load.pacing import choices
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.pacing.rise import HOLD_S, Rise
-from dkv_harness.load.pages import page, results
+from dkv_harness.load.pages import page
 from dkv_harness.load.patches import listeners, parts, runners
 from dkv_harness.load.patches.exits import is_success
-from dkv_harness.load.patches.raised import DEFECT, LISTENER, OWN, RAISED, USER
+from dkv_harness.load.patches.raised import DEFECT, RAISED
+from dkv_harness.load.roles import exceptions, summary, worker_clock
+from dkv_harness.load.roles.keeping import Keeper
+from dkv_harness.load.roles.observing import Observer
 from dkv_harness.load.roles.run_state import Run
+from dkv_harness.load.roles.run_timer import RunTimer
 from dkv_harness.load.roles.sending import SendingRun
-from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, WALL_LEAD, Briefing, Workers
-from dkv_harness.load.verdict import profile_text, screen
+from dkv_harness.load.roles.workers import BRIEFING, EXCEPTIONS, LEDGER, RESET, Briefing, Workers
+from dkv_harness.load.verdict import differences, screen
 from dkv_harness.load.verdict.judging import Happened, fault_warnings, judge
 from dkv_harness.load.verdict.screen import Rank
 from dkv_harness.load.verdict.verdict import Cause, Reason, Verdict
-from dkv_harness.results import recording
 from dkv_harness.results.causes import Fault
-from dkv_harness.results.measurements import CPU_LIMITER, FAULTS
 from dkv_harness.results.record import Caveat
 from dkv_harness.runtime.masking import masked
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.runtime.terminal import clean
 from dkv_harness.workloads import ycsb
 
-EARLY_S = 1.0
-"""A test that ends within this time of ``--run-time`` is complete. Locust starts that timer just before the test."""
-LOG_LINES = 5
-
 
 class Phase(Enum):
-    """How far the latest test has come. In any phase but IDLE, only a verdict can give the exit code 0."""
+    """The phase of the latest test. In any phase but IDLE, only a verdict can give the exit code 0."""
 
     IDLE = auto()
     STARTING = auto()
@@ -79,13 +70,13 @@ class CoordinatingRun(Run):
 
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
+        self._timer = RunTimer(self.options)
         self.refusal = ""
         """Why the last test did not start."""
         self.verdict: Verdict | None = None
         """The verdict on the last test."""
-        self._out: Path | None = None
+        self._keeper = Keeper(self)
         self._preload = Preload(self.options, self.say)
-        self._manifest: dict[str, Any] = {}
         self._faults: list[Fault] = []
         """Those that were active before the test."""
         self._unprinted: list[screen.Line] = []
@@ -100,7 +91,6 @@ class CoordinatingRun(Run):
         self._is_dismissing = False
         """Whether a master quits during a test. Its workers then end after it, and the verdict must wait for them."""
         self._failures_judged = 0
-        self._started_s = time.monotonic()
 
     def listen(self, hooks: Any) -> None:
         listeners.add(hooks.quitting, self.quitting)
@@ -115,6 +105,7 @@ class CoordinatingRun(Run):
         if self.environment.web_ui:
             parts.exit_without({*page.GUARDED_VIEWS} - {*self.environment.web_ui.app.view_functions})
             page.extend(self.environment.web_ui, self.section, self._on_form, lambda: self._phase is Phase.PREPARING)
+            runners.delay_timer(self.environment.web_ui, self._timer.wait_until_over)
         super().listen(hooks)
 
     def say(self, *lines: str, end: str = "\n") -> None:
@@ -126,7 +117,7 @@ class CoordinatingRun(Run):
 
     def starting(self, **_: Any) -> None:
         self.refusal = ""
-        self._started_s = time.monotonic()
+        self._timer.restart()
         with self._ending:
             self._phase = Phase.STARTING
             self.verdict = None
@@ -138,7 +129,8 @@ class CoordinatingRun(Run):
             self._phase = Phase.PREPARING
             self.verdict = None
             try:
-                super().begin()
+                with self._timer.preparing():
+                    super().begin()
             except BaseException:
                 self._phase = Phase.OVER
                 raise
@@ -148,21 +140,14 @@ class CoordinatingRun(Run):
     def _has_our_users(self) -> bool:
         return any(map(choices.is_ours, self.environment.user_classes))
 
-    @property
-    def _has_only_packaged_users(self) -> bool:
-        return all(user.__module__.endswith("dkv_users") for user in self.environment.user_classes)
-
     def prepare(self, *, may_start: bool = True, may_get_host: bool = False) -> None:
         """``may_get_host`` says that listeners of the locustfile have yet to run, which may name an application."""
         options = self.options
         self._adopt(flags.plan_of(options, can_pace=self._has_our_users))
-        if self._has_only_packaged_users:
+        if all(map(choices.is_packaged, self.environment.user_classes)):
             check_names(self.plan.terms)
         plan = self.plan
-        out = Path(options.dkv_out).absolute() if options.dkv_out else None
-        if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
-            results.reserve(out)
-        self._out = out
+        self._keeper.reserve()
         if options.dkv_system != "dkv" and plan.workload and ycsb.Operation.SCAN in plan.workload.per_cent:
             raise ValueError(f"--dkv-workload {options.dkv_workload} needs scans, which an adapter does not have")
         if may_get_host and not (self._has_our_users or self.environment.host or options.dkv_nodes or self.foreign):
@@ -174,25 +159,15 @@ class CoordinatingRun(Run):
         if plan.events:
             roster = self.cluster.owned().load()
             event_list.check_names(plan.events, list(roster.names) if roster else [])
-        if plan.workload:
-            self._preload.write(self.cluster, self.environment.host, plan)
-        elif plan.events or may_start:
-            self._preload_if_harmless()
+        if plan.workload or plan.events or may_start:
+            self._preload.prepare(self.cluster, self.environment, plan)
 
     def _note_faults(self) -> None:
         """A test is prepared twice, and names each fault once. That is before its preload, which a fault can slow."""
-        known, self._faults = self._faults, self.cluster.active_faults()
+        known = self._faults
+        self._faults = self.cluster.active_faults()
         for warning in fault_warnings(fault for fault in self._faults if fault not in known):
             self.say(f"dkv: {warning}")
-
-    def _preload_if_harmless(self) -> None:
-        """Only the load writes to a cluster outside the testbed, and a locustfile's users may have other keys."""
-        if self.cluster.run_dir and self._has_only_packaged_users:
-            self._preload.write_if_fitting(self.cluster, self.environment.host, self.plan)
-        elif self._has_our_users and str(self.options.dkv_value_size).strip():
-            self._preload.skip("here only --dkv-workload does that")
-        else:
-            self._preload.skip("")
 
     def _refuse(self, error: str) -> None:
         """Abort the test before any load, by killing the greenlet that starts it."""
@@ -203,15 +178,16 @@ class CoordinatingRun(Run):
 
     def _on_form(self, form: Mapping[str, str]) -> str:
         self.hide_secrets()
+        self._timer.is_of_page = True
         if not form.get("run_time"):
             self.options.run_time = None  # Locust keeps that of an earlier test, but does not apply it.
         return self.refusal
 
     def _clear(self) -> None:
         super()._clear()
-        self._users_max = self._added_before = 0
+        self._observer = Observer(self.environment, self.options)
+        self._added_before = 0
         self._stopped_s = math.inf
-        self._wanted_users = False
         self._is_page_cleared = False
         self._warnings: list[str] = []
         self._troubles: list[Reason] = []
@@ -223,18 +199,15 @@ class CoordinatingRun(Run):
     def _start(self) -> None:
         plan = self.plan
         options = self.options
-        self._nodes_at_start = self.cluster.node_count
-        self._began_preloaded = self._preload.is_done
-        may_be_kept = bool(self._out or plan.finds_limit or plan.events)
+        self._observer.note_start(plan, self.cluster, self._preload, self._faults)
         is_shown = bool(getattr(options, "html_file", None) or self.environment.web_ui)
-        self.ledger.keeps_seconds = may_be_kept or is_shown or any(term.event is not None for term in plan.terms)
+        has_event_terms = any(term.event is not None for term in plan.terms)
+        self.ledger.keeps_seconds = self._keeper.may_keep or is_shown or has_event_terms
         self.ledger.keeps_requests = self.ledger.keeps_seconds and not plan.finds_limit
-        self._warn(unused.in_flags(options, plan, has_our_users=self._has_our_users))
-        if may_be_kept:
-            versions = {"locust": f"Locust {locust.__version__}"}
-            self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
-            self.tasks.spawn(self._note_cluster)
-        if not self._has_our_users and any(term.event is not None for term in plan.terms):
+        self._warn(difference.text for difference in differences.at_start(self._observer.record))
+        if self._keeper.may_keep:
+            self._keeper.begin()
+        if not self._has_our_users and has_event_terms:
             self._events.watch_traffic(self.tasks)
         if plan.events:
             if plan.rate_per_s and not str(options.dkv_rate).strip():
@@ -264,9 +237,7 @@ class CoordinatingRun(Run):
     # While a test runs.
 
     def keep_step(self, step: Step) -> None:
-        if self._out:
-            with suppress(HarnessError):  # Saving the whole run reports a full disk.
-                recording.add_step(results.free_place(self._out), step.record)
+        self._keeper.keep_step(step)
 
     def _warn(self, sentences: Iterable[str]) -> None:
         for sentence in map(masked, sentences):
@@ -278,24 +249,15 @@ class CoordinatingRun(Run):
         while True:
             since_s = CLOCK.now_s()
             sleep(polling.POLL_S)
-            self.window.user_s += self.environment.runner.user_count * (
-                CLOCK.now_s() - max(since_s, self.window.began_s)
-            )
+            self.window.user_s += self._observer.count_users() * (CLOCK.now_s() - max(since_s, self.window.began_s))
             self._warn(self._edits.follow())
-
-    def _note_cluster(self) -> None:
-        if version := self.cluster.version():
-            self._manifest["versions"]["dkv"] = version
-        self._manifest["cluster"] = self.cluster.settings()
-        if self.cluster.run_dir and (limiter := usage.cpu_limiter(self.cluster.run_dir)):
-            self._manifest[CPU_LIMITER] = limiter
 
     def _users(self) -> int:
         return int(self.environment.runner.user_count + self._added_before + self.window.counts["added"])
 
     def spawned(self, user_count: int, **_: Any) -> None:
         """Note that all users of a level run. With ``--reset-stats``, reset the statistics if the load still rises."""
-        self._users_max = max(self._users_max, user_count)
+        self._observer.note_spawned(user_count)
         wanted = self.environment.runner.target_user_count
         have_events_begun = self.plan.events and self._course.all_spawned.is_set()
         if self._leaves_out_rise and not have_events_begun and self._rise.continues_to(wanted):
@@ -351,38 +313,19 @@ class CoordinatingRun(Run):
 
     def _close(self, **_: Any) -> None:
         """Locust's timer has also run while users connected, so measure on until ``--run-time`` was measured."""
-        run_time_s = getattr(self.options, "run_time", None) or math.inf
-        is_time_up = time.monotonic() - self._started_s >= run_time_s - EARLY_S
-        if self.is_running and is_time_up and not (self._course.is_over or runners.is_stopped_by_locustfile()):
-            self._course.make_up_for_warm_up(run_time_s)
+        timer = self._timer
+        is_time_up = self.is_running and timer.is_over(timer.elapsed_s)
+        if is_time_up and not (self._course.is_over or runners.is_stopped_by_locustfile()):
+            self._course.make_up_for_warm_up(timer.run_time_s or 0)
         super()._close()
 
     def _stop(self) -> None:
         self._preload.forget()
-        ran_s = self._course.measured_s if self._course.has_warm_up else time.monotonic() - self._started_s
-        is_by_locustfile = runners.is_stopped_by_locustfile() and not self.plan.finds_limit
-        has_run_time = getattr(self.options, "run_time", None) and not self.environment.shape_class
-        self._wanted_users = bool(has_run_time) and not is_by_locustfile
-        if self.options.dkv_require.strip() and not is_by_locustfile and self._is_cut_short(ran_s):
-            stopped = f"it was stopped after {ran_s:.1f} s"
-            self._troubles.append(Reason(Cause.STOPPED_EARLY, stopped, "test MISSED its planned end"))
+        has_error = bool(self._course.trouble or self._events.error)
+        self._observer.note_stop(self.plan, self._course, self._timer, has_error=has_error)
         self._stopped_s = CLOCK.now_s()
         self._events.stop_clock()
         super()._stop()
-
-    def _is_cut_short(self, ran_s: float) -> bool:
-        """Whether the test has a planned end, and has not reached it. The rows tell that of a list of events."""
-        run_time_s = getattr(self.options, "run_time", None)
-        shape = self.environment.shape_class
-        if self._course.is_over or self.plan.events:
-            return False
-        if not ran_s:  # It has ended in its warm-up.
-            return True
-        if run_time_s and ran_s >= run_time_s - EARLY_S:
-            return False
-        if shape is not None:
-            return RAISED.noting(LISTENER, shape.tick)() is not None
-        return bool(run_time_s or self.plan.finds_limit or ":" in self._edits.rates[-1])
 
     def end(self, **_: Any) -> None:
         """Clean up after a test. With the web UI, Locust keeps running, so the test is also judged and reported now."""
@@ -392,10 +335,10 @@ class CoordinatingRun(Run):
             if self.environment.web_ui is not None and self._phase is Phase.MEASURING and not self._is_dismissing:
                 self.report()
         # Locust only stops a test that has lost its last worker or raised StopTest, and would then wait for ever.
-        if self._has_no_sequel() and self.environment.web_ui is None and hasattr(self.options, "locustfile"):
+        if self._is_last_test() and self.environment.web_ui is None and hasattr(self.options, "locustfile"):
             spawn(self.environment.runner.quit)
 
-    def _has_no_sequel(self) -> bool:
+    def _is_last_test(self) -> bool:
         """Whether Locust has nothing left to do after this test. Otherwise a locustfile may start another."""
         return bool(self.refusal or self.cluster.lacks_host or self.plan.events or self.plan.finds_limit)
 
@@ -447,20 +390,7 @@ class CoordinatingRun(Run):
         yield from self._exceptions()
 
     def _exceptions(self) -> Iterator[Reason]:
-        """Yield what was raised in any process. Locust would hold a listener's against all later tests of the page."""
-        raised = RAISED.take()
-        of_tasks = list(self.environment.runner.exceptions.values())
-        if of_tasks:
-            yield Reason(Cause.TASK_RAISED, f"a task raised an exception: {masked(of_tasks[0]['msg'])}")
-        elif USER in raised:
-            yield Reason(Cause.TASK_RAISED, f"a user raised an exception: {raised[USER]}")
-        if open_files.MESSAGE in raised.get(OWN, ""):
-            yield Reason(Cause.NO_LOAD, f"Locust had too few open files to follow the cluster: {open_files.REMEDY}")
-        elif OWN in raised:
-            yield Reason(Cause.DEFECT, f"{DEFECT} ({raised[OWN]})")
-        if LISTENER in raised:
-            what = f": {raised[LISTENER]}" if raised[LISTENER] else "; the log of its process has the traceback"
-            yield Reason(Cause.LISTENER_RAISED, f"a listener or a greenlet raised an exception{what}")
+        return exceptions.take_reasons(self.environment.runner)
 
     def _happened(self) -> Happened:
         return replace(
@@ -468,14 +398,13 @@ class CoordinatingRun(Run):
             steps=self._course.steps,
             requests_by_locust=self.environment.stats.total.num_requests,
             troubles=[*self._all_troubles()],
-            wanted_users=self._wanted_users,
+            load=self._observer.finished(self.ledger, self._course),
             own_exit_code=self.environment.process_exit_code,
-            unfilled=self._preload.why_not,
             stored_keys=self._preload.stored_keys,
             given_up=self._course.trouble,
             proxy=self.cluster.proxy,
             unapplied=[*self.skipped_settings, *self._warnings],
-            has_cluster=bool(self._nodes_at_start),
+            has_cluster=bool(self._observer.record.observed.nodes),
             names=self.cluster.names(),
             faults=self._faults,
         )
@@ -484,32 +413,20 @@ class CoordinatingRun(Run):
         """Give the verdict and write the files, once for each test."""
         if self._phase is not Phase.MEASURING:
             return
-        self._phase, self._failures_judged = Phase.OVER, self.window.counts[BY_LOCUST]
+        self._phase = Phase.OVER
+        self._failures_judged = self.window.counts[BY_LOCUST]
         verdict = judge(self.ledger, self._happened(), self.plan, getattr(self.options, "exit_code_on_error", 1))
         if verdict.window.counts[missing_credentials.COUNT]:
             advice = missing_credentials.advice(self.access, self.cluster.run_dir)
             verdict = replace(verdict, caveats=[*verdict.caveats, Caveat(advice)])
-        nodes = self._nodes_at_start
-        cluster = f"{self.options.dkv_system}: {counted(nodes, 'node') if nodes else 'no cluster'}"
-        if self.cluster.conditions:
-            cluster += f" ({self.cluster.conditions})"
-        addresses = () if self.foreign else self.cluster.addresses
-        answered = self.ledger.measured.timeline.shares
-        shares = answered.lines(addresses, self.cluster.names(), profile_text.tails(verdict.result))
-        figures = verdict.ranked_figures(cluster, shares, rate_varies=self._edits.rate_varies)
-        if not self.plan.rate_per_s and verdict.window.user_s and not verdict.window.latencies.failed_with(NO_FILES):
-            figures += screen.lines(Rank.REMARKS, self._bottleneck(verdict.window))
-        self._unprinted = [*screen.lines(Rank.FIGURES, ""), *figures]
+        lines = summary.of_test(self, verdict, rate_varies=self._edits.rate_varies)
+        crash_log = summary.of_first_crash(self, self._events.seen().crashes)
+        self._unprinted = [*screen.lines(Rank.FIGURES, ""), *lines, *crash_log]
         self._concluded = []
         self._is_kept = False
-        for crash in self._events.seen().crashes[:1]:  # A temporary cluster's logs are about to be deleted.
-            log = self.cluster.owned().log_tail(crash.node, LOG_LINES, end=crash.log_end)
-            self._unprinted += screen.lines(
-                Rank.ALWAYS, f"the log of {crash.node} ends with:", *(f"  {clean(masked(line))}" for line in log)
-            )
-        if self._out or self.plan.finds_limit or (self._events.judged and self._events.judged.events):
+        if self._keeper.must_keep(self._events):
             try:
-                self._keep(verdict, [line.text for line in figures])
+                self._keep(verdict, [line.text for line in lines])
             except (HarnessError, OSError) as error:
                 unsaved = Reason(Cause.UNSAVED, f"the run could not be saved: {error}")
                 verdict = replace(verdict, reasons=[*verdict.reasons, unsaved])
@@ -517,50 +434,14 @@ class CoordinatingRun(Run):
         self.verdict = verdict
         self._faults = []
 
-    @property
-    def _users_at_most(self) -> int:
-        return int(self._users_max or self.environment.runner.target_user_count)
-
-    def _bottleneck(self, window: Window) -> str:
-        ended_s = self.environment.stats.total.total_response_time / 1e3
-        waited_s = ended_s + sum(wait.age_s for wait in self.ledger.open)
-        may_pause = bool(self.options.dkv_think_time) or not self._has_only_packaged_users
-        return bottleneck.line(
-            window, self._users_at_most, waited_s, has_our_users=self._has_our_users, may_pause=may_pause
-        )
-
-    def _keep(self, verdict: Verdict, figures: list[str]) -> None:
-        options = self.options
-        environment = self.environment
-        names = [user.__name__ for user in environment.user_classes]
-        cell = results.cell_of(options, self.plan, names, self._users_at_most, self._nodes_at_start)
-        manifest = {**self._manifest, "load": results.load_of(options, self.plan)}
-        manifest["conditions"] = self.cluster.conditions if self.cluster.run_dir else None
-        manifest[FAULTS] = [fault.sentence for fault in self._faults] if self.cluster.run_dir else None
-        manifest["load"] |= {"preloaded": True} if self._began_preloaded and not self.plan.workload else {}
-        is_mixed = self.plan.rate_per_s and len(names) > 1 and not self.plan.workload
-        manifest["load"] |= {"mix": "by weight"} if is_mixed else {}
-        if self.cluster.proxy:
-            manifest["load"]["through"] = "a proxy"
-        manifest["definition"] = results.definition_of(
-            options, self.plan, self._edits.rates if self._edits.rate_varies else ()
-        )
-        name = time.strftime(f"%Y-%m-%d-%H%M%S-{'limit' if self.plan.finds_limit else 'events'}")
-        path = results.free_place(self._out or Path("runs", name))
-        system = options.dkv_system
-        if (judged := self._events.judged) and judged.events:
-            history = recorded_clients.keep(path / results.HISTORY, judged, system, self._events.seen().acts)
-            self._unprinted += screen.lines(Rank.ALWAYS, f"history: {history}")
-        listed = self._events.listed(self.plan.listed, verdict.costs)
-        log = self.ledger.measured.log
-        folded = self.ledger.folded
-        outcome = results.Outcome(system, cell, manifest, verdict, self.timeline, figures, listed, log, folded)
-        results.write(path, outcome)
-        self._unprinted += screen.lines(Rank.ALWAYS, f"plots: {path / results.PAGE}")
+    def _keep(self, verdict: Verdict, lines: list[str]) -> None:
+        rates = self._edits.rates if self._edits.rate_varies else ()
+        for page_line in self._keeper.keep(verdict, lines, self._events, rates, self._observer.spawned_users):
+            self._unprinted += screen.lines(Rank.ALWAYS, page_line)
         self._is_kept = True
 
     def report(self, **_: Any) -> None:
-        """Print the last test's figures, events and verdict after Locust's own. A second call adds only what is new."""
+        """Print the last test's results, events and verdict after Locust's own. A second call adds only what is new."""
         self._judge()
         if self.verdict is not None:
             *reasons, last = map(clean, self.verdict.conclusion())
@@ -641,7 +522,7 @@ class MasterRun(CoordinatingRun):
             keeps_requests = self.ledger.keeps_requests
             default_host = self.cluster.default_host
             briefing = Briefing(cluster, self.plan.listed, self._has_our_users, keeps_requests, default_host)
-            self.environment.runner.send_message(WALL_LEAD, CLOCK.wall_lead_s, client_id)
+            worker_clock.send_first_time(self.environment.runner, client_id)
             self.environment.runner.send_message(BRIEFING, briefing, client_id)
 
     def offer(self, rate_per_s: float, users: Mapping[str, float]) -> bool:
@@ -675,8 +556,8 @@ class MasterRun(CoordinatingRun):
         self._workers.share(0, {})
         super()._stop()
 
-    def _has_no_sequel(self) -> bool:
-        return self._lost_workers or super()._has_no_sequel()
+    def _is_last_test(self) -> bool:
+        return self._lost_workers or super()._is_last_test()
 
     def quitting(self, **_: Any) -> None:
         if self.is_running:

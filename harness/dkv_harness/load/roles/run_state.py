@@ -18,6 +18,7 @@ from gevent import getcurrent
 from dkv.client.kernel.nodes import Nodes
 from dkv_harness.errors import HarnessError
 from dkv_harness.load.clients import missing_credentials, replies
+from dkv_harness.load.clients.redirects import Redirects
 from dkv_harness.load.clients.targets import Access, NoCluster
 from dkv_harness.load.cluster.dkv_cluster import DkvCluster
 from dkv_harness.load.cluster.foreign import Foreign
@@ -103,6 +104,10 @@ class Run(ABC):
     @property
     def nodes(self) -> Nodes:
         return self._dkv.nodes
+
+    @property
+    def redirects(self) -> Redirects | None:
+        return self._dkv.redirects
 
     @property
     def access(self) -> Access:

@@ -31,6 +31,7 @@ from dkv_harness.load.pacing.pacer import Pacer
 from dkv_harness.load.patches import listeners
 from dkv_harness.load.patches.raised import LISTENER, RAISED
 from dkv_harness.load.roles.run_state import Run
+from dkv_harness.load.roles.worker_clock import RoundTrips
 from dkv_harness.load.roles.workers import EXCEPTIONS, LEDGER, PROVIDE, Master
 from dkv_harness.runtime.shared_clock import CLOCK
 from dkv_harness.workloads import ycsb
@@ -89,7 +90,7 @@ class SendingRun(Run):
                 expects_failover=bool(plan.events),
             )
         self.tasks.spawn(self._watch_loop)
-        # Another kind of user may block the process while it waits, and a stall would then pass for a hiccup.
+        # Another kind of user may block the process while it waits, and a stall would then look like its own pause.
         if self.ledger.keeps_requests and all(map(speaks_http, self.environment.user_classes)):
             self.tasks.spawn(self._beat)
 
@@ -148,8 +149,9 @@ class SendingRun(Run):
         if not self.ledger.is_stopping:
             have_stopped = not self.pacer and not self.environment.runner.user_count
             users = Users((), [*map(wait_of, CALLS.silent.values())], CALLS.user_ended_s if have_stopped else math.inf)
-        starting = self.pacer.starting if self.pacer else 0
-        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())], starting=starting)
+        if self.pacer:
+            users = users._replace(starting=self.pacer.starting, paced=self.pacer.paced_classes)
+        self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())])
 
     def _stop(self) -> None:
         self._hiccups = None
@@ -205,6 +207,7 @@ class WorkerRun(SendingRun):
     def __init__(self, environment: Any) -> None:
         super().__init__(environment)
         self._master = Master(environment.runner, self.send, self.offer)
+        self._round_trips = RoundTrips(environment.runner)
         environment.runner.register_message(PROVIDE, lambda msg, **_: self.provide(msg.data))
         if getattr(self.options, "processes", None):
             spawn(self._quit_with_parent, os.getppid())
@@ -215,7 +218,7 @@ class WorkerRun(SendingRun):
         super().listen(hooks)
         listeners.add(hooks.report_to_master, self.send)
         listeners.add(hooks.heartbeat_received, self._master.time_heartbeat)
-        # Locust calls these in reverse. Its own says farewell to the master, so the last report comes just before that.
+        # Locust calls these in reverse. Its own signs off at the master, so the last report comes just before that.
         listeners.add_after_locusts(hooks.quitting, self._report_last)
         listeners.add(hooks.quitting, self._quitting)
 
@@ -245,6 +248,8 @@ class WorkerRun(SendingRun):
         super()._start()
         self._master.report()  # The measured time of a closed loop begins with the first such report.
         self.tasks.spawn(self._master.keep_reporting, self.pacer.is_ready if self.pacer else lambda: False)
+        if self._master.has_briefed:
+            self.tasks.spawn(self._round_trips.keep_correcting)
 
     def send(self, data: dict[str, Any], **_: Any) -> None:
         """Move the measurements since the last report into ``data``, which is sent to the master."""

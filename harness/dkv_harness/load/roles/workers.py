@@ -23,11 +23,9 @@ import psutil
 from locust.runners import MASTER_HEARTBEAT_TIMEOUT, STATE_RUNNING
 
 from dkv_harness.load.patches import runners
-from dkv_harness.runtime.shared_clock import CLOCK, wall_origin_s
+from dkv_harness.load.roles import worker_clock
 
 BRIEFING = "dkv_briefing"
-WALL_LEAD = "dkv_wall_lead"
-"""Has the master's ``CLOCK.wall_lead_s``, by which a worker that joins after a step of the clock gets the same time."""
 RATE = "dkv_rate"
 ASK = "dkv_ask"
 REPORT = "dkv_report"
@@ -75,7 +73,7 @@ def hear_briefings(runner: Any) -> None:
     """Have a worker keep its briefing. One that joins a running test is briefed before Locust fires ``init``."""
     if BRIEFING not in runner.custom_messages:
         runner.register_message(BRIEFING, lambda msg, **_: _briefings.update({runner: Briefing(*msg.data)}))
-        runner.register_message(WALL_LEAD, lambda msg, **_: CLOCK.pin(wall_origin_s() - msg.data))
+        worker_clock.hear_first_time(runner)
 
 
 class Workers:
@@ -103,6 +101,7 @@ class Workers:
         self.lost_users_s = 0.0
         """The load lost to silent workers, in seconds of full load: each one's silent time × its share of users."""
         runner.register_message(REPORT, self._on_report)
+        worker_clock.serve(runner)
 
     def _active(self) -> list[str]:
         return sorted(worker.id for worker in self._runner.clients.spawning + self._runner.clients.running)
@@ -313,6 +312,11 @@ class Master:
     def briefing(self) -> Briefing:
         return _briefings.get(self._runner, Briefing())
 
+    @property
+    def has_briefed(self) -> bool:
+        """Whether the master has sent a briefing. Otherwise it may lack dkv's import."""
+        return self._runner in _briefings
+
     def report(self, question: int | None = None, ready: str = "", number: int | None = None) -> None:
         data = {"question": question, "ready": ready, "number": number, "is_ending": self._is_ending}
         self._fill_report(data)
@@ -347,9 +351,9 @@ class Master:
         """Hold up the worker's exit until the master has the last report, or is gone.
 
         ZeroMQ sends from a thread of its own, for which neither Locust nor Python waits. A locustfile's fork inherits
-        this handler but not that thread. A master that has sent no briefing may lack dkv's import.
+        this handler but not that thread.
         """
-        if os.getpid() != worker_pid or self._runner not in _briefings:
+        if os.getpid() != worker_pid or not self.has_briefed:
             return
         until_s = monotonic() + ACK_S_MAX
         with _until_signal():

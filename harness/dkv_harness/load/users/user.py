@@ -25,6 +25,7 @@ from dkv.errors import LeaderHint
 from dkv.protocol import invitations
 from dkv_harness.load.clients import asyncio_loop, records
 from dkv_harness.load.clients.pool import Pool
+from dkv_harness.load.clients.redirects import forwarded
 from dkv_harness.load.clients.replies import NO_FILES, Response, document, failure, found_nothing
 from dkv_harness.load.counters.calls import CALLS
 from dkv_harness.load.options import flags
@@ -321,19 +322,14 @@ class KvUser(FastHttpUser):
         )
         self._open_call(method, name, began_s)
         try:
-            response = self._send(node, method, path, body, mutates)
-            hops = 0
-            while response.status_code == 307 and hops < HOPS_MAX and (leader := self._redirect(node, response, key)):
-                response = self._send(leader, method, path, body, mutates)
-                hops = hops + 1
-                node = leader
+            node, response = self._send_and_follow(node, method, path, body, mutates, key)
         except BaseException as error:
             CALLS.close(error)
             raise
         code = failure(response.status_code, response.content, response.error, mutates=mutates)
         if code is None and not mutates and found_nothing(response):
             run.ledger.window.empty[name] += 1
-        # An invitation holds for its whole time. If one reply without it ended it, each burst after a hiccup would go
+        # An invitation holds for its whole time. If one reply without it ended it, each burst after a pause would go
         # to the followers, where it costs more, and so prolong itself.
         if may_be_invited and response.invites:
             nodes.hear_invitation(node, _INVITED, time.monotonic())
@@ -341,10 +337,38 @@ class KvUser(FastHttpUser):
         self._fire_request(method, name, began_s, code, node, response, f"{run.access.scheme}://{node}{path}")
         return code is None
 
-    def _redirect(self, node: str, response: Response, key: str | None) -> str | None:
+    def _send_and_follow(
+        self, node: str, method: str, path: str, body: bytes, mutates: bool, key: str | None
+    ) -> tuple[str, Response]:
+        """Send a request and follow its redirects. Return the last node and its response."""
+        redirects = self.run_of.redirects
+        nodes = self.run_of.nodes
+        is_forwarded = redirects is not None and redirects.is_forwarded(nodes.slot(key))
+        response = self._send(node, method, forwarded(path) if is_forwarded else path, body, mutates)
+        for _ in range(HOPS_MAX):
+            if response.status_code != 307:
+                break
+            named = document(response.content).get("leader") or {}
+            hint = LeaderHint(str(named.get("id", "")), str(named.get("rest", "")))
+            if redirects and hint.rest:
+                redirects.note_redirect(node, hint)
+                address = redirects.address_of(hint)
+                if address is None and not is_forwarded:  # If a proxy drops that parameter, the redirect is followed.
+                    is_forwarded = True
+                    redirects.begin_forwarding(nodes.slot(key))
+                    response = self._send(node, method, forwarded(path), body, mutates)
+                    continue
+                hint = LeaderHint(hint.id, address or hint.rest)
+            leader = self._learn_leader(node, hint, key)
+            if leader is None:
+                break
+            node = leader
+            is_forwarded = False
+            response = self._send(node, method, path, body, mutates)
+        return node, response
+
+    def _learn_leader(self, node: str, hint: LeaderHint, key: str | None) -> str | None:
         """Return the leader that ``node`` has redirected to, and remember it unless the load is balanced."""
-        leader = document(response.content).get("leader") or {}
-        hint = LeaderHint(str(leader.get("id", "")), str(leader.get("rest", "")))
         if self._is_balanced:
             with suppress(ValueError):
                 return parse_address(hint.rest)

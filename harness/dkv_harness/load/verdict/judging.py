@@ -1,6 +1,6 @@
 """``judge`` turns a test's ledger, events and requirement into its ``Verdict``. Pure.
 
-A test is green only if load was made, everything that went wrong is accounted for, and the terms hold.
+A test passes only if load was made, everything that went wrong is accounted for, and the terms hold.
 """
 
 from __future__ import annotations
@@ -23,17 +23,15 @@ from dkv_harness.load.counters.window import BY_LOCUST, STREAMS, Window
 from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
-from dkv_harness.load.verdict import doubts, failures, table
+from dkv_harness.load.verdict import differences, doubts, failures, table
+from dkv_harness.load.verdict.differences import Difference, Subject
 from dkv_harness.load.verdict.failures import Disturbances
 from dkv_harness.load.verdict.verdict import LOST_USERS, Cause, Reason, Verdict
 from dkv_harness.results import causes, event_costs
 from dkv_harness.results.event_costs import REST, Cost, EventWindow
+from dkv_harness.results.load_record import LoadRecord
 from dkv_harness.results.record import Affects, Caveat
 
-LOST_USERS_S_MAX = 1.5
-"""The load that a closed loop may lose to silent workers, in seconds of full load, or 1 % of the test if that is more.
-It allows for one of two workers dying and its users being moved to the other.
-"""
 SLEPT_S_MIN = 1.0
 """A shorter suspend could be a delay between the readings of two clocks."""
 ALLOW = "a term such as failures<1% in --dkv-require allows some"
@@ -58,19 +56,17 @@ class Happened:
     """What fails the test whatever its requests did, such as a crash."""
     own_exit_code: int | None = None
     """The exit code that the locustfile has set. Without a list of events, 0 excuses the failures that Locust saw."""
-    wanted_users: bool = False
-    """Whether users should have run until the end: the test had a planned time, and the locustfile did not end it."""
+    load: LoadRecord | None = None
+    """The load that was asked for and observed."""
     unused_cluster: str = ""
     """When the cluster is known to have had no request of the application, in words; "" if it had one or may have."""
-    unfilled: str = ""
-    """Why the keys were not written before the test; "" if they were, or if nobody expects that."""
     stored_keys: int | None = None
     given_up: str = ""
     """Why the load could not be made, if the test was given up for that before its events."""
     proxy: str = ""
     """The address of the balancer that was named, if any."""
     unapplied: Sequence[str] = ()
-    """What the user has asked for, and the test has not done."""
+    """The warnings that were logged, such as on a skipped setting or an edit that was undone."""
     has_cluster: bool = False
     names: Mapping[str, str] = field(default_factory=dict)
     """The nodes' names by their addresses."""
@@ -98,18 +94,15 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     if code_on_error and not plan.finds_limit:
         reasons += _of_failures(ledger, costs, happened, plan)
     reasons += _of_load(ledger, happened, plan)
-    caveats = [*map(Caveat, happened.unapplied)]
+    found = differences.compare(happened.load) if happened.load else []
+    reasons += [_as_reason(difference) for difference in found if difference.fails]
+    of_load = {each.text: Caveat(each.text, each.affects) for each in found if not each.fails}
+    caveats = [*(Caveat(text) for text in happened.unapplied if text not in of_load), *of_load.values()]
     caveats += _about(fault_warnings(happened.faults))
     caveats += _about(doubts.of_terms(findings, measured, waiting, costs, happened.unused_cluster), Affects.EVENTS)
     caveats += _about(doubts.of_machine(findings, Cores.of(window)), Affects.EVENTS)
-    caveats += _about(_of_values(window, happened, plan), Affects.LATENCY, Affects.LIMIT, Affects.EVENTS)
     caveats += _about(_of_proxy(ledger, happened.proxy), Affects.LATENCY, Affects.LIMIT)
     caveats += _about(_of_sleep(ledger.slept_s), *Affects)
-    if early := _stopped_early(measured, happened, plan):
-        if plan.terms:
-            reasons.append(Reason(Cause.USERS_STOPPED, early))
-        else:
-            caveats += _about([early], Affects.THROUGHPUT)
     if not reasons and not _has_requests(measured, costs, happened, plan):
         reasons.append(Reason(Cause.NO_LOAD, "no request completed in the measured period, so there is no result"))
     if happened.own_exit_code:
@@ -133,6 +126,9 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
         code_on_error=code_on_error,
         overtime_s=overtime_s,
         stored_keys=happened.stored_keys,
+        load=happened.load,
+        differences=found,
+        allowed_failures="" if reasons else _allowed_failures(ledger, verdict, happened, code_on_error),
     )
 
 
@@ -162,17 +158,6 @@ def _of_generator(verdict: Verdict) -> Iterator[Caveat]:
     yield from _about(event_costs.generator_warnings(verdict.costs), Affects.EVENTS)
     if verdict.lost_users_s and not verdict.plan.rate_per_s:
         yield Caveat(LOST_USERS.format(verdict.lost_users_s), (Affects.THROUGHPUT,))
-
-
-def _of_values(window: Window, happened: Happened, plan: Plan) -> Iterator[str]:
-    """Yield a warning if the store lacked the keys that this test names."""
-    if happened.steps:
-        window = happened.steps[0].window
-    if happened.unfilled and happened.stored_keys is not None:
-        held = f"the store held {counted(happened.stored_keys, 'key')} at the start"
-        yield f"{held}, as the test's keys were not filled: {happened.unfilled}"
-    elif happened.unfilled and (window.latencies.successes("kv:get") or window.latencies.successes("kv:scan")):
-        yield f"values read may not have {plan.value_bytes:,} bytes, as the keys were not filled: {happened.unfilled}"
 
 
 def _of_sleep(slept_s: float) -> Iterator[str]:
@@ -212,16 +197,10 @@ def _of_events(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: 
         yield Reason(Cause.HISTORY, history.sentence, f"recorded clients MISSED linearizability ({history.validity})")
 
 
-def _stopped_early(ledger: Ledger, happened: Happened, plan: Plan) -> str:
-    """Return a sentence if all users had stopped well before the planned end, or else ""."""
-    idle_s = ledger.window.ended_s - ledger.users_stopped_s
-    if not happened.wanted_users or plan.events or not _is_much_load(idle_s, ledger.window):
-        return ""
-    return f"all users had stopped {idle_s:.1f} s before the end: give them more work, or end by runner.quit()"
-
-
-def _is_much_load(lost_s: float, window: Window) -> bool:
-    return lost_s > max(LOST_USERS_S_MAX, window.seconds / 100)
+def _as_reason(difference: Difference) -> Reason:
+    if difference.subject is Subject.IDLE_USERS:
+        return Reason(Cause.USERS_STOPPED, difference.text)
+    return Reason(Cause.STOPPED_EARLY, difference.text, "test MISSED its planned end")
 
 
 def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
@@ -256,6 +235,34 @@ def _are_allowed(failed: int, requests: int, plan: Plan) -> bool:
     return bool(terms) and all(Finding(term, 100 * failed / requests if term.unit else failed).held for term in terms)
 
 
+def _allowed_failures(ledger: Ledger, verdict: Verdict, happened: Happened, code_on_error: int) -> str:
+    """Return a line on why a test that passes may have its failed requests, or "" if it has none."""
+    plan = verdict.plan
+    windows = [verdict.shown] if verdict.steps else [verdict.window, ledger.window]
+    failed = max(window.latencies.failure_count() for window in windows)
+    if not failed:
+        return ""
+    terms = [term for term in plan.terms if term.measure == FAILURES]
+    if verdict.steps:
+        why = "a search fails only if no rate holds"
+    elif any(_of_failures(ledger, verdict.costs, replace(happened, own_exit_code=None), plan)):
+        why = "the locustfile set the exit code 0" if code_on_error else "--exit-code-on-error is 0"
+    elif covering := [term.text for term in terms if _covers_all(term, verdict.window)]:
+        why = f"{covering[0]} held"
+    else:
+        excuses = [f"{each.term.text} held" for each in verdict.findings if each.term in terms and each.value]
+        if any(at_s >= happened.events.first_s for at_s, _ in ledger.window.failed_at) or not excuses:
+            excuses.append("failures that follow an event pass if they end; require failures=0 to forbid them")
+        why = ", and ".join(excuses)
+    return f"{counted(failed, 'request')} failed, which is allowed: {why}"
+
+
+def _covers_all(term: Term, window: Window) -> bool:
+    """Whether a term on the whole test has counted every failure."""
+    latencies = window.latencies
+    return term.event is None and latencies.failure_count(term.name) == latencies.failure_count() > 0
+
+
 def _has_requests(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> bool:
     """Whether a request ended, or a stream brought data. Locust also counts a ``measure`` that it has cut off."""
     if plan.events:
@@ -281,7 +288,7 @@ def _of_load(ledger: Ledger, happened: Happened, plan: Plan) -> Iterator[Reason]
         return
     elif unsent := window.latencies.failed_with(NO_FILES):
         yield Reason(Cause.NO_LOAD, f"Locust had too few open files for {unsent:,} requests: {open_files.REMEDY}")
-    elif not plan.rate_per_s and _is_much_load(happened.lost_users_s, window):
+    elif not plan.rate_per_s and differences.is_much_load(happened.lost_users_s, window.seconds):
         yield Reason(Cause.NO_LOAD, LOST_USERS.format(happened.lost_users_s))
     elif plan.rate_per_s and (sentence := shortfall.of_test(window, plan.rate_per_s)):
         yield Reason(Cause.NO_LOAD, sentence)

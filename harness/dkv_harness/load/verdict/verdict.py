@@ -24,9 +24,11 @@ from dkv_harness.load.options.flags import Plan
 from dkv_harness.load.pacing import limit
 from dkv_harness.load.pacing.limit import Step
 from dkv_harness.load.verdict import profile_text
+from dkv_harness.load.verdict.differences import Difference, Subject
 from dkv_harness.load.verdict.screen import Line, Rank, lines
 from dkv_harness.results import event_costs
 from dkv_harness.results.causes import Profile
+from dkv_harness.results.load_record import LoadRecord
 from dkv_harness.results.record import Caveat, EventResult, Result
 
 LOST_USERS = "the users of silent workers stopped sending, which cost {:.1f} s of the whole load"
@@ -92,6 +94,14 @@ class Verdict:
     """That of ``explained``."""
     evidence: Evidence = field(default_factory=Evidence)
     stored_keys: int | None = None
+    load: LoadRecord | None = None
+    differences: Sequence[Difference] = ()
+    allowed_failures: str = ""
+    """Why the test passes although requests failed."""
+
+    def differing(self, subject: Subject) -> str:
+        """Return the observed and the asked value, such as "6 of 500 users", or "" if they do not differ."""
+        return next((each.short for each in self.differences if each.subject is subject), "")
 
     @property
     def warnings(self) -> list[str]:
@@ -131,6 +141,8 @@ class Verdict:
             missed=tuple(self.missed),
             stored_keys=self.stored_keys,
             events=tuple(map(_event_result, listed)),
+            load=self.load,
+            allowed_failures=self.allowed_failures if self.held else "",
         )
 
     @property
@@ -168,8 +180,10 @@ class Verdict:
             loop = f"open loop, {window.due / window.seconds:,.0f} per second offered on average"
         latencies = window.latencies
         head, *rows = success_lines(result)
+        duration = self.differing(Subject.TIME) or f"{window.seconds:.1f} s"
+        headline = [cluster, duration, loop, self.differing(Subject.USERS), self.differing(Subject.KEYS)]
         found = [
-            *lines(Rank.FIGURES, f"{cluster}, {window.seconds:.1f} s, {loop}", head),
+            *lines(Rank.FIGURES, ", ".join(filter(None, headline)), head),
             *lines(Rank.NAMES, *rows[:-1]),
             *lines(Rank.FIGURES, *rows[-1:]),
             *lines(Rank.REMARKS, *latencies.remarks()),
@@ -215,10 +229,12 @@ class Verdict:
 
     @property
     def met(self) -> list[str]:
-        """The lines of what was checked and has held: the recorded clients' history, and terms of the requirement."""
+        """The lines of what was checked and has held: the recorded history, the terms, and allowed failures."""
         held = verdict_lines([finding for finding in self.findings if finding.held])
         if self.history is not None and self.history.validity is Validity.VALID:
             held.insert(0, f"recorded clients: {self.history.sentence}")
+        if self.held and self.allowed_failures:
+            held.append(self.allowed_failures)
         return held
 
     def conclusion(self) -> list[str]:

@@ -1,0 +1,100 @@
+"""Finds the address at which this process reaches the leader that a redirect names.
+
+A redirect has the address that the leader advertises. Behind published container ports or NAT, only other nodes can
+reach that address. So the addresses of ``--host`` are asked which node each leads to.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Collection, Iterable
+from contextlib import closing, suppress
+
+import gevent
+import msgspec
+
+from dkv.client.kernel.nodes import parse_address
+from dkv.errors import LeaderHint
+from dkv_harness.load.clients.connection import Connection
+from dkv_harness.load.clients.replies import document
+from dkv_harness.load.clients.targets import ASK_S, Access
+
+ASK_AGAIN_S = 5.0
+"""The shortest interval between two searches for the same leader. Meanwhile followers forward its requests."""
+FORWARD_S = 1.0
+"""How long a slot's requests are forwarded without a new redirect. A redirect then shows if the leader has changed."""
+NODE_HEADER = "x-dkv-node"
+
+
+class Redirects:
+    """The leaders' addresses for one cluster. ``listed`` has the addresses of ``--host``, except a load balancer's."""
+
+    def __init__(self, listed: Iterable[str], access: Access) -> None:
+        self._listed = [*listed]
+        self._access = access
+        self._node_at: dict[str, str] = {}
+        """For each address that has answered: the name of its node, or "" if the answer had none."""
+        self._searched_s: dict[str, float] = {}
+        self._forwarded_until_s: dict[int | None, float] = {}
+
+    def identify(self, addresses: Collection[str]) -> None:
+        """Ask these addresses for the names of their nodes, all at the same time, and wait for the answers."""
+        gevent.joinall([gevent.spawn(self._identify, address) for address in addresses], raise_error=True)
+
+    def _identify(self, address: str) -> None:
+        with closing(Connection(address, self._access.tls, self._access.headers, ASK_S)) as connection:
+            response = connection.exchange("GET", "/livez", b"")
+        if response.status_code:
+            self._node_at[address] = response.headers.get(NODE_HEADER, "")
+
+    def address_of(self, leader: LeaderHint) -> str | None:
+        """Return the leader's listed address, or else its advertised one if that has answered.
+
+        None means that a follower should forward the request. A search then runs in the background, since an
+        unreachable address would hold up the request until its timeout.
+        """
+        for address in self._listed:
+            if leader.id and self._node_at.get(address) == leader.id:
+                return address
+        if self._node_at.get(leader.rest) in (leader.id, ""):
+            return leader.rest
+        self._search(leader)
+        return None
+
+    def _search(self, leader: LeaderHint) -> None:
+        now_s = time.monotonic()
+        if now_s - self._searched_s.get(leader.id, -math.inf) < ASK_AGAIN_S:
+            return
+        self._searched_s[leader.id] = now_s
+        addresses = {*self._listed}
+        with suppress(ValueError):
+            addresses.add(parse_address(leader.rest))
+        gevent.spawn(self.identify, addresses)
+
+    def note_redirect(self, address: str, leader: LeaderHint) -> None:
+        """Note that ``address`` has redirected. If it has answered as that leader before, it is a load balancer."""
+        if address in self._listed and self._node_at.get(address) == leader.id:
+            self._listed.remove(address)
+            del self._node_at[address]
+
+    def begin_forwarding(self, slot: int | None) -> None:
+        self._forwarded_until_s[slot] = time.monotonic() + FORWARD_S
+
+    def is_forwarded(self, slot: int | None) -> bool:
+        """Whether a request should ask to be forwarded at once, which saves it a redirect."""
+        return slot in self._forwarded_until_s and time.monotonic() < self._forwarded_until_s[slot]
+
+    def translated(self, table: bytes) -> bytes:
+        """Return a reply of ``/v1/shards`` with the leaders' addresses of ``address_of``, and no unreachable one."""
+        parsed = document(table)
+        for group in parsed.get("groups", ()):
+            if leader := group.get("leader"):
+                address = self.address_of(LeaderHint(leader["id"], leader["rest"]))
+                group["leader"] = {**leader, "rest": address} if address else None
+        return msgspec.json.encode(parsed)
+
+
+def forwarded(path: str) -> str:
+    """Return ``path`` with the parameter that asks a follower to forward the request."""
+    return f"{path}{'&' if '?' in path else '?'}forward=1"

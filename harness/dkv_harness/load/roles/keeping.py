@@ -1,0 +1,115 @@
+"""``Keeper`` decides whether and where a test is saved, and collects the settings for its manifest."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import locust
+
+from dkv_harness.cluster.processes import builds
+from dkv_harness.errors import HarnessError
+from dkv_harness.load.cluster import usage
+from dkv_harness.load.events import recorded_clients
+from dkv_harness.load.events.event_run import EventRun
+from dkv_harness.load.pacing.limit import Step
+from dkv_harness.load.pages import results
+from dkv_harness.load.roles.run_state import Run
+from dkv_harness.load.verdict.verdict import Verdict
+from dkv_harness.results import recording
+from dkv_harness.results.load_record import Observed
+from dkv_harness.results.measurements import CPU_LIMITER, FAULTS
+
+
+class Keeper:
+    """Saves the tests of one ``Run``. Without ``--dkv-out`` it saves only a search, and a history with a violation."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._out: Path | None = None
+        self._manifest: dict[str, Any] = {}
+
+    def reserve(self) -> None:
+        """Create the directory of ``--dkv-out``. Raises ValueError."""
+        given = self._run.options.dkv_out
+        out = Path(given).absolute() if given else None
+        if out and out != self._out:  # Later tests from the web UI go to ``out-2`` and so on.
+            results.reserve(out)
+        self._out = out
+
+    @property
+    def may_keep(self) -> bool:
+        plan = self._run.plan
+        return bool(self._out or plan.finds_limit or plan.events)
+
+    def must_keep(self, events: EventRun) -> bool:
+        return bool(self._out or self._run.plan.finds_limit or (events.judged and events.judged.events))
+
+    def begin(self) -> None:
+        """Begin the manifest of a test. The cluster is asked in the background."""
+        versions = {"locust": f"Locust {locust.__version__}"}
+        self._manifest = {"kind": "locust", **builds.part(["locust"]), "versions": versions}
+        self._run.tasks.spawn(self._note_cluster)
+
+    def _note_cluster(self) -> None:
+        cluster = self._run.cluster
+        if version := cluster.version():
+            self._manifest["versions"]["dkv"] = version
+        self._manifest["cluster"] = cluster.settings()
+        if cluster.run_dir and (limiter := usage.cpu_limiter(cluster.run_dir)):
+            self._manifest[CPU_LIMITER] = limiter
+
+    def keep_step(self, step: Step) -> None:
+        if self._out:
+            with suppress(HarnessError):  # Saving the whole run reports a full disk.
+                recording.add_step(results.free_place(self._out), step.record)
+
+    def keep(
+        self, verdict: Verdict, summary: Sequence[str], events: EventRun, rates: Sequence[str], spawned_users: int
+    ) -> Iterator[str]:
+        """Write the files of a test, and yield a line for each page. Raises HarnessError and OSError.
+
+        ``rates`` lists the rates of a test that had several, and ``spawned_users`` is as in ``Observer``.
+        """
+        assert verdict.load is not None, "a test that ran has a record of its load"
+        run = self._run
+        plan = run.plan
+        system = run.options.dkv_system
+        observed = verdict.load.observed
+        name = time.strftime(f"%Y-%m-%d-%H%M%S-{'limit' if plan.finds_limit else 'events'}")
+        path = results.free_place(self._out or Path("runs", name))
+        if (judged := events.judged) and judged.events:
+            history = recorded_clients.keep(path / results.HISTORY, judged, system, events.seen().acts)
+            yield f"history: {history}"
+        # ``compare`` pairs runs by their cells, so a cell has the users that were asked for if not all were started.
+        users = spawned_users or run.environment.runner.target_user_count
+        classes = [*observed.kv_classes, *observed.other_classes]
+        cell = results.cell_of(run.options, plan, classes, users, observed.nodes)
+        manifest = self._manifest | self._settings(observed, rates)
+        listed = events.listed(plan.listed, verdict.costs)
+        log = run.ledger.measured.log
+        outcome = results.Outcome(
+            system, cell, manifest, verdict, run.timeline, summary, listed, log, run.ledger.folded
+        )
+        results.write(path, outcome)
+        yield f"plots: {path / results.PAGE}"
+
+    def _settings(self, observed: Observed, rates: Sequence[str]) -> dict[str, Any]:
+        run = self._run
+        plan = run.plan
+        load = results.load_of(run.options, plan)
+        if observed.is_preloaded and not plan.workload:
+            load["preloaded"] = True
+        if plan.rate_per_s and len(observed.kv_classes + observed.other_classes) > 1 and not plan.workload:
+            load["mix"] = "by weight"
+        if run.cluster.proxy:
+            load["through"] = "a proxy"
+        return {
+            "load": load,
+            "conditions": run.cluster.conditions if observed.is_testbed else None,
+            FAULTS: [*observed.active_faults] if observed.is_testbed else None,
+            "definition": results.definition_of(run.options, plan, rates),
+        }

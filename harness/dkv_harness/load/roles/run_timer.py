@@ -1,0 +1,63 @@
+"""``RunTimer`` tells how much of ``--run-time`` a test has used."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from gevent import sleep
+
+from dkv_harness.load.verdict.differences import EARLY_S
+
+POLL_S = 0.05
+"""How often a delayed timer checks the time. While the test is prepared, its end is not known."""
+
+
+class RunTimer:
+    """Measures a test's time as the timer of ``--run-time`` does.
+
+    Without the page, dkv prepares a test before that timer starts. A test that the page starts is prepared later, so
+    its timer is delayed by that time.
+    """
+
+    def __init__(self, options: Any) -> None:
+        self._options = options
+        self.is_of_page = False
+        self.restart()
+
+    def restart(self) -> None:
+        self._started_s = time.monotonic()
+        self._preparing_from_s = math.inf
+        self._prepared_s = math.inf
+
+    @contextmanager
+    def preparing(self) -> Iterator[None]:
+        """Note that dkv prepares the test within this context."""
+        self._preparing_from_s = time.monotonic()
+        try:
+            yield
+        finally:
+            self._prepared_s = time.monotonic()
+
+    @property
+    def run_time_s(self) -> float | None:
+        return getattr(self._options, "run_time", None) or None
+
+    @property
+    def elapsed_s(self) -> float:
+        now_s = time.monotonic()
+        preparation_s = max(0, min(now_s, self._prepared_s) - self._preparing_from_s) if self.is_of_page else 0
+        return now_s - self._started_s - preparation_s
+
+    def is_over(self, elapsed_s: float) -> bool:
+        """Whether ``elapsed_s`` is the whole run time."""
+        return elapsed_s > 0 and elapsed_s >= (self.run_time_s or math.inf) - EARLY_S
+
+    def wait_until_over(self) -> None:
+        """Wait for the rest of the run time. Return at once if the next test has begun, which has its own timer."""
+        started_s = self._started_s
+        while self._started_s == started_s and self.elapsed_s < (self.run_time_s or 0):
+            sleep(POLL_S)

@@ -1,0 +1,90 @@
+"""``LoadRecord`` has the load that a test was asked for, and the load that was observed. Pure.
+
+A kept run has it as the field ``load`` of ``result.json``. ``load.verdict.differences`` compares its two halves.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+
+import msgspec
+
+
+class Ending(StrEnum):
+    """What ended a test."""
+
+    RUN_TIME = "run time"
+    EVENTS = "list of events"
+    SEARCH = "search for the limit"
+    RATE_RAMP = "ramp of --dkv-rate"
+    SHAPE = "load shape"
+    LOCUSTFILE = "locustfile"
+    STOPPED = "stopped"
+    """A signal, the Stop button, or the loss of the last worker."""
+    ERROR = "error"
+    """The load could not be made, or the events broke off. The verdict has that reason."""
+
+
+class Asked(msgspec.Struct, frozen=True, kw_only=True):
+    """What the flags, Locust's page and the locustfile asked for. None stands for a setting that was not given."""
+
+    users: int = 0
+    """The last number of users that Locust was told to start. Under a load shape it is the highest."""
+    spawn_rate_per_s: float | None = None
+    run_time_s: float | None = None
+    rate_per_s: float | None = None
+    """The rate at the start, or the mean of a ramp. It is None in a closed loop."""
+    is_rate_ramp: bool = False
+    keys: int | None = None
+    value_bytes: int = 0
+    nodes: int | None = None
+    shape: str = ""
+    """The class name of the ``LoadTestShape``, or "--dkv-ramp"."""
+    own_wait_time: tuple[str, ...] = ()
+    """The classes derived from ``KvUser`` that have a ``wait_time`` of their own."""
+    has_events: bool = False
+    finds_limit: bool = False
+    flags: tuple[str, ...] = ()
+    """The names of dkv's flags that were given, and ``-u`` if it was given beside a load shape that ignores it."""
+
+
+class Observed(msgspec.Struct, frozen=True, kw_only=True):
+    """What the test did."""
+
+    users: int = 0
+    """The most of Locust's users that ran at once. Those that dkv adds to keep a rate are not counted."""
+    was_spawning: bool = False
+    """Whether Locust never finished starting the users that were asked for."""
+    measured_s: float = 0.0
+    """The measured time, including any part that a reset of the statistics dropped."""
+    elapsed_s: float = 0.0
+    """The time that counted towards the run time. It is 0 if the test ended in its warm-up."""
+    idle_s: float = 0.0
+    """How long before the end the last user stopped by itself."""
+    ending: Ending = Ending.RUN_TIME
+    rate_per_s: float | None = None
+    """The requests per second that an open loop sent."""
+    keys: int | None = None
+    """The keys in the store at the start. If the token may not count all, these are the ones under dkv's prefix."""
+    key_range: int = 0
+    """The number of keys among which dkv's users chose."""
+    is_preloaded: bool = False
+    why_not_preloaded: str = ""
+    """It is "" if the keys were preloaded, or if nobody expects that."""
+    has_read_values: bool = False
+    kv_classes: tuple[str, ...] = ()
+    other_classes: tuple[str, ...] = ()
+    """The user classes that are derived from ``KvUser``, and all others."""
+    paced_classes: tuple[str, ...] = ()
+    """The classes whose requests waited for dkv's schedule."""
+    takes_workload: bool = True
+    """Whether a class lets ``--dkv-workload`` and ``--dkv-read-share`` replace its tasks."""
+    system: str = "dkv"
+    is_testbed: bool = False
+    nodes: int = 0
+    active_faults: tuple[str, ...] = ()
+
+
+class LoadRecord(msgspec.Struct, frozen=True):
+    asked: Asked = Asked()
+    observed: Observed = Observed()
