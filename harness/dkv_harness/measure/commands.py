@@ -71,6 +71,8 @@ def measure(
     else:
         print("", *map(clean, tables.text(curve).splitlines()), sep="\n", flush=True)
     results.write_csv(out, curve)
+    if "keys" in facts and curve.lacks_preload:
+        facts["keys"] += ", not preloaded"
     results.write_page(out, curve, facts)
     say(f"plots: {out / PAGE}; data: {out / CSV}")
     return code

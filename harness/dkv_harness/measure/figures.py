@@ -160,6 +160,12 @@ class Curve:
         return value / first
 
     @property
+    def lacks_preload(self) -> bool:
+        """Whether a run began without its keys, as one of a locustfile's own users does by default."""
+        loads = (run.load for row in self.rows for run in row.runs.values())
+        return any(load and not load.observed.is_preloaded for load in loads)
+
+    @property
     def events(self) -> dict[int, str]:
         """The commands of the listed events, by their numbers."""
         listed = max((run.events for row in self.rows for run in row.rounds), key=len, default=())

@@ -20,6 +20,7 @@ from dkv_harness.measure.locust_words import LocustWords, Settings
 from dkv_harness.measure.series import Estimate
 from dkv_harness.results import plots, recording
 from dkv_harness.results.causes import Diagnosis, Limiter
+from dkv_harness.results.load_record import LoadRecord, Observed
 from dkv_harness.results.record import EventResult, Limit, Requests, Result, SearchStep
 
 from tests.benchmarks.known_capacity import serving
@@ -285,6 +286,13 @@ def test_own_users_get_a_preload_only_for_keys_that_the_user_gave(varied, typed,
     words = LocustWords([], Settings({"locustfile": "mine.py"} | typed), variants)
     of_round = words.for_round(variants[0], Path(), 100, has_limit=False)
     assert ("--dkv-unset=dkv_keys_given" not in of_round) is is_given
+
+
+@pytest.mark.parametrize("is_preloaded", [False, True])
+def test_the_page_says_if_the_keys_were_not_preloaded(undrawn, tmp_path, is_preloaded):
+    undrawn.outcomes = [round_of(100, load=LoadRecord(observed=Observed(is_preloaded=is_preloaded)))]
+    measure(tmp_path, "--vary", "nodes=1", "--rate", "100", "--rounds", "1")
+    assert ("10,000, not preloaded" in (tmp_path / "report.html").read_text()) is not is_preloaded
 
 
 def test_cpu_limit_leaves_more_cores_to_workers():

@@ -87,7 +87,7 @@ def active_faults(run_dir: RunDir, removed: Collection[str] = ()) -> list[Fault]
 class ClusterPoller:
     """Polls a testbed cluster for what ``of_processes`` omits: the leader, link faults, stopped voters, node troubles.
 
-    Asking every node four times a second would take a fifth of the processor time of a test at a moderate rate. So of
+    Asking every node four times a second would take a fifth of the CPU time of a test at a moderate rate. So of
     a *calm* cluster, which has no fault and gets no command, most polls only ask the leader for changes.
     """
 

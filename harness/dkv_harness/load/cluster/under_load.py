@@ -50,7 +50,7 @@ class UnderLoad(ABC):
         """Locust's ``host`` as ``aim`` has left it."""
         self._for_application = False
         self._given: list[str | None] = [None]
-        """The values that dkv has made Locust's ``host``. Locust copies them to the classes, whose own they are not."""
+        """The values to which dkv has set Locust's ``host``. A class with one of these got it from Locust."""
         self._hosts_at_start = [user.host for user in environment.user_classes]
         self._named_by_class = ""
         """The host that one of dkv's user classes had at the last ``aim``."""
@@ -169,7 +169,7 @@ class UnderLoad(ABC):
             self._given.append(host)
 
     def give_host(self, user: Any) -> None:
-        """Give the cluster's host to a new user that has none. Only now have Locust's own ways had their turn."""
+        """Give the cluster's host to a new user that has none. By now Locust has applied its own sources of a host."""
         if user.host is not None:
             return
         if not self.addresses:

@@ -172,7 +172,7 @@ class Run(ABC):
         self.value = "v" * self.plan.value_bytes
 
     def _clear(self) -> None:
-        self._hiccups: Hiccups | None = None
+        self._pauses: Hiccups | None = None
         self._asleep_before_s = asleep_s()
 
     def _start(self) -> None:
@@ -205,7 +205,7 @@ class Run(ABC):
         if took_s and not code and CALLS.is_cut_off():
             self.ledger.abandoned.append(Wait(now_s - took_s, took_s, str(request_type), str(name), may_be_asleep=True))
             return
-        held_s = self._hiccups.held_s(now_s, took_s) if self._hiccups and took_s and not code else 0.0
+        held_s = self._pauses.held_s(now_s, took_s) if self._pauses and took_s and not code else 0.0
         CALLS.reported(request_type, name)
         node = CALLS.answered_by.pop(getcurrent(), "")
         self.ledger.note(now_s, took_s, str(request_type), str(name), code, held_s, node)
@@ -244,4 +244,4 @@ class Run(ABC):
 
     @abstractmethod
     def breaking_off(self, error: SystemExit) -> None:
-        """See to it that no test passes because ``error`` is about to end this process."""
+        """Make sure that no test passes because ``error`` is about to end this process."""

@@ -59,7 +59,7 @@ class SendingRun(Run):
         self.records: Records | None = None
         self.python_client: PythonClient | None = None
         self._pools: WeakValueDictionary[object, Pool] = WeakValueDictionary()
-        self._processors = Processors()
+        self._cpu_counters = Processors()
         self.awaits_answers = False
         """Whether the test has ended, and waits for its last answers. dkv's users begin no request meanwhile."""
 
@@ -95,9 +95,9 @@ class SendingRun(Run):
             self.tasks.spawn(self._beat)
 
     def _beat(self) -> None:
-        hiccups = self._hiccups = Hiccups(CLOCK.now_s())
+        pauses = self._pauses = Hiccups(CLOCK.now_s())
         with get_hub().loop.timer(BEAT_S, BEAT_S) as timer:  # Cheaper than waking a greenlet each time.
-            timer.start(lambda: hiccups.beat(CLOCK.now_s()))
+            timer.start(lambda: pauses.beat(CLOCK.now_s()))
             try:
                 Event().wait()
             finally:
@@ -133,11 +133,11 @@ class SendingRun(Run):
             self._count_cpu()
 
     def _count_cpu(self) -> None:
-        before = self._processors
+        before = self._cpu_counters
         with suppress(OSError):  # A locustfile's users may have taken the last open file.
-            self._processors = Processors()
+            self._cpu_counters = Processors()
         if self.ledger.closed_s == math.inf:
-            self._processors.count_since(before, self.window, self._process)
+            self._cpu_counters.count_since(before, self.window, self._process)
 
     @property
     def _process(self) -> str:
@@ -154,7 +154,7 @@ class SendingRun(Run):
         self.ledger.users[self._process] = users._replace(open=[*map(wait_of, CALLS.open.values())])
 
     def _stop(self) -> None:
-        self._hiccups = None
+        self._pauses = None
         if self.pacer:
             self.pacer.end_rate()
         super()._stop()

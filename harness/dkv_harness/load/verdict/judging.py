@@ -53,7 +53,7 @@ class Happened:
     requests_by_locust: int = 0
     """The requests in Locust's own statistics. These also have the ones without an event."""
     troubles: Sequence[Reason] = ()
-    """What fails the test whatever its requests did, such as a crash."""
+    """The reasons that do not depend on the requests, such as a crash."""
     own_exit_code: int | None = None
     """The exit code that the locustfile has set. Without a list of events, 0 excuses the failures that Locust saw."""
     load: LoadRecord | None = None
@@ -111,7 +111,7 @@ def judge(ledger: Ledger, happened: Happened, plan: Plan, code_on_error: int = 1
     profile = profiling.profile_of(verdict.explained, ledger.timeline.resources, has_cluster=happened.has_cluster)
     profile = msgspec.structs.replace(profile, faults=tuple(happened.faults))
     caveats += _of_other_programs(profile, plan)
-    if Cause.NO_LOAD not in verdict.causes:  # That reason says it all.
+    if Cause.NO_LOAD not in verdict.causes:  # That reason already names the generator.
         caveats += _of_generator(verdict)
     if happened.steps and limit.next_rate(happened.steps) is not None:
         caveats += _about(["the test ended before the search did, so the limit may be higher."], Affects.LIMIT)
@@ -174,7 +174,10 @@ def _of_proxy(ledger: Ledger, proxy: str) -> Iterator[str]:
 
 
 def _missed_at_list_end(ledger: Ledger, events: Disturbances, plan: Plan) -> dict[Term, Finding]:
-    """Return the terms on the whole test that were missed before the wait for answers, whose load dilutes shares."""
+    """Return the terms on the whole test that were missed when the list of events ended.
+
+    The load goes on while open requests are awaited, which could lower a share of failures below its limit.
+    """
     if ledger.at_list_end is None:
         return {}
     window, _ = failures.with_open(ledger.at_list_end, events, plan)
@@ -204,7 +207,7 @@ def _as_reason(difference: Difference) -> Reason:
 
 
 def _of_failures(ledger: Ledger, costs: Sequence[Cost], happened: Happened, plan: Plan) -> Iterator[Reason]:
-    """Yield the failures that neither an event nor a term excuses."""
+    """Yield a reason for the failures that neither an event nor a term allows."""
     before = failures.before_events(ledger.measured, happened.events, plan)
     # The list's faults are taken back after the stop, so what recovers only then has not recovered from them.
     ledgers = (ledger, ledger.at_stop) if plan.events else (ledger,)
