@@ -51,6 +51,13 @@ def test_the_address_of_a_leader(found, answering, at_first, after_search):
     assert addresses.address_of(LEADER) == after_search
 
 
+def test_a_reachable_leader_is_known_before_the_first_redirect(found, monkeypatch):
+    monkeypatch.setattr(redirects, "AHEAD_S", 60)
+    addresses = found({A: "n1", ADVERTISED: "n2"})
+    addresses.search_ahead({"n1": "127.0.0.1:4", "n2": ADVERTISED})
+    assert addresses.address_of(LEADER) == ADVERTISED
+
+
 def test_a_listed_load_balancer_is_not_taken_for_the_leader(found):
     addresses = found({A: "n1", B: "n2", ADVERTISED: "n2"})
     addresses.note_redirect(A, LEADER)

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import closing, suppress
 
 import gevent
 import msgspec
+from gevent.pool import Group
 
 from dkv.client.kernel.nodes import parse_address
 from dkv.errors import LeaderHint
@@ -24,6 +25,8 @@ ASK_AGAIN_S = 5.0
 """The shortest interval between two searches for the same leader. Meanwhile followers forward its requests."""
 FORWARD_S = 1.0
 """How long a slot's requests are forwarded without a new redirect. A redirect then shows if the leader has changed."""
+AHEAD_S = 0.5
+"""How long the start of a test waits for advertised addresses. One that drops packets must not delay it for long."""
 NODE_HEADER = "x-dkv-node"
 
 
@@ -35,15 +38,27 @@ class Redirects:
         self._access = access
         self._node_at: dict[str, str] = {}
         """For each address that has answered: the name of its node, or "" if the answer had none."""
+        self._searches = Group()
         self._searched_s: dict[str, float] = {}
         self._forwarded_until_s: dict[int | None, float] = {}
+
+    @property
+    def has_asked(self) -> bool:
+        return bool(self._node_at or self._searched_s)
 
     def identify(self, addresses: Collection[str]) -> None:
         """Ask these addresses for the names of their nodes, all at the same time, and wait for the answers."""
         gevent.joinall([gevent.spawn(self._identify, address) for address in addresses], raise_error=True)
 
+    def search_ahead(self, members: Mapping[str, str]) -> None:
+        """Search for these members before the load, given their advertised addresses by name."""
+        for name, address in members.items():
+            self.address_of(LeaderHint(name, address))
+        self._searches.join(AHEAD_S)
+
     def _identify(self, address: str) -> None:
-        with closing(Connection(address, self._access.tls, self._access.headers, ASK_S)) as connection:
+        headers = self._access.headers if address in self._listed else {}
+        with closing(Connection(address, self._access.tls, headers, ASK_S)) as connection:
             response = connection.exchange("GET", "/livez", b"")
         if response.status_code:
             self._node_at[address] = response.headers.get(NODE_HEADER, "")
@@ -70,7 +85,7 @@ class Redirects:
         addresses = {*self._listed}
         with suppress(ValueError):
             addresses.add(parse_address(leader.rest))
-        gevent.spawn(self.identify, addresses)
+        self._searches.spawn(self.identify, addresses)
 
     def note_redirect(self, address: str, leader: LeaderHint) -> None:
         """Note that ``address`` has redirected. If it has answered as that leader before, it is a load balancer."""

@@ -150,12 +150,21 @@ class DkvCluster(UnderLoad):
             return
         self.health.check(self.addresses, self.access)
         checked = self.addresses
-        if self.redirects and len(checked) > 1:
-            self.redirects.identify([node for node in checked if not self._is_avoided(node)])
+        if self.redirects and not self.redirects.has_asked:
+            self._prepare_redirects(self.redirects)
         first = min(self.addresses, key=self._is_avoided)
         if self._target.follows and not self._is_avoided(first):
             self._ask_for_members(first)
             self.health.check([node for node in self.addresses if node not in checked], self.access)
+
+    def _prepare_redirects(self, redirects: Redirects) -> None:
+        """Call it only once for a cluster. A test's second preparation takes its time from ``--run-time``."""
+        answering = [node for node in self.addresses if not self._is_avoided(node)]
+        if len(self.addresses) > 1:
+            redirects.identify(answering)
+        if answering:
+            with suppress(Unanswered):
+                redirects.search_ahead(targets.advertised(self.access.get(answering[0], "/nodes", ASK_S)))
 
     def _is_avoided(self, address: str) -> bool:
         return self.health.is_avoided(address)
@@ -209,8 +218,8 @@ class DkvCluster(UnderLoad):
         return None
 
     def key_count(self, prefix: str = "") -> int | None:
-        with suppress(DkvError), self._client(conditions.STATUS_S) as client:
-            return client.count(prefix, level="weak")
+        with suppress(DkvError), self._client(ASK_S) as client:
+            return client.count(prefix)
         return None
 
     def event_process(self) -> AbstractContextManager[EventProcess]:
