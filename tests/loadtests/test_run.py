@@ -618,7 +618,7 @@ def test_much_data_is_preloaded_on_request_if_it_fits(make: Make, words: list, s
         (["--dkv-keys=10k"], True, True, True, 9),
         ([], True, True, False, None),
         (["--dkv-keys=10k"], False, True, False, 9),
-        (["--dkv-keys=10k"], True, False, False, 9),
+        (["--dkv-keys=10k"], True, False, False, None),
     ],
 )
 def test_own_users_get_the_given_keys_on_a_testbed(make: Make, words, is_testbed, is_kv_user, is_filled, counted):
@@ -633,6 +633,12 @@ def test_own_users_get_the_given_keys_on_a_testbed(make: Make, words, is_testbed
     assert (cluster.fill.called, preload.is_done) == (is_filled, is_filled)
     assert (preload.counted_keys, preload.stored_keys) == (counted, None)
     assert bool(preload.why_not) is not is_testbed
+
+
+def test_keys_are_not_counted_if_no_node_is_ready(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dkv_harness.load.cluster.dkv_cluster.Client", client := MagicMock())
+    assert make().cluster.key_count() is None
+    assert not client.called
 
 
 def test_users_that_stop_by_themselves_are_observed(make: Make) -> None:

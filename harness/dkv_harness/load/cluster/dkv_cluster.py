@@ -218,6 +218,8 @@ class DkvCluster(UnderLoad):
         return None
 
     def key_count(self, prefix: str = "") -> int | None:
+        if all(map(self._is_avoided, self.addresses)):  # The client would retry until its timeout.
+            return None
         with suppress(DkvError), self._client(ASK_S) as client:
             return client.count(prefix)
         return None

@@ -64,12 +64,12 @@ class Preload:
             self._skip(cluster, "")
 
     def _skip(self, cluster: UnderLoad, why_not: str) -> None:
-        """Note that this test gets no preload. The keys are counted only on request, since that may take a while."""
+        """Note that this test gets no preload. The keys are counted only for a KvUser with ``--dkv-keys``."""
         self._tried_for = None
         self.why_not = why_not
         self.stored_keys = None
         self.counted_keys = None
-        if are_keys_given(self._options) and cluster.addresses:
+        if why_not and are_keys_given(self._options):
             self._count(cluster)
 
     def _count(self, cluster: UnderLoad) -> None:
