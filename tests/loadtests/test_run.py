@@ -377,6 +377,7 @@ def test_the_members_and_their_health_are_known_before_each_test(make: Make, mon
     members, alive = [a, b, c], {a, c}
     monkeypatch.setattr("dkv_harness.load.clients.health.Connection", answer_readyz)
     monkeypatch.setattr(Access, "get", answer_nodes)
+    monkeypatch.setattr("dkv_harness.load.cluster.dkv_cluster.DkvCluster.key_count", lambda *_: None)
     run = make(a)
     assert (used(), run.cluster.url) == ({a, c}, f"http://{a}")
     members, alive = [a, b, d], {b, c}  # The first has died, the second is back, and a dead one has replaced the third.
