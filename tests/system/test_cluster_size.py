@@ -1,8 +1,10 @@
 """Real nodes with ``--cluster-size`` replace a host."""
 
+import shlex
 import signal
 
 import pytest
+from dkv_harness.cluster.startup import NODE_COMMAND
 
 from tests.system.processes import cluster, eventually
 from tests.system.releases import released
@@ -48,3 +50,16 @@ def test_all_hosts_of_the_last_release_are_replaced_one_by_one(start, tmp_path):
         wait_ready(nodes[-1])
     eventually(lambda: members(nodes[0]), ["n4", "n5", "n6"])
     assert nodes[0].get("last") == "n6"
+
+
+def test_the_testbed_does_not_take_a_node_without_a_vote_for_a_removed_one(testbed, tmp_path):
+    (tmp_path / "dkv.toml").write_text("[autopilot]\nremove_surplus_after_s = 3600\n")
+    testbed.verb(
+        "up", "4", "-d", "--node-command", shlex.join([*NODE_COMMAND, *SIZE, "--config", str(tmp_path / "dkv.toml")])
+    )
+    testbed.verb("kill", "n3")
+    eventually(lambda: testbed.survey().voters, ("n1", "n2", "n4"))
+    assert "removed" not in testbed.verb("status")
+    assert "removed" not in testbed.verb("heal")
+    testbed.verb("start", "n3")
+    eventually(lambda: testbed.survey().voters, ("n1", "n2", "n3", "n4"))

@@ -98,6 +98,8 @@ class NodeStatus(msgspec.Struct, frozen=True):
     identity: str = ""
     cluster: str = ""
     version: str = ""
+    versions: dict[str, str | None] = {}
+    """Each member's version, by name. A member need not be a voter."""
     feature_level: int = 1
     """Which log entries and file formats all members can read. Version 0.1 does not report it, and has level 1."""
     config: dict[str, Any] = {}

@@ -16,14 +16,16 @@ LOG_LINES = 50
 
 
 def according_to_leader(run_dir: RunDir, survey: Survey) -> tuple[str, ...]:
-    """Return the stopped nodes that once were ready, and so voters, but are not voters now. Crashed ones are left out.
+    """Return the stopped nodes that once were ready, but are no longer members. Crashed ones are left out.
 
-    The learners say nothing, because a leader lists a removed node among them for a while.
+    With ``--cluster-size``, a replaced node stays a member without a vote for a while. The learners say nothing,
+    because a leader lists a removed node among them for a while.
     """
-    if survey.is_adapted or survey.leader is None:
+    if survey.is_adapted or survey.leader is None or survey.leader.status is None:
         return ()
+    members = {*survey.voters, *survey.leader.status.versions}
     stopped = [member.name for member in survey.members if member.state in (State.STOPPED, State.KILLED)]
-    return tuple(name for name in stopped if name not in survey.voters and run_dir.was_ready(name))
+    return tuple(name for name in stopped if name not in members and run_dir.was_ready(name))
 
 
 def among(run_dir: RunDir, survey: Survey) -> list[str]:
