@@ -25,6 +25,7 @@ PARTS = {
     "locust.event:EventHook": ("fire", "_handlers"),
     "locust.stats:RequestStats": ("log_error", "reset_all"),
     "locust.stats:StatsEntry": ("start_time",),
+    "locust.stats:StatsCSVFileWriter": ("stats_writer", "requests_csv_filehandle"),
     "locust.runners:Runner": ("register_message", "start", "stop", "quit", "_users_dispatcher"),
     "locust.runners:MasterRunner": ("client_listener",),
     "locust.runners:WorkerRunner": ("connect_to_master", "heartbeat", "client", "master_port"),

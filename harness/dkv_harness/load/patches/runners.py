@@ -9,6 +9,7 @@ from typing import Any
 
 from gevent import getcurrent, monkey, sleep
 from locust.runners import STATE_INIT, Runner, WorkerRunner
+from locust.stats import StatsCSVFileWriter
 
 from dkv_harness.load.patches.parts import wrap
 from dkv_harness.load.patches.raised import LISTENER, RAISED, package_of
@@ -29,6 +30,7 @@ def install(before_connecting: Callable[[Any], None]) -> None:
 
     wrap(WorkerRunner, "connect_to_master", connect)
     wrap(Runner, "register_message", _register)
+    wrap(StatsCSVFileWriter, "stats_writer", _write_until_closed)
     # This indexes the modules. Locust's stop would do that, and add 0.1 s to the age of every open request.
     inspect.getmodule(inspect.currentframe())
 
@@ -36,6 +38,15 @@ def install(before_connecting: Callable[[Any], None]) -> None:
 def _register(inner: Method, runner: Any, msg_type: str, listener: Method, *more: Any, **options: Any) -> None:
     noted = RAISED.guarded(listener) if package_of(listener) == "dkv_harness" else RAISED.noting(LISTENER, listener)
     inner(runner, msg_type, noted, *more, **options)
+
+
+def _write_until_closed(inner: Method, writer: Any) -> None:
+    """Locust closes the files of ``--csv`` at its exit, but does not stop their writer. No event has the writer."""
+    try:
+        inner(writer)
+    except ValueError:
+        if not writer.requests_csv_filehandle.closed:
+            raise
 
 
 def follow_statistics(stats: Any, on_failure: Callable[[], None], on_reset: Callable[[], None]) -> None:
