@@ -94,6 +94,7 @@ class Timeline:
         self._reigns: tuple[Leadership, ...] = ()
         self._happenings: tuple[FeedEntry, ...] = ()
         self._meters: Mapping[str, Meters] = {}
+        self._earlier_meters: dict[str, Meters] = {}
         self._traffic = Traffic()
         self._disagreeing_since_s: dict[str, float] = {}
         self._digests: dict[int, Digests] = {}
@@ -145,12 +146,16 @@ class Timeline:
         ]
 
     def _measure(self, poll: Poll) -> None:
-        """Update the traffic if the nodes' counters were read again, which happens less often than a poll."""
-        if {name: meters.at_s for name, meters in poll.meters.items()} != {
-            name: meters.at_s for name, meters in self._meters.items()
-        }:
-            self._traffic = traffic(self._meters, poll.meters)
-            self._meters = poll.meters
+        """Update the traffic from each node's last two readings. Nodes are read at different times, and seldom."""
+        if poll.meters == self._meters:
+            return
+        for name, meters in self._meters.items():
+            if name not in poll.meters:
+                self._earlier_meters.pop(name, None)
+            elif poll.meters[name].at_s != meters.at_s:
+                self._earlier_meters[name] = meters
+        self._meters = poll.meters
+        self._traffic = traffic(self._earlier_meters, self._meters)
 
     def _lasting(self, now_s: float) -> list[str]:
         return [sentence for sentence, since_s in self._disagreeing_since_s.items() if now_s - since_s >= LASTING_S]

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import math
+from dataclasses import replace
+
 import pytest
 from dkv_harness.cluster.access import links
 from dkv_harness.live.dashboard import NOTHING, Dashboard
+from dkv_harness.live.meters import Meters
 from dkv_harness.live.polls import KEPT_S, Poll
 from dkv_harness.live.timeline import Timeline
 from dkv_harness.survey.status import Digest
@@ -150,3 +154,14 @@ def test_a_card_says_how_a_node_stands_and_a_wire_how_a_link_does() -> None:
     assert not wires["n3", "n1"].cut
     assert wires["n3", "n1"].rtt_s == 0.001
     assert not wires["n2", "n1"].up
+
+
+def test_the_leaders_traffic_stays_while_only_other_nodes_are_read_again():
+    def read(at_s, commits):
+        return Meters(at_s, {}, {}, {math.inf: commits})
+
+    leader = {"n1": read(11, 50)}
+    readings = [{"n1": read(10, 0)}, leader, leader | {"n4": read(11.2, 0)}, leader | {"n4": read(11.4, 0)}, leader, {}]
+    timeline = Timeline()
+    shown = [timeline.see(replace(poll(10 + step), meters=meters)) for step, meters in enumerate(readings)]
+    assert [dashboard.traffic.writes.per_s for dashboard in shown] == [0, 50, 50, 50, 50, 0]
